@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::erasure::ErasureStatus;
-use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wal::erasure::{grace, is_due};
 
@@ -15,12 +13,9 @@ use crate::storage::LogAge;
 /// The log takes one step a second, so it cannot keep a shorter deadline.
 const LEAST_GRACE: Span = Span::from_millis(10_000);
 
-/// The `key_change_seconds` of a node: its `own` setting, or else that of its groups' leaders. `None` while one of its groups has format
-/// level 1, which drops nothing by age.
-pub(crate) fn period(own: Option<Span>, map: &ClusterMap, views: &BTreeMap<GroupId, GroupView>) -> Option<Span> {
-    let has_level = views.keys().filter_map(|group| map.group(*group)).all(|fact| fact.level >= SECOND);
-    let in_force = || views.values().filter_map(|view| view.replica.as_ref()?.retention.period).max();
-    own.or_else(in_force).filter(|_| has_level)
+/// The `key_change_seconds` of a node: its `own` setting, or else that of its groups' leaders.
+pub(crate) fn period(own: Option<Span>, views: &BTreeMap<GroupId, GroupView>) -> Option<Span> {
+    own.or_else(|| views.values().filter_map(|view| view.replica.as_ref()?.retention.period).max())
 }
 
 /// Whether the groups should take snapshots now, even if the log has no old entry: the period may be new or shorter.
@@ -64,7 +59,7 @@ mod tests {
     use drachma_protocol::message::operator::{LeaderStatus, ReplicaStatus};
 
     use super::*;
-    use crate::testing::{follower, map};
+    use crate::testing::follower;
 
     const DAY: u64 = 86_400_000_000;
     const WEEK: Span = Span(7 * DAY);
@@ -102,13 +97,9 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_the_setting_follows_its_leaders_but_not_at_level_1() {
-        let mut map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]);
+    fn a_node_without_the_setting_follows_its_leaders() {
         let (with, without) = (views(|_, replica| replica.retention.period = Some(WEEK)), views(|_, _| {}));
-        map.groups.iter_mut().for_each(|fact| fact.level = SECOND);
-        assert_eq!([period(None, &map, &with), period(None, &map, &without)], [Some(WEEK), None]);
-        assert_eq!(period(Some(Span(DAY)), &map, &with), Some(Span(DAY)));
-        map.groups.iter_mut().for_each(|fact| fact.level = 1);
-        assert_eq!(period(Some(WEEK), &map, &without), None);
+        assert_eq!([period(None, &with), period(None, &without)], [Some(WEEK), None]);
+        assert_eq!(period(Some(Span(DAY)), &with), Some(Span(DAY)));
     }
 }

@@ -7,7 +7,7 @@ use drachma_config::NodeConfig;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::memory::Capacities;
+use drachma_protocol::message::command::Capacity;
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::routes::Routes;
@@ -39,7 +39,7 @@ pub trait RoleFactory: Send + Sync {
 }
 
 /// Creates the real roles of a node, whose groups get these limits while it leads them.
-pub(crate) struct RealRoles(pub(crate) NodeConfig, pub(crate) Capacities);
+pub(crate) struct RealRoles(pub(crate) NodeConfig, pub(crate) Capacity);
 
 // Random per process, because clients choose the ids and must not be able to predict their positions in hash tables.
 pub(crate) fn seed() -> u64 {

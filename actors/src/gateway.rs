@@ -36,7 +36,6 @@ use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::role::Input;
 use drachma_protocol::time::{Span, Timestamp};
-use drachma_protocol::wire::frame;
 use tokio::sync::oneshot;
 
 use crate::clock::Clock;
@@ -456,8 +455,7 @@ impl GatewayActor {
                 Response::Operator(OperatorAnswer::Founding(self.founding(origin)))
             }
             Call::Operator(OperatorCall::Cluster(_)) => {
-                let version = self.clients.get(origin.connection).map_or(frame::FIRST, |it| it.place.outbox.version());
-                let map = self.about.view.map().for_version(version).into_owned();
+                let map = (*self.about.view.map()).clone();
                 Response::Operator(OperatorAnswer::Cluster(ClusterPage { map }))
             }
             _ => Response::Operator(OperatorAnswer::NodeStatus(self.status())),
@@ -479,19 +477,19 @@ impl GatewayActor {
         let client = self.clients.get(origin.connection);
         let caller = self.about.security.as_ref().zip(client.as_ref().and_then(|client| client.place.proof.as_ref()));
         let access = caller
-            .and_then(|(security, proof)| security.node_of(proof).map(|_| security.rules().source().text().to_owned()));
+            .and_then(|(security, proof)| security.node_of(proof).and(security.rules().list))
+            .map(|list| list.text().to_owned());
         Founding { access: access.unwrap_or_default(), ..self.about.founding.clone() }
     }
 
     fn status(&self) -> NodeStatus {
         let log = self.log.counters().into_iter().map(|(name, value)| Counter { name: name.to_owned(), value });
-        let tls = self.about.security.iter().flat_map(|security| security.status());
         NodeStatus {
             node: self.about.node,
             process: std::process::id(),
             uptime: self.about.clock.now().0,
             actors: self.registry.status(),
-            counters: self.about.counters.all().into_iter().chain(log).chain(tls).collect(),
+            counters: self.about.counters.all().into_iter().chain(log).collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             known_level: self.about.known_level,
             memory: self.about.memory.status().into(),
@@ -636,7 +634,7 @@ impl GatewayActor {
     fn erase(&mut self, views: &BTreeMap<GroupId, GroupView>) {
         let (now, last) = (self.about.clock.date(), self.erasure.take());
         let own = self.about.memory.settings().retention();
-        let Some(period) = erasure::period(own, &self.about.view.map(), views) else { return };
+        let Some(period) = erasure::period(own, views) else { return };
         let age = self.log.erase(now, period, last.as_ref().is_some_and(|last| erasure::hurries(last, now, period)));
         self.erasure = age.map(|age| erasure::progress((now, period), age, views, last.as_ref()));
     }

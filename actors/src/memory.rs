@@ -37,8 +37,8 @@ impl MemoryWatch {
 
     /// What operators are told.
     pub(crate) fn status(&self) -> MemoryStatus {
-        let (resident, derived) = (anonymous(), self.settings.derived(self.groups));
-        MemoryStatus { budget: self.settings.bytes(), resident, is_full: self.judge(resident), derived }
+        let resident = anonymous();
+        MemoryStatus { budget: self.settings.bytes(), resident, is_full: self.judge(resident) }
     }
 
     /// The node is full at 95 % of its budget, a small one from 85 % on. It stays full until it has 3 % less, so that writes do not

@@ -116,7 +116,7 @@ pub fn run(config: &NodeConfig, stop: &Stop, api: Api, ready: impl FnOnce(Socket
     let peers = view::peer_connections(&map, config.node);
     let limits =
         NodeLimits::default().within_memory(config.memory).within(raise_file_limit(), peers, config.http.is_some());
-    let roles = RealRoles(config.clone(), config.memory.capacities(sharing_groups(&map, Some(config.node))));
+    let roles = RealRoles(config.clone(), config.memory.capacity(sharing_groups(&map, Some(config.node))));
     let disk = || {
         let Opened { directory, map, groups, log } =
             storage::open(&config.data, config.cluster, config.node, config.storage)?;

@@ -196,16 +196,16 @@ impl Cluster {
         self.local.as_mut().ok_or_else(|| Failure::usage("only a benchmark's own cluster can be changed"))
     }
 
-    /// Adds a user who may post everywhere; returns the options of its clients. Nodes learn of it within seconds.
+    /// Adds a user who may post everywhere; returns the options of its clients.
     ///
     /// # Errors
     /// If the cluster has no TLS.
-    pub(crate) fn add_poster(&mut self, name: &str) -> Result<Reach, Failure> {
+    pub(crate) async fn add_poster(&mut self, name: &str) -> Result<Reach, Failure> {
         let (name, local) = (name.parse().map_err(Failure::usage)?, self.local()?);
         let (roles, max_amount) = (vec![UserRole::Poster], None);
         let user = NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount };
         let file =
-            local.tls().edit(|access| local.tls().add_user(access, &user, USER_DAYS)).map_err(Failure::failed)?;
+            drachma::cli::users::change_local(local, |users| local.tls().add_user(users, &user, USER_DAYS)).await?;
         Ok(local.client_options(Some(DEADLINE)).with_identity(file))
     }
 
@@ -382,7 +382,7 @@ mod tests {
             assert_eq!(found, (groups, groups * replicas));
             let mut memory = settings.memory();
             memory.budget = Some(64 << 20);
-            let limits = memory.capacities(1).later;
+            let limits = memory.capacity(1);
             assert_eq!((limits.accounts, limits.key_bytes), (10_000_000, 1 << 30), "whatever the machine has");
         }
     }

@@ -49,7 +49,7 @@ impl ResultFile {
 pub(crate) struct RunResult {
     pub(crate) name: String,
     pub(crate) version: String,
-    /// `release` or `debug`; empty in the files of version 0.2.0.
+    /// `release` or `debug`; empty in older files.
     #[serde(default)]
     pub(crate) build: String,
     pub(crate) seed: u64,

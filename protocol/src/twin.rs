@@ -11,19 +11,13 @@
 //! A node replaces one copy after the other, each atomically, and acts only when both are durable. So after a crash either copy will
 //! do, and after a lost write the one with the higher counter is right.
 
-use crate::format::SECOND;
-use crate::ids::NodeId;
-use crate::placement::cluster::{ClusterMap, GroupFact};
+use crate::placement::cluster::ClusterMap;
 use crate::wire::checksum;
 
-/// Whether a node with this map begins to write the files of level 2: one of its groups has the level, or all groups have it.
-/// Version 0.2.0 would leave these files stale, so there is no way back afterwards.
-pub fn needs_new_files(map: &ClusterMap, node: NodeId, known_level: u8) -> bool {
-    // A node that is formatted alone only assumes the level of its build, until it hears of the groups.
-    let begun = || map.open_groups().filter(|fact| !fact.may_found());
-    let is_raised = |fact: &GroupFact| fact.level >= SECOND;
-    let has_level = begun().any(|fact| is_raised(fact) && (fact.has(node) || begun().all(is_raised)));
-    known_level >= SECOND && (has_level || map.access.is_some())
+/// Whether a node with this map adds the files that let it heal damage: the twins, and the summary of its log. A new
+/// directory has none until the node knows that its cluster has begun.
+pub fn needs_new_files(map: &ClusterMap) -> bool {
+    map.access.is_some() || map.open_groups().any(|fact| !fact.may_found())
 }
 
 /// The format of a kind of file.
@@ -33,7 +27,7 @@ pub struct Format {
     pub title: &'static [u8],
     /// The version that this build writes.
     pub version: u16,
-    /// An earlier version that has no counter and no twin. It is read with the counter 0.
+    /// The version in a new directory, which has no counter and no twin. It is read with the counter 0.
     pub single_version: Option<u16>,
 }
 
@@ -125,7 +119,8 @@ impl Format {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{GroupId, ReplicaId};
+    use crate::ids::{GroupId, NodeId, ReplicaId};
+    use crate::placement::cluster::GroupFact;
 
     const FORMAT: Format = Format { title: b"test\n", version: 2, single_version: Some(1) };
 
@@ -159,20 +154,10 @@ mod tests {
     }
 
     #[test]
-    fn new_files_wait_for_a_group_that_is_known_to_have_the_level() {
-        let needs = |groups: [(u8, u32); 2], known_level| {
-            let fact = |id: u16| {
-                let (level, version) = groups[usize::from(id) - 1];
-                let founding = GroupFact::founding(GroupId(id), vec![NodeId(id)], Vec::new());
-                GroupFact { level, version: ReplicaId(version), ..founding }
-            };
-            let map = ClusterMap::founding([], [1, 2].map(fact));
-            [1, 2, 3].map(|node| needs_new_files(&map, NodeId(node), known_level))
-        };
-        assert_eq!(needs([(2, 0), (2, 0)], 2), [false; 3]);
-        assert_eq!(needs([(1, 1), (2, 0)], 2), [false; 3]);
-        assert_eq!(needs([(1, 1), (2, 1)], 2), [false, true, false]);
-        assert_eq!(needs([(2, 1), (2, 1)], 2), [true; 3], "also a spare");
-        assert_eq!(needs([(2, 1), (2, 1)], 1), [false; 3]);
+    fn new_files_wait_for_a_group_that_has_begun() {
+        let mut map = ClusterMap::founding([], [GroupFact::founding(GroupId(1), vec![NodeId(1)], Vec::new())]);
+        assert!(!needs_new_files(&map));
+        map.groups[0].version = ReplicaId(1);
+        assert!(needs_new_files(&map));
     }
 }

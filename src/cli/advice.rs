@@ -14,7 +14,7 @@ use super::{output, tables};
 
 /// The hint after a denial.
 pub(crate) const RIGHTS: &str =
-    "`drachma access whoami` shows your rights; they are set in access.toml, or the access list";
+    "`drachma access whoami` shows your rights; they are set in the access list";
 
 impl From<books::Error> for Failure {
     fn from(error: books::Error) -> Failure {
@@ -152,7 +152,7 @@ fn hint(error: &Error) -> Option<String> {
         Error::NotAdmin => RIGHTS,
         Error::AccessListsDiffer(_) => {
             "a node can claim any number, so read the list first: `drachma access export --from NODE > FILE`. Then name that file \
-             in `drachma cluster placement reset --access FILE`, or in `drachma access adopt FILE`"
+             in `drachma cluster placement reset --access FILE`, or in `drachma access apply FILE`"
         }
         Error::PlacementReplaced(_) => "repeat the command to finish the plan",
         Error::PlacementAlive { group, .. } => {
@@ -171,13 +171,6 @@ fn hint(error: &Error) -> Option<String> {
         Error::UpgradeNeedsNode(_) => {
             "start it with the new version, or replace and remove it; then repeat the command"
         }
-        Error::UpgradeNearLimit { .. } => {
-            "set that limit on all nodes, or give them more memory; then restart them one at a time"
-        }
-        Error::UpgradeReservedKey(_) => {
-            "copy its value if you need it, delete the key with `drachma txn run`, and repeat the command"
-        }
-        Error::UpgradeKeysUnread => "`drachma status` shows the groups; repeating the command is safe",
         Error::RaiseBusy(_) => "repeat the command when `drachma group member list` shows no change",
         Error::NoSnapshotSinceRaise { .. } => "repeat the command; `drachma status` shows whether that replica lags",
         Error::MovesLost { .. } => "put its newer data directories back, or restore all groups from one backup",

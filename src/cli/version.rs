@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use drachma_protocol::format::{FIRST, FORMAT, NEXT};
+use drachma_protocol::format::{FORMAT, NEXT, OLDEST};
 use drachma_protocol::wire::frame::VERSIONS;
 
 /// `release`, or `debug` for the builds of `cargo run` and `cargo test`, which are several times slower.
@@ -23,7 +23,7 @@ pub(crate) fn known_level() -> u8 {
 pub(crate) fn description() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         let protocol = format!("protocol {} to {}", VERSIONS.start(), VERSIONS.end());
-        let levels = format!("format levels {FIRST} to {}", known_level());
+        let levels = format!("format levels {OLDEST} to {}", known_level());
         format!("{} ({protocol}, {levels}, {BUILD} build)", env!("CARGO_PKG_VERSION"))
     });
     &TEXT

@@ -7,7 +7,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/hosts.sh"
 # In seconds.
 PHASE_TIMEOUT=180
 
-[ $# -eq 2 ] && [ -x "$1" ] && [ -x "$2" ] || { echo "usage: $0 OLD_DRACHMA NEW_DRACHMA" >&2; exit 2; }
+[ $# -eq 1 ] && [ -x "$1" ] || { echo "usage: $0 DRACHMA" >&2; exit 2; }
 client=$checkout/clients/typescript
 [ -e "$client/dist/index.js" ] || skip "the TypeScript client is not built (npm ci --prefix clients/typescript)"
 needs+=(jq node)
@@ -15,13 +15,13 @@ isolate "$@"
 set -E
 trap 'echo "FAILED: $BASH_COMMAND" >&2' ERR
 
-new_binary=$(realpath "$2")
 machines=(app=10.0.2.1)
 for n in {1..7} {11..13}; do machines+=("n$n=10.0.1.$n"); done
 old_binary=$(realpath "$1")
-create_hosts "$checkout/tests/hosts/old-drachma.sh" "${machines[@]}"
+create_hosts "$old_binary" "${machines[@]}"
 install -D "$old_binary" /run/old/drachma
-install "$new_binary" /run/new
+# The new version is the same program with the test level.
+printf '#!/bin/sh\nDRACHMA_NEXT_LEVEL=1 exec /run/old/drachma "$@"\n' >/run/new
 # Node.js may be installed there.
 ssh app "umount /usr/local/bin && mkdir -p /var/shop/node_modules/drachma"
 tar -C "$client" -c package.json dist | ssh app "tar -C /var/shop/node_modules/drachma -x"

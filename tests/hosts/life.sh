@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # A cluster's whole life, on separate hosts, while a shop pays over HTTPS and keeps its own books.
 #
-#   tests/hosts/life.sh OLD_DRACHMA NEW_DRACHMA
+#   tests/hosts/life.sh DRACHMA
 #
-# OLD_DRACHMA is version 0.2.0, which founds the cluster. The script needs root, jq, Node.js and the built TypeScript client; without them
+# DRACHMA must obey DRACHMA_NEXT_LEVEL, for the upgrade. The script needs root, jq, Node.js and the built TypeScript client; without them
 # it ends with status 77. It leaves nothing behind, except for the logs if it fails.
 #
 # Read it as an operator's shell on the admin machine. `follow` runs the commands of a guide's section, straight from the page.
@@ -29,24 +29,6 @@ open_shop n1 n2 n3
 shop serve 20
 json group list | check "one group has all shards" 'map([.group, .shards]) == [["g1", 64]]'
 
-# docs/guides/upgrade.md#upgrade
-phase "Upgrade" 3
-(umask 077 && openssl rand -hex 32 >backup.key)
-drachma backup /mnt/backups/ledger --key backup.key
-install /run/new drachma
-for host in n1 n2 n3; do
-  scp drachma root@$host:/usr/local/bin/drachma.new
-  ssh root@$host 'cd /usr/local/bin && chmod 755 drachma.new && cp -p drachma drachma.old && mv drachma.new drachma'
-done
-restart='ssh root@{host} systemctl restart drachma'
-json cluster rolling-restart --command "$restart" | check "all nodes were restarted" 'length == 3 and all(.state == "restarted")'
-json cluster upgrade status | check "the nodes know level 2, but the groups keep level 1" 'all(.level == if .node then 2 else 1 end)'
-mv drachma $repository/target/release/drachma
-drachma backup /mnt/backups/ledger --key backup.key
-drachma cluster upgrade finish
-json cluster upgrade status | check "all groups have level 2" 'any(.group == "g1") and all(.level == 2)'
-shop upgrade
-
 # docs/guides/access-list.md#adopt-the-list. The owner becomes an admin, and each poster gets a bound.
 phase "Adopt the users" 3
 sed -i -E -e '/^roles = .*"operator"/s/]$/, "admin"]/' -e '/^roles = .*"(poster|manager)"/a max_amount = "1000000000000"' data/tls/access.toml
@@ -61,6 +43,7 @@ json access status | check "all nodes have the list" 'length == 3 and all(.state
 # docs/guides/size-memory.md#the-limits-of-a-group. Both settings are far below their defaults, so that this day and that of the damaged
 # disks are short.
 phase "Fill a group" 3
+restart='ssh root@{host} systemctl restart drachma'
 printf '\n[limits]\nholds = 250\n\n[storage]\nscrub_every = "10s"\n' >>cluster.toml
 for node in n1 n2 n3; do put $node cluster.toml cluster.toml; done
 drachma cluster rolling-restart --command "$restart"
@@ -86,6 +69,22 @@ drachma cluster rolling-restart --command "$restart"
 shop group-is roomy
 new_holds
 json shell --identity data/tls/payments.pem <holds.txt | check "all holds fit" 'map(select(.outcome == "committed")) | length == 300'
+
+# docs/guides/upgrade.md#upgrade
+phase "Upgrade" 3
+(umask 077 && openssl rand -hex 32 >backup.key)
+drachma backup /mnt/backups/ledger --key backup.key
+install /run/new drachma
+for host in n1 n2 n3; do
+  scp drachma root@$host:/usr/local/bin/drachma.new
+  ssh root@$host 'cd /usr/local/bin && chmod 755 drachma.new && cp -p drachma drachma.old && mv drachma.new drachma'
+done
+json cluster rolling-restart --command "$restart" | check "all nodes were restarted" 'length == 3 and all(.state == "restarted")'
+json cluster upgrade status | check "the nodes know level 3, but the groups keep level 2" 'all(.level == if .node then 3 else 2 end)'
+mv drachma $repository/target/release/drachma
+drachma backup /mnt/backups/ledger --key backup.key
+drachma cluster upgrade finish
+json cluster upgrade status | check "all groups have level 3" 'any(.group == "g1") and all(.level == 3)'
 
 # docs/guides/deploy.md#add-or-retire-machines. The id n4 is left for the machine that replaces n3.
 phase "Grow" 3
@@ -198,7 +197,7 @@ month_is_closed() {
 }
 month_is_closed rent-2
 
-# docs/guides/back-up.md. It continues the backup that version 0.2.0 began.
+# docs/guides/back-up.md. It continues the backup from before the upgrade.
 phase "Back up" 3
 acknowledged=$(shop totals | jq .committed)
 hash=$(json backup /mnt/backups/ledger --key backup.key | jq .hash)

@@ -22,8 +22,6 @@ const ATTEMPT_MS = 3000;
 const books = new Map();
 /** Every posted transfer, with its date. */
 const postings = [];
-/** Nodes of version 0.2.0 know neither `expires` nor `full`. */
-let isUpgraded = false;
 /** Only then may a hold be rejected with `holds_limit`. */
 let isGroupFull = false;
 let isPaused = false;
@@ -115,7 +113,7 @@ class Till {
   /** Returns whether the group had room for it. */
   async hold(held) {
     const of = this.key(held.from);
-    const hold = isUpgraded ? { expires: false } : { seconds: 86_400 };
+    const hold = { expires: false };
     const { outcome } = await this.send('pay', of, { transfers: [transfer(held)], hold });
     if (outcome !== 'committed') return false;
     books.get(held.from).held += held.cents;
@@ -131,7 +129,7 @@ class Till {
     const { at } = await (isReleased ? this.send('release', this.key(from), { of }) : this.send('capture', this.key(from), { of, amounts }));
     books.get(from).held -= cents;
     post(taken, at);
-    const again = isUpgraded ? { of, full: true } : { of, amounts };
+    const again = { of, full: true };
     if (!isReleased) await this.send('capture', this.key(from), again, 'pending_already_posted');
   }
 
@@ -215,10 +213,6 @@ const commands = {
       [site, isCutOff] = [new AbortController(), false];
     }
     await commands.serve(2);
-  },
-
-  async upgrade() {
-    isUpgraded = true;
   },
 
   /** `full` or `roomy`. */

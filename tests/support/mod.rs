@@ -203,19 +203,20 @@ impl Rig {
         Rig::launch(name, scratch, cluster)
     }
 
-    /// The cluster that another program founds with `up --detach`. That program also runs the commands.
-    pub(crate) fn up_as(program: &Path, name: &str, text: &str) -> Rig {
+    /// The cluster that `up --detach` creates.
+    pub(crate) fn up(name: &str, text: &str) -> Rig {
         let scratch = Scratch::new(name);
         scratch.file("cluster.toml", text);
         let detached = Detached(scratch.0.clone());
-        let output = command_as(program, &scratch.0, &["up", "--detach", "--timeout", "60s"]).output().unwrap();
+        let output = command(&scratch.0, &["up", "--detach", "--timeout", "60s"]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         let data = scratch.0.join("data");
         let settings = Settings::load(Some(&data.join("cluster.toml"))).expect("a valid configuration");
         let cluster = LocalCluster::attach(settings, data).expect("a cluster");
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let client = runtime.block_on(connect(&cluster, 0, Some(PATIENCE)));
-        let (rng, program) = (Rng::new(seed(name)), program.into());
+        let rng = Rng::new(seed(name));
+        let program = BINARY.into();
         Rig { client, cluster, _detached: Some(detached), runtime, rng, scratch, program, processes: BTreeMap::new() }
     }
 
@@ -409,7 +410,6 @@ impl Rig {
     }
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let arguments = if self.program == Path::new(BINARY) { arguments } else { ungrouped(arguments) };
         let mut command = command_as(&self.program, &self.scratch.0, &["--config"]);
         command.arg(self.cluster.data().join("cluster.toml")).args(arguments).stdin(Stdio::null());
         command
@@ -485,17 +485,4 @@ async fn connect(local: &LocalCluster, first: usize, deadline: Option<Duration>)
     endpoints.rotate_left(first);
     let options = Options { endpoints, ..local.client_options(deadline) };
     Client::connect(options).await.unwrap()
-}
-
-/// The arguments for the program of an earlier release, in which these subcommands were top-level commands.
-fn ungrouped<'a>(arguments: &'a [&'a str]) -> &'a [&'a str] {
-    match arguments {
-        ["cluster" | "kv", ..]
-        | ["access", "cert" | "token" | "whoami", ..]
-        | ["backup", "restore" | "recover", ..]
-        | ["group", "member", ..]
-        | ["ledger", "trial-balance" | "export", ..]
-        | ["node", "start" | "stop" | "fail" | "ping", ..] => &arguments[1..],
-        _ => arguments,
-    }
 }

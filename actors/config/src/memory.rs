@@ -12,7 +12,6 @@ use std::path::Path;
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::command::Capacity;
-use drachma_protocol::message::memory::Capacities;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::time::Span;
 
@@ -68,40 +67,21 @@ impl MemorySettings {
     }
 
     /// The limits of each of `groups` groups. A default fills half of the group's share, since few groups are full of everything.
-    pub fn capacities(self, groups: u64) -> Capacities {
-        let set = |defaults: Capacity| Capacity {
-            accounts: self.accounts.unwrap_or(defaults.accounts),
-            key_bytes: self.key_bytes.unwrap_or(defaults.key_bytes),
-            key_change_bytes: self.key_change_bytes.unwrap_or(defaults.key_change_bytes),
-            holds: self.holds.unwrap_or(defaults.holds),
+    pub fn capacity(self, groups: u64) -> Capacity {
+        let half = self.state(groups) / 2;
+        let most = Capacity::default();
+        Capacity {
+            accounts: self.accounts.unwrap_or(most.accounts.min(half / ACCOUNT_BYTES)),
+            key_bytes: self.key_bytes.unwrap_or(most.key_bytes.min(half)),
+            key_change_bytes: self.key_change_bytes.unwrap_or(most.key_change_bytes.min(half / 2)),
+            holds: self.holds.unwrap_or((half / HOLD_BYTES).max(1)),
             key_change_seconds: self.key_change_seconds.unwrap_or(0),
-        };
-        let (half, most) = (self.state(groups) / 2, Capacity::default());
-        let derived = Capacity {
-            accounts: most.accounts.min(half / ACCOUNT_BYTES),
-            key_bytes: most.key_bytes.min(half),
-            key_change_bytes: most.key_change_bytes.min(half / 2),
-            holds: (half / HOLD_BYTES).max(1),
-            ..most
-        };
-        Capacities { first: set(most), later: set(derived) }
+        }
     }
 
     /// `key_change_seconds`, if it is set.
     pub fn retention(self) -> Option<Span> {
-        self.capacities(1).later.retention()
-    }
-
-    /// The limits that reject requests, and that the budget lowers at format level 2, by name.
-    pub fn derived(self, groups: u64) -> Vec<(String, u64)> {
-        let Capacities { first, later } = self.capacities(groups);
-        let all = [
-            ("accounts", first.accounts, later.accounts),
-            ("key_bytes", first.key_bytes, later.key_bytes),
-            ("holds", first.holds, later.holds),
-        ];
-        let lowered = all.into_iter().filter(|(_, first, later)| first != later);
-        lowered.map(|(name, _, limit)| (name.to_owned(), limit)).collect()
+        self.capacity(1).retention()
     }
 
     /// A warning if the limits that the configuration sets allow more than the share of one of `groups` groups.
@@ -194,15 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn defaults_follow_from_the_budget_at_level_2_and_settings_win() {
-        let Capacities { first, later } = budget(1_000).capacities(2);
-        assert_eq!(first, Capacity::default());
-        assert_eq!((later.accounts, later.key_bytes, later.holds), (393_778, 91_750_400, 183_500));
-        let large = budget(64 << 10).capacities(1).later;
+    fn defaults_follow_from_the_budget_and_settings_win() {
+        let small = budget(1_000).capacity(2);
+        assert_eq!((small.accounts, small.key_bytes, small.holds), (393_778, 91_750_400, 183_500));
+        let large = budget(64 << 10).capacity(1);
         assert_eq!(Capacity { holds: 0, ..large }, Capacity::default());
         let set = MemorySettings { accounts: Some(2_000_000), holds: Some(5), ..budget(1_000) };
-        assert_eq!(set.derived(2), [("key_bytes".to_owned(), 91_750_400)]);
-        assert_eq!([1, 2].map(|level| set.capacities(2).at(level).holds), [0, 5]);
+        assert_eq!(set.capacity(2), Capacity { accounts: 2_000_000, holds: 5, ..small });
         assert!(set.warning(1).unwrap().starts_with("[limits] allow 444 MiB for each group, but its share"));
         assert_eq!((budget(64).warning(64), MemorySettings { accounts: Some(9), ..set }.warning(1)), (None, None));
     }

@@ -56,7 +56,7 @@ pub fn difference(was: &str, is: &str) -> String {
 }
 
 /// A complete `cluster.toml` of the effective settings, with these read-only members. Nodes store it, and must still read it after
-/// going back to an earlier version: so a key that is added after 0.2.0 is only written if it differs from its default.
+/// going back to an earlier version: so a new key is only written if it differs from its default.
 pub(super) fn to_toml(settings: &Settings, read_only: &[(GroupId, NodeId)]) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
@@ -156,7 +156,6 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
     let (segment, between) = (settings.storage.segment_bytes, settings.storage.snapshot_every_bytes);
     writeln!(out, "\n[storage]\nfsync = \"{fsync}\"\nsegment_bytes = {segment}")?;
     writeln!(out, "snapshot_every_bytes = {between}")?;
-    // Version 0.2.0 refuses the key.
     if settings.storage.scrub_every != units::span(crate::check::SCRUB_EVERY) {
         writeln!(out, "scrub_every = \"{}\"", units::show_span(settings.storage.scrub_every))?;
     }

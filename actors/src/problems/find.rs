@@ -109,14 +109,14 @@ pub(super) fn all(
     of_node(vitals, &mut found);
     of_placement(node, map, vitals, views, &mut found);
     let silent = GroupView::default();
-    let capacities = vitals.settings.capacities(sharing_groups(map, Some(node)));
+    let capacity = vitals.settings.capacity(sharing_groups(map, Some(node)));
     for fact in map.open_groups().filter(|fact| fact.nodes().any(|member| member == node)) {
         found.group = Some(fact.group);
         let view = views.get(&fact.group).unwrap_or(&silent);
         of_group(node, fact, view, &mut found);
         if let (Some(_), Some(replica)) = (&view.leader, &view.replica) {
             let may_lead = fact.is_data() && fact.voters.contains(&node) && !fact.witnesses.contains(&node);
-            let own = if may_lead { capacities.at(fact.level) } else { Capacity::ZERO };
+            let own = if may_lead { capacity } else { Capacity::ZERO };
             near_limits(replica, own).into_iter().for_each(|text| found.add(&kinds::NEAR_LIMIT, text));
         }
         of_placer(view, &mut found);

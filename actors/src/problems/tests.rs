@@ -32,7 +32,7 @@ fn names(problems: Vec<Problem>) -> String {
 
 fn memory(resident: u64, budget: u64, is_full: bool) -> drachma_protocol::message::memory::MemoryStatus {
     let (resident, budget) = (resident << 20, budget << 20);
-    drachma_protocol::message::memory::MemoryStatus { budget, resident, is_full, derived: Vec::new() }
+    drachma_protocol::message::memory::MemoryStatus { budget, resident, is_full }
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|_, _, replica| replica.foreign = true), "not_admitted");
     assert_eq!(found(|_, _, replica| replica.maybe_truncated = true), "log_tail_lost");
     assert_eq!(found(|_, _, replica| (replica.used.accounts, replica.capacity.accounts) = (8, 10)), "near_limit");
-    assert_eq!(found(|_, _, replica| replica.holds.open = 8), "", "level 1 has no limit");
+    assert_eq!(found(|_, _, replica| replica.holds.open = 8), "", "0 means no limit");
     assert_eq!(found(|_, _, replica| (replica.holds.open, replica.holds.limit) = (8, 10)), "near_limit");
     assert_eq!(found(|vitals, _, _| vitals.memory = Some(memory(799, 1_000, false))), "");
     assert_eq!(found(|vitals, _, _| vitals.memory = Some(memory(800, 1_000, false))), "memory_low");

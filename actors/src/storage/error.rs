@@ -90,6 +90,16 @@ pub enum StorageError {
         /// The node.
         node: NodeId,
     },
+    /// Version 0.3.0 or an earlier one has written it.
+    #[error(
+        "{path}: written by Drachma 0.3.0 or earlier, whose data directories this version cannot use. The data is \
+         unchanged. To keep it, start the cluster with 0.3.0 and run its `drachma upgrade finish` and `drachma \
+         backup`; then run `drachma backup restore` with this version. See docs/guides/upgrade.md"
+    )]
+    EarlierVersion {
+        /// The identity file.
+        path: PathBuf,
+    },
     /// Another version of Drachma has written it.
     #[error(
         "{path}: written by another version of Drachma, in format {found}, which this version cannot read. Start the node \

@@ -202,11 +202,6 @@ pub(super) fn rows_file(number: u64) -> String {
     format!("{number:016x}.rows")
 }
 
-/// The name that version 0.2.0 gave it when it found damage.
-pub(super) fn refused_file(number: u64) -> String {
-    format!("{number:016x}.damaged")
-}
-
 /// Whether an error of opening or reading a file means that its contents are lost. A lack of descriptors, memory or rights does not
 /// (hazard D10).
 pub(super) fn is_damage(error: &std::io::Error) -> bool {

@@ -152,7 +152,7 @@ impl LogHandle {
         self.directory.own.change_access(change).map_err(|error| fail(&error))
     }
 
-    /// Whether the node writes the files of level 2. [`save_map`](Self::save_map) may make it true, which it then stays.
+    /// Whether the node writes twins and a summary. [`save_map`](Self::save_map) may make it true, which it then stays.
     pub fn has_new_files(&self) -> bool {
         self.directory.own.has_new_files()
     }

@@ -71,30 +71,27 @@ pub(super) struct Written {
     unsynced: Mutex<Option<(File, Steps, OpenCount)>>,
     /// Its name in the last snapshot, which serves if its own name is lost.
     linked: Mutex<Option<PathBuf>>,
-    is_suspect: bool,
 }
 
 impl Written {
     fn new(layout: &Layout, path: PathBuf, number: u64) -> Written {
         let (unsynced, linked) = Default::default();
-        Written { layout: layout.clone(), path, number, unsynced, linked, is_suspect: false }
+        Written { layout: layout.clone(), path, number, unsynced, linked }
     }
 
     /// Opens a file in the `directory` of a snapshot under a separate name; returns `None` if it is missing.
     pub(super) fn open(layout: &Layout, directory: &Path, number: u64) -> Result<Option<Written>, StorageError> {
-        for (name, is_suspect) in [(files::rows_file(number), false), (files::refused_file(number), true)] {
-            let (linked, path) = (directory.join(name), new_name(layout, factory::seed()));
-            match with_directory(layout, || fs::hard_link(&linked, &path)) {
-                Ok(()) => {
-                    let mut file = Written::new(layout, path, number);
-                    (file.linked, file.is_suspect) = (Mutex::new(Some(linked)), is_suspect);
-                    return Ok(Some(file));
-                }
-                Err(error) if files::is_damage(&error) => {}
-                Err(error) => return Err(StorageError::io(&linked)(error)),
+        let linked = directory.join(files::rows_file(number));
+        let path = new_name(layout, factory::seed());
+        match with_directory(layout, || fs::hard_link(&linked, &path)) {
+            Ok(()) => {
+                let mut file = Written::new(layout, path, number);
+                file.linked = Mutex::new(Some(linked));
+                Ok(Some(file))
             }
+            Err(error) if files::is_damage(&error) => Ok(None),
+            Err(error) => Err(StorageError::io(&linked)(error)),
         }
-        Ok(None)
     }
 
     /// Uses the file by its name.
@@ -209,10 +206,6 @@ impl RowFile for Written {
 
     fn number(&self) -> u64 {
         self.number
-    }
-
-    fn is_suspect(&self) -> bool {
-        self.is_suspect
     }
 }
 

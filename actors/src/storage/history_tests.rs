@@ -13,7 +13,7 @@ use drachma_protocol::model::{Grant, Outcome, Transfer};
 use drachma_protocol::time::{Date, LogTime, Span};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::files::{Layout, refused_file, rows_file};
+use super::files::{Layout, rows_file};
 use super::map_tests::make_unreadable;
 use super::snapshot_files::SnapshotFiles;
 use super::snapshot_tests::genesis;
@@ -237,23 +237,6 @@ fn damaged_missing_and_unreadable_files_become_holes_and_are_linked_as_they_are(
             log.snapshot(G1, &mut ledger);
         }
     }
-}
-
-#[test]
-fn a_file_that_an_earlier_version_has_set_aside_is_opened_and_reported() {
-    let directory = Directory::formatted();
-    let (log, ledger) = with_snapshot(&directory);
-    let (number, linked) = (ledger.files().layout()[0].1.number, directory.0.join("snapshots/g1-1.history"));
-    drop(ledger);
-    log.handle.crash();
-    fs::rename(linked.join(rows_file(number)), linked.join(refused_file(number))).unwrap();
-    let mut log = Log::start(directory.open().unwrap());
-    let mut ledger = load(&directory).unwrap();
-    check(&ledger);
-    assert_eq!(ledger.files().holes().len(), 1);
-    log.snapshot(G1, &mut ledger);
-    assert_eq!(directory.files("snapshots/g1-1.history").iter().filter(|name| name.ends_with(".rows")).count(), LINKED);
-    assert!(!linked.join(refused_file(number)).exists());
 }
 
 #[test]

@@ -50,7 +50,9 @@ pub(super) struct Stored {
 
 /// How the identity begins in every format.
 const NAME: &str = "Drachma data directory, format ";
-const TITLE: &str = "Drachma data directory, format 6. Do not edit: the checksum covers every line.";
+const TITLE: &str = "Drachma data directory, format 7. Do not edit: the checksum covers every line.";
+/// The last format of versions up to 0.3.0, whose data only a backup can bring over.
+const LAST_EARLIER_FORMAT: u16 = 6;
 
 /// The format of an identity that another version has written.
 fn other_format(content: &[u8]) -> Option<u16> {
@@ -87,6 +89,7 @@ impl Stored {
         match fs::read(&path) {
             Ok(content) => match (Stored::decode(&content), other_format(&content)) {
                 (Ok(stored), _) => Ok(Some(stored)),
+                (Err(_), Some(..=LAST_EARLIER_FORMAT)) => Err(StorageError::EarlierVersion { path }),
                 (Err(_), Some(found)) => Err(StorageError::OtherFormat { path, found }),
                 (Err(what), None) => Err(StorageError::BadIdentity { path, what }),
             },

@@ -1,7 +1,7 @@
-//! The cluster map file, which has a twin from level 2 on.
+//! The cluster map file, which has a twin once the cluster has begun.
 //!
 //! A node deletes replicas because of its map, so only the twin can stand in for a missing or damaged file. The file's version also
-//! records that the directory has the files of level 2, and keeps version 0.2.0 from starting on it.
+//! records that the directory has twins and a summary.
 
 use std::path::Path;
 

@@ -95,7 +95,7 @@ pub(super) fn make_unreadable(path: &Path) {
 }
 
 #[test]
-fn at_level_1_nothing_stands_in_for_a_missing_or_damaged_map() {
+fn in_a_new_directory_nothing_stands_in_for_a_missing_or_damaged_map() {
     let directory = Directory::formatted();
     let path = directory.0.join("map");
     assert!(matches!(cluster_map(&directory.0, CLUSTER, NodeId(2)), Err(StorageError::BadMap { .. })));

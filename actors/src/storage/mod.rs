@@ -5,12 +5,12 @@
 //! | `identity` | the directory's owner, and what never changes in its cluster; written last when it is formatted, and never again |
 //! | `map` | the node's [cluster map](drachma_protocol::placement::cluster), replaced before the node acts on a change |
 //! | `access` | the cluster's [access list](drachma_protocol::placement::access), if it has one, and the node's direct revocations |
-//! | `twins/` | from level 2 on, second copies of `identity`, `map`, `access` and the snapshots |
+//! | `twins/` | second copies of `identity`, `map`, `access` and the snapshots |
 //! | `cluster.toml` | only on a node that joined without a configuration: the one that it took from its cluster |
 //! | `lock` | held by the process that uses the directory |
 //! | `boot` | only under a relaxed fsync policy: the boot id of the machine with possibly unsynced writes |
 //! | `log/00000001.log`, ... | the segments of the log, see [`drachma_protocol::wal`] |
-//! | `summary` | from level 2 on, the state of the log about a second ago, see [`drachma_protocol::wal::summary`] |
+//! | `summary` | the state of the log about a second ago, see [`drachma_protocol::wal::summary`] |
 //! | `promises/g1`, ... | the second copy of each group's promise, see [`drachma_protocol::wal::promise`] |
 //! | `snapshots/g1-42.snapshot`, ... | a group's state after 42 entries, see [`drachma_protocol::ledger::snapshot::file`] |
 //! | `snapshots/g1.unfinished`, `log/unfinished` | an incomplete snapshot and segment; useless after a crash |

@@ -52,7 +52,7 @@ pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
     let stored = identify(&layout, cluster, node)?;
     let lock = lock(&layout)?;
     super::refuse_collected(data)?;
-    let (own, repaired) = OwnFiles::open(&layout, stored.clone(), config.known_level)?;
+    let (own, repaired) = OwnFiles::open(&layout, stored.clone())?;
     for path in repaired {
         damage.note_found(&path);
         damage.note_repaired(&path);

@@ -1,4 +1,4 @@
-//! Keeps the files that only this node has, `identity`, `map` and `access`, and knows whether the directory has the files of level 2.
+//! Keeps the files that only this node has, `identity`, `map` and `access`, and knows whether the directory has twins and a summary.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -50,17 +50,12 @@ pub(super) struct OwnFiles {
     map: Mutex<ClusterMap>,
     /// The same for the access list; `None` while there is no such file.
     access: Mutex<Option<StoredAccess>>,
-    known_level: u8,
     has_new_files: AtomicBool,
 }
 
 impl OwnFiles {
     /// Reads the map, and rewrites bad copies of all files. Also returns their paths.
-    pub(super) fn open(
-        layout: &Layout,
-        identity: Stored,
-        known_level: u8,
-    ) -> Result<(OwnFiles, Vec<PathBuf>), StorageError> {
+    pub(super) fn open(layout: &Layout, identity: Stored) -> Result<(OwnFiles, Vec<PathBuf>), StorageError> {
         let (owner, node) = (identity.owner, identity.owner.node);
         let map_file::Found { contents: (.., map), has_twin, copies } = map_file::repair(layout, owner)?;
         if map.node(node).is_none() {
@@ -76,15 +71,9 @@ impl OwnFiles {
         let (access, bad) = AccessFile::new(layout, owner.cluster).open(map.access.is_some())?;
         repaired.extend(bad);
         let (layout, has_new_files) = (layout.clone(), AtomicBool::new(has_twin));
-        let own = OwnFiles {
-            layout,
-            identity,
-            map: Mutex::new(map.clone()),
-            access: Mutex::new(access),
-            known_level,
-            has_new_files,
-        };
-        if !has_twin && needs_new_files(&map, node, known_level) {
+        let own =
+            OwnFiles { layout, identity, map: Mutex::new(map.clone()), access: Mutex::new(access), has_new_files };
+        if !has_twin && needs_new_files(&map) {
             own.save_map(&map)?;
         }
         Ok((own, repaired))
@@ -95,16 +84,16 @@ impl OwnFiles {
         self.map.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether the node writes the files of level 2. Once true, it stays so, also after a restart.
+    /// Whether the node writes twins and a summary. Once true, it stays so, also after a restart.
     pub(super) fn has_new_files(&self) -> bool {
         self.has_new_files.load(Ordering::Acquire)
     }
 
-    /// Replaces the map durably. That may begin the files of level 2.
+    /// Replaces the map durably. That may begin twins and a summary.
     pub(super) fn save_map(&self, map: &ClusterMap) -> Result<(), StorageError> {
         let mut last = self.map.lock().unwrap_or_else(PoisonError::into_inner);
         let owner = self.identity.owner;
-        let begins = !self.has_new_files() && needs_new_files(map, owner.node, self.known_level);
+        let begins = !self.has_new_files() && needs_new_files(map);
         if begins {
             // First, so that its absence is damage whenever the map has a twin.
             self.identity.repair(&self.layout)?;

@@ -23,7 +23,7 @@ impl LogReader {
     /// Reads and checks the whole log. It takes no lock; if a node writes meanwhile, its log may look damaged.
     ///
     /// # Errors
-    /// If the directory is not a node's, or its log is above `known_level`, or damaged before level 2.
+    /// If the directory is not a node's, or its log is above `known_level`, or damaged before it had a summary.
     pub fn open(data: &Path, known_level: u8) -> Result<LogReader, StorageError> {
         let layout = Layout::new(data);
         let stored = Stored::read(&layout)?.ok_or_else(|| StorageError::NoDataDirectory { path: data.to_owned() })?;

@@ -31,7 +31,7 @@ pub(super) enum Work {
     Inventory(Sender<Inventory>),
     /// Repair a file.
     Report(DamagedFile),
-    /// Check whether the node writes the files of level 2 now.
+    /// Check whether the node writes twins and a summary now.
     MapSaved,
     /// Take a step of erasure, and note the age of the log.
     Erase {

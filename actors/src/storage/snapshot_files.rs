@@ -1,4 +1,4 @@
-//! Snapshot files, one per snapshot, and from level 2 on its [twin](drachma_protocol::ledger::snapshot::twins).
+//! Snapshot files, one per snapshot, and its [twin](drachma_protocol::ledger::snapshot::twins).
 //!
 //! A snapshot has another name until it is complete and durable. Opening the directory removes incomplete ones left by
 //! a crash.
@@ -77,10 +77,10 @@ impl SnapshotFiles {
 impl SnapshotDevice for SnapshotFiles {
     type Error = StorageError;
 
-    fn begin_snapshot(&mut self, group: GroupId, has_twin: bool) -> Result<(), StorageError> {
+    fn begin_snapshot(&mut self, group: GroupId) -> Result<(), StorageError> {
         self.tidy(None)?;
         let mut files = Vec::new();
-        for side in Side::BOTH.into_iter().take(1 + usize::from(has_twin)) {
+        for side in Side::BOTH {
             self.layout.make_directory(&self.layout.snapshots_side(side))?;
             let path = self.layout.unfinished_snapshot(group, side);
             let open = private::options().write(true).create(true).truncate(true).open(&path);

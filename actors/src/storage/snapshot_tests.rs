@@ -40,7 +40,7 @@ fn entry(slot: u64) -> Vec<u8> {
         members: None,
         capacity: drachma_protocol::message::command::Capacity::default(),
     });
-    to_vec(&Entry { format: 1, time: LogTime(slot), date: Date(slot), content })
+    to_vec(&Entry { format: FORMAT, time: LogTime(slot), date: Date(slot), content })
 }
 
 /// The state of G1 after this many entries.
@@ -187,7 +187,7 @@ fn what_a_crash_leaves_of_a_snapshot_is_removed() {
     // An incomplete snapshot, a complete one that is not recorded, and unrelated files.
     let mut files = SnapshotFiles::new(Layout::new(&directory.0));
     let mut snapshot = SnapshotWriter::new(CLUSTER, G1, ledger(10, 15).snapshot());
-    files.begin_snapshot(G1, false).unwrap();
+    files.begin_snapshot(G1).unwrap();
     files.append_snapshot(G1, &snapshot.next_piece().unwrap()).unwrap();
     fs::copy(directory.snapshot(10), directory.snapshot(12)).unwrap();
     fs::write(directory.0.join("snapshots/g1-007.snapshot"), "").unwrap();
@@ -273,7 +273,7 @@ fn a_damaged_or_missing_snapshot_is_refused_with_file_and_offset() {
     assert!(matches!(&error, StorageError::SnapshotDamaged { offset: 0, .. }), "{error}");
 }
 
-/// A state of level 2 after one entry, whose snapshot has several chunks. Each log time gives other bytes.
+/// A state after one entry, whose snapshot has several chunks. Each log time gives other bytes.
 fn raised(time: u64) -> Ledger {
     let members = Some(vec![Member { replica: ReplicaId(1), node: NodeId(1), incarnation: Incarnation(2) }]);
     let content = Content::LeaderStart(LeaderStart { ballot: ballot(1), members, capacity: Default::default() });

@@ -289,7 +289,7 @@ impl SnapshotThread {
             self.files.link(current.group, current.slot, &*file)?
         } else if let Some(piece) = current.writer.next_piece() {
             self.files.append_snapshot(current.group, &piece)?;
-            let bytes = current.writer.copies() * piece.len() as u64;
+            let bytes = SnapshotWriter::COPIES * piece.len() as u64;
             current.bytes += bytes;
             bytes
         } else {

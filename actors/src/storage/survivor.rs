@@ -56,7 +56,7 @@ impl Survivor {
     ///
     /// # Errors
     /// If it is not a data directory or is in use, has no intact identity or map, or is above `known_level`; if its log is
-    /// damaged and has the format of level 1.
+    /// damaged and has no summary yet.
     pub fn open(data: &Path, known_level: u8) -> Result<Survivor, StorageError> {
         let (layout, path) = (Layout::new(data), data.to_owned());
         let identity = super::identity(data)?.ok_or_else(|| StorageError::Stranger { path: path.clone() })?;

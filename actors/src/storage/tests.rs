@@ -249,9 +249,9 @@ fn a_directory_of_another_version_is_refused_with_what_to_do() {
     let directory = Directory::formatted();
     let path = directory.0.join("identity");
     let text = fs::read_to_string(&path).unwrap();
-    fs::write(&path, text.replacen("format 6.", "format 7.", 1)).unwrap();
+    fs::write(&path, text.replacen("format 7.", "format 8.", 1)).unwrap();
     let error = directory.refusal();
-    assert!(matches!(error, StorageError::OtherFormat { found: 7, .. }), "{error}");
+    assert!(matches!(error, StorageError::OtherFormat { found: 8, .. }), "{error}");
     assert!(error.to_string().contains("drachma up --fresh"), "{error}");
 
     // A damaged file must not get the advice to delete the data.
@@ -620,7 +620,7 @@ fn the_summary_follows_an_idle_log_and_stands_in_for_all_its_segments() {
 }
 
 #[test]
-fn a_replica_that_may_have_lost_a_promise_is_moved_aside_at_level_2() {
+fn a_replica_that_may_have_lost_a_promise_is_moved_aside() {
     let (directory, log) = second_format();
     log.handle.close();
     fs::remove_file(directory.0.join("promises/g1")).unwrap();

@@ -339,8 +339,6 @@ impl Client {
             return self.cut_off();
         }
         let version = self.place.outbox.version();
-        let older = (version < frame::SECOND).then(|| response.in_first_version()).flatten();
-        let response = older.as_ref().unwrap_or(response);
         let encode = |out: &mut Vec<u8>| frame::encode(out, version, Kind::Response, correlation, response);
         // An entry of the log may be a little larger than the request in it.
         let limit =

@@ -52,13 +52,15 @@ impl Identity {
     pub(crate) fn judge(&self, hello: &Hello) -> Result<(Admitted, Welcome), Goodbye> {
         let version = common_version(hello.lowest, hello.highest).ok_or_else(|| {
             let (low, high) = (VERSIONS.start(), VERSIONS.end());
-            goodbye(Refusal::Version, format!("this node supports protocol versions {low} to {high}"))
+            let advice =
+                if hello.highest < *low { "upgrade the caller" } else { "use a program of the node's version" };
+            goodbye(Refusal::Version, format!("this node supports protocol versions {low} to {high}; {advice}"))
         })?;
         if hello.cluster.is_some_and(|cluster| cluster != self.cluster) {
             return Err(goodbye(Refusal::Cluster, format!("this node belongs to cluster {}", self.cluster)));
         }
         let admitted = match hello.caller {
-            Caller::Client | Caller::Operator => Admitted::Client,
+            Caller::Client | Caller::Operator | Caller::Init => Admitted::Client,
             Caller::Peer => Admitted::Peer(self.judge_peer(hello)?),
         };
         Ok((admitted, Welcome { version, cluster: self.cluster, node: self.node }))
@@ -141,8 +143,7 @@ mod tests {
     fn peers_and_clients_are_welcome() {
         let (admitted, welcome) = identity().judge(&peer()).unwrap();
         assert_eq!(admitted, Admitted::Peer(NodeId(2)));
-        assert_eq!(welcome, Welcome { version: 2, cluster: ClusterId(7), node: NodeId(1) });
-        assert_eq!(identity().judge(&Hello { highest: 1, ..peer() }).unwrap().1.version, 1, "a node of 0.2.0");
+        assert_eq!(welcome, Welcome { version: 3, cluster: ClusterId(7), node: NodeId(1) });
         for caller in [Caller::Client, Caller::Operator] {
             let hello = Hello { caller, cluster: None, node: None, directory: None, process: None, ..peer() };
             assert_eq!(identity().judge(&hello).unwrap().0, Admitted::Client);
@@ -152,7 +153,10 @@ mod tests {
     #[test]
     fn a_wrong_caller_is_refused_with_the_reason() {
         let cases = [
-            (Hello { lowest: 3, highest: 9, ..peer() }, Refusal::Version),
+            // A node and a client of 0.3.0.
+            (Hello { lowest: 1, highest: 2, ..peer() }, Refusal::Version),
+            (Hello { lowest: 1, highest: 2, caller: Caller::Client, ..peer() }, Refusal::Version),
+            (Hello { lowest: 4, highest: 9, ..peer() }, Refusal::Version),
             (Hello { lowest: 0, highest: 0, ..peer() }, Refusal::Version),
             (Hello { lowest: 9, highest: 1, ..peer() }, Refusal::Version),
             (Hello { cluster: Some(ClusterId(8)), ..peer() }, Refusal::Cluster),

@@ -163,12 +163,11 @@ impl Links {
         self.group_budget.saturating_mul(self.groups.get())
     }
 
-    /// Appends a message to the outbox of its node. Drops it if that node's version of the protocol lacks it.
+    /// Appends a message to the outbox of its node.
     pub(crate) fn send(&self, from: Address, to: Address, message: &Message) {
         let peers = self.peers.borrow();
         let Some(peer) = peers.get(&to.node).filter(|peer| peer.outbox.is_attached()) else {
-            if !self.keep_early(to.node, message.since(), |out, version| peer::encode(out, version, from, to, message))
-            {
+            if !self.keep_early(to.node, |out, version| peer::encode(out, version, from, to, message)) {
                 self.counters.link_down_dropped.bump();
             }
             return;
@@ -178,9 +177,6 @@ impl Links {
             return self.counters.link_full_dropped.bump();
         }
         let version = peer.outbox.version();
-        if version < message.since() {
-            return;
-        }
         match &self.injector {
             None => self.append(peer, from, to, message),
             Some(injector) => {
@@ -241,7 +237,7 @@ impl Links {
         for node in nodes {
             match self.peers.borrow().get(node).filter(|peer| peer.outbox.is_attached()) {
                 Some(peer) => self.put(*node, peer, |out| encode(out, peer.outbox.version())),
-                None => _ = self.keep_early(*node, frame::FIRST, &encode),
+                None => _ = self.keep_early(*node, &encode),
             }
         }
     }
@@ -260,14 +256,14 @@ impl Links {
     }
 
     /// Keeps a frame for a node without a link, and has one opened. Returns false if the link is down instead, or too much waits.
-    fn keep_early(&self, node: NodeId, since: u8, encode: impl Fn(&mut Vec<u8>, u8)) -> bool {
+    fn keep_early(&self, node: NodeId, encode: impl Fn(&mut Vec<u8>, u8)) -> bool {
         let mut early = self.early.borrow_mut();
         if !self.peers.borrow().contains_key(&node) {
             early.entry(node).or_default();
             self.demand.notify_one();
         }
         let Some(waiting) = early.get_mut(&node).filter(|waiting| waiting.bytes < self.budget()) else { return false };
-        for version in since..=frame::NEWEST {
+        for version in frame::VERSIONS {
             let mut frame = Vec::new();
             encode(&mut frame, version);
             waiting.bytes += frame.len();
@@ -512,7 +508,7 @@ impl Link {
         let mut greeted = greet(tokio::io::split(stream), &hello, LIMIT_HELLO).await?;
         self.identity.judge_welcome(self.node, &greeted.welcome).map_err(LinkError::Wrong)?;
         let mut out = Vec::new();
-        frame::encode(&mut out, greeted.welcome.version, Kind::Cluster, 0, &*map.for_version(greeted.welcome.version));
+        frame::encode(&mut out, greeted.welcome.version, Kind::Cluster, 0, map);
         greeted.writer.write_all(&out).await?;
         Ok(greeted.writer.shutdown().await?)
     }

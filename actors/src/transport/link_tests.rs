@@ -124,7 +124,7 @@ fn frames_for_a_peer_that_does_not_read_are_dropped_beyond_the_budget() {
         frame::NEWEST,
         Kind::Welcome,
         0,
-        &Welcome { version: 1, cluster: CLUSTER, node: NodeId(2) },
+        &Welcome { version: frame::NEWEST, cluster: CLUSTER, node: NodeId(2) },
     );
     deaf.write_all(&out).unwrap();
     node.await_count("links_made", 1);
@@ -149,7 +149,7 @@ fn a_link_is_opened_for_the_first_frame_and_closed_when_it_is_idle() {
     let node = TestNode::start_with(map, config(1, &nodes), limits, generous());
     let accept = || {
         let (mut stream, mut out) = (peer.accept().unwrap().0, Vec::new());
-        let welcome = Welcome { version: 1, cluster: CLUSTER, node: NodeId(2) };
+        let welcome = Welcome { version: frame::NEWEST, cluster: CLUSTER, node: NodeId(2) };
         frame::encode(&mut out, frame::NEWEST, Kind::Welcome, 0, &welcome);
         stream.write_all(&out).unwrap();
         stream
@@ -180,7 +180,7 @@ fn a_link_to_the_wrong_node_stays_down() {
         frame::NEWEST,
         Kind::Welcome,
         0,
-        &Welcome { version: 1, cluster: CLUSTER, node: NodeId(3) },
+        &Welcome { version: frame::NEWEST, cluster: CLUSTER, node: NodeId(3) },
     );
     wrong.write_all(&out).unwrap();
     assert_eq!(next(&seen), Seen::Link(2, false));

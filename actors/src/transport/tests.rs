@@ -246,7 +246,7 @@ fn a_frame_of_another_version_than_agreed_is_malformed() {
     let node = TestNode::parrot(NodeLimits::default());
     let mut client = node.client();
     let mut out = command_frame(100 * KIB);
-    out[10] = frame::FIRST;
+    out[10] = frame::NEWEST - 1;
     let checksum = {
         // A frame that is valid except for its version.
         let mut other = Vec::new();
@@ -274,7 +274,7 @@ fn other_clusters_other_versions_and_non_members_are_refused() {
     let cases = [
         (Hello { cluster: Some(ClusterId(1)), ..client_hello() }, Refusal::Cluster),
         (Hello { cluster: Some(ClusterId(1)), ..peer_hello(2) }, Refusal::Cluster),
-        (Hello { lowest: 3, highest: 4, ..client_hello() }, Refusal::Version),
+        (Hello { lowest: 4, highest: 5, ..client_hello() }, Refusal::Version),
         (peer_hello(3), Refusal::Stranger),
         (peer_hello(1), Refusal::Stranger),
         (Hello { directory: Some(directory(1)), ..peer_hello(2) }, Refusal::Stranger),

@@ -337,7 +337,6 @@ mod tests {
     use super::*;
     use crate::options::Cli;
 
-    /// Version 0.2.0 prints such lines.
     fn output_with(restore: &str) -> String {
         format!(
             "catching up: 9 changes in 3.0 s, 3/s; CPU of the nodes 1.0 s, of this process 1.0 s\nbackup: 4.0 s, 1 MiB\n\

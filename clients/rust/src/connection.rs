@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use drachma_framing::{FrameCodec, ReadError};
 use drachma_types::ids::GroupId;
-use drachma_types::message::client::{Call, PingCall, PingDone, Request, Response, TransactionItem, Why};
+use drachma_types::message::client::{Call, PingCall, PingDone, Request, Response, TransactionItem};
 use drachma_types::message::hello::{Goodbye, Refusal};
 use drachma_types::wire::frame::{self, Kind, LIMIT_CLIENT};
 use futures_util::StreamExt;
@@ -76,7 +76,7 @@ impl From<ReadError> for ConnectionError {
             ReadError::Goodbye(Goodbye { refusal: Refusal::Stranger, text }) => ConnectionError::Identity(text),
             ReadError::Io(_) | ReadError::Closed => ConnectionError::Unreachable(text),
             ReadError::Goodbye(Goodbye {
-                refusal: Refusal::Stopping | Refusal::Overloaded | Refusal::Unreachable,
+                refusal: Refusal::Stopping | Refusal::Overloaded | Refusal::Unreachable | Refusal::Waiting,
                 ..
             }) => ConnectionError::Unreachable(text),
             _ => ConnectionError::Protocol(text),
@@ -173,18 +173,13 @@ impl Connection {
         }
         let (start, correlation) = (flight.outbox.len(), flight.next);
         let sent = Instant::now();
-        if request.call.since() > self.version {
-            // An older node would not understand the call, and close the connection.
-            let _ = sender.send((Response::refused(Why::Level), None));
-        } else {
-            frame::encode(&mut flight.outbox, self.version, Kind::Request, correlation, request);
-            if flight.outbox.len() - start > LIMIT_CLIENT {
-                flight.outbox.truncate(start);
-                return Err(SendError::TooLarge);
-            }
-            flight.waiting.insert(correlation, sender);
-            flight.unheard_since.get_or_insert(sent);
+        frame::encode(&mut flight.outbox, self.version, Kind::Request, correlation, request);
+        if flight.outbox.len() - start > LIMIT_CLIENT {
+            flight.outbox.truncate(start);
+            return Err(SendError::TooLarge);
         }
+        flight.waiting.insert(correlation, sender);
+        flight.unheard_since.get_or_insert(sent);
         flight.next += 1;
         let heard = flight.heard;
         drop(flight);

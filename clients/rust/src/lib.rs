@@ -337,9 +337,6 @@ pub struct TransactionAnswer {
     pub decision: Option<drachma_types::model::Decision>,
     /// How often the request was put on a connection.
     pub attempts: u32,
-    /// Whether the cluster lacks the transaction's [format level](Transaction::level). Then this call had no effect, although the
-    /// status is `Unknown`.
-    pub is_too_early: bool,
 }
 
 /// The answer to a read.

@@ -34,9 +34,6 @@ pub enum ReportFailure {
     /// Repeating the request would not help.
     #[error(transparent)]
     Report(#[from] ReportError),
-    /// All replicas of this group run version 0.2.0.
-    #[error("the nodes of {0} are too old for reports and sorted lists; upgrade them")]
-    TooOld(GroupId),
 }
 
 impl Client {
@@ -148,7 +145,8 @@ async fn any_replica(
     let mut backoff = Backoff::of_requests();
     loop {
         let nodes = in_turn(inner, group, last);
-        let (mut old, mut lacks_memory, mut may_catch_up) = (0, false, false);
+        let mut lacks_memory = false;
+        let mut may_catch_up = false;
         for node in &nodes {
             match one_replica(inner, (group, *node), call, until).await {
                 Some(Response::Report(ReportAnswer::NoMemory(_))) => lacks_memory = true,
@@ -156,7 +154,6 @@ async fn any_replica(
                     Why::Moved => return Ok(None),
                     Why::Denied => return Err(ReportFailure::Status(Status::Denied)),
                     Why::Malformed => return Err(ReportError::Protocol.into()),
-                    Why::Level => old += 1,
                     _ => may_catch_up = true,
                 },
                 Some(answer) => return Ok(Some((answer, Some(*node)))),
@@ -165,9 +162,6 @@ async fn any_replica(
         }
         if lacks_memory && !may_catch_up {
             return Ok(Some((Response::Report(ReportAnswer::NoMemory(Nothing {})), None)));
-        }
-        if old > 0 && old == nodes.len() {
-            return Err(ReportFailure::TooOld(group));
         }
         if has_passed(until) {
             return Err(ReportFailure::Status(request::status(&inner.router, [&group])));

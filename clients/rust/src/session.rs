@@ -308,14 +308,8 @@ impl Session {
                     match result {
                         TransferResult::Done(outcome) => {
                             self.saw(group, done.slot, shards.iter().copied());
-                            let told = TransactionAnswer {
-                                status: outcome.into(),
-                                replayed,
-                                replies,
-                                decision,
-                                attempts: 0,
-                                is_too_early: false,
-                            };
+                            let told =
+                                TransactionAnswer { status: outcome.into(), replayed, replies, decision, attempts: 0 };
                             return Some((told, done.level_met || level != Level::All));
                         }
                         TransferResult::Moved => return None,

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use drachma_types::format::FIRST;
 use drachma_types::ids::{AccountId, GroupId, TransferId};
 use drachma_types::message::client::{
     Call, Found, QueryCall, QueryDone, Response, TransactionDone, TransactionItem, Why,
@@ -109,10 +108,9 @@ pub(crate) async fn transact(
     }
     let body = Bytes::from(to_vec(transaction));
     let mut sent = Sent::default();
-    // A malformed one would invalidate the whole command, and so would one of a format level that the cluster lacks.
+    // A malformed one would invalidate the whole command.
     if body.len() <= SMALL
         && transaction.fault().is_none()
-        && transaction.level() == FIRST
         && let Some((lane, Routed { seen, accounts })) = lane_of(inner, transaction)
     {
         match together(inner, (lane, seen), Small(body.clone(), accounts), deadline).await {
@@ -170,7 +168,7 @@ async fn alone(
             Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body: body.clone() })
         };
         let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(&route.routed);
-        let ended = settle(&mut retries, group, &call, transaction.level()).await;
+        let ended = settle(&mut retries, group, &call).await;
         attempts += retries.attempts();
         let Some(ended) = ended else {
             is_first &= retries.has_no_attempt();
@@ -178,7 +176,7 @@ async fn alone(
             continue;
         };
         let copies = retries.take_copies();
-        let claims_no_effect = ended.is_too_early || (ended.status == Status::Denied && is_of_books(transaction));
+        let claims_no_effect = ended.status == Status::Denied && is_of_books(transaction);
         if claims_no_effect && !(is_first && copies.have_no_effect().await) {
             return TransactionAnswer { attempts, ..TransactionAnswer::without(Status::Unknown) };
         }
@@ -206,7 +204,6 @@ async fn settle(
     retries: &mut RetryLoop<'_>,
     group: GroupId,
     call: &(impl Fn(drachma_types::time::Span) -> Call + Sync),
-    level: u8,
 ) -> Option<TransactionAnswer> {
     let mut unavailable = false;
     loop {
@@ -234,9 +231,6 @@ async fn settle(
             },
             AttemptResult::Answer(_) => wrong_answer(retries, group),
             AttemptResult::Refused(Why::Moved) => return None,
-            AttemptResult::Refused(Why::Malformed) if level > FIRST => {
-                return Some(TransactionAnswer { is_too_early: true, ..TransactionAnswer::without(Status::Unknown) });
-            }
             AttemptResult::Refused(Why::Malformed) => {
                 tracing::error!(%group, "a node rejected a transaction as malformed");
                 return Some(TransactionAnswer::without(Status::Unknown));
@@ -253,11 +247,11 @@ async fn settle(
 impl TransactionAnswer {
     fn of(outcome: Outcome, done: TransactionDone) -> TransactionAnswer {
         let TransactionDone { replayed, replies, decision, .. } = done;
-        TransactionAnswer { status: outcome.into(), replayed, replies, decision, attempts: 0, is_too_early: false }
+        TransactionAnswer { status: outcome.into(), replayed, replies, decision, attempts: 0 }
     }
 
     pub(crate) fn without(status: Status) -> TransactionAnswer {
-        TransactionAnswer { status, replayed: false, replies: None, decision: None, attempts: 0, is_too_early: false }
+        TransactionAnswer { status, replayed: false, replies: None, decision: None, attempts: 0 }
     }
 
     fn unsent(reason: Reason) -> TransactionAnswer {
@@ -383,16 +377,8 @@ pub(crate) async fn list(
     }
 }
 
-/// The error of [`settled`] if a node of the group is too old for a list.
-const TOO_OLD: Status = Status::Rejected(Reason::NoHistory);
-
 async fn list_in(inner: &Inner, at: (GroupId, &Routed), list: List, deadline: Option<Instant>) -> Result<Listed, Miss> {
-    let of = list.of;
-    let found = match settled(inner, at, &[Operation::List(list)], deadline).await {
-        // Version 0.2.0 only runs at format level 1, which has none of the rows of a later list.
-        Err(Miss::Over(TOO_OLD)) => return Ok(Listed { rows: of.no_rows(), next: None, by: Vec::new() }),
-        found => found?.pop(),
-    };
+    let found = settled(inner, at, &[Operation::List(list)], deadline).await?.pop();
     match found.map(|found| found.reply) {
         Some(Reply::Listed(listed)) => Ok(listed),
         Some(Reply::Done(_)) => Err(Status::Rejected(Reason::NoSuchAccount).into()),
@@ -420,7 +406,6 @@ pub(crate) async fn settled(
             }
             AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
             AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(retries.last())),
-            AttemptResult::Refused(Why::Level) if matches!(reads, [Operation::List(_)]) => return Err(TOO_OLD.into()),
             AttemptResult::Refused(Why::Malformed)
                 if matches!(reads, [Operation::List(List { from: Some(_), .. })]) =>
             {

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Builds the drivers of one version of the clients, for the upgrade in tests/cluster/releases/upgrade/.
+# Builds the drivers of the clients, for the upgrade in tests/cluster/releases/upgrade/.
 #
 #   build.sh DIRECTORY
 #
-# DIRECTORY has a copy of that version's clients/, and gets the programs `python`, `typescript` and `go`. One whose tools are missing is
+# DIRECTORY has a copy of clients/, and gets the programs `python`, `typescript` and `go`. One whose tools are missing is
 # left out, and the test reports that.
 set -euo pipefail
 cd "$1"

@@ -60,8 +60,6 @@ enum Phase {
     Slots(SlotScan),
     /// The accounts of the sweeps.
     Swept,
-    /// The accounts of the conditions on held amounts, because the cluster is at format level 1.
-    Held,
     /// The result of this transaction.
     Sent(Box<(Transaction, Note)>),
     /// The record of its own name. Without one, it ends with this refusal, or else tries again.
@@ -112,9 +110,6 @@ impl<'a> Payer<'a> {
             Stage::Planned(_, Phase::Bound(_, account)) => Question::Accounts(vec![*account]),
             Stage::Planned(attempt, Phase::Slots(scan)) => Question::Outcomes(scan.ids(&attempt.facts.slots)),
             Stage::Planned(attempt, Phase::Swept) => Question::Accounts(attempt.plan.sweeps().collect()),
-            Stage::Planned(attempt, Phase::Held) => {
-                Question::Accounts(attempt.plan.held_bounds().map(|it| it.1).collect())
-            }
             Stage::Planned(_, Phase::Sent(sent)) => Question::Transact(&sent.0),
             Stage::Planned(_, Phase::Rival(_)) => Question::Rival(&self.call.name),
             Stage::Planned(_, Phase::Pause) | Stage::Ended => Question::Pause,
@@ -180,9 +175,10 @@ impl Call<'_> {
 
     fn plan(&self, original: Option<&Stored>) -> Result<Stage, Error> {
         let plan = Plan::new(&self.name, &self.payment, &self.ledgers, original)?;
-        let bounds_pending_debits = plan.held_bounds().next().is_some();
-        let attempt =
-            Box::new(Attempt { facts: Facts { bounds_pending_debits, guards_sweeps: true, ..plan.facts() }, plan });
+        let attempt = Box::new(Attempt {
+            facts: Facts { bounds_pending_debits: true, guards_sweeps: true, ..plan.facts() },
+            plan,
+        });
         let phase = match dates::refusal(&self.payment, original, self.now) {
             None => attempt.check_bounds(self, 0)?,
             // A retry must get its outcome: the first attempt may have had another clock, or an older version.
@@ -231,17 +227,6 @@ impl Attempt {
                 self.facts.swept = found;
                 // The state may have been another when the name got its outcome, so a refusal needs a free name.
                 self.send().unwrap_or_else(|refusal| Phase::Rival(Some(refusal)))
-            }
-            (Phase::Sent(..), Ok(Answer::TooEarly)) if self.plan.has_updates() => {
-                let detail = "updates of accounts and forced transfers need format level 2; an operator enables it with \
-                              `drachma cluster upgrade finish`";
-                Phase::Rival(Some(Error::refused(Code::Invalid, detail)))
-            }
-            (Phase::Sent(..), Ok(Answer::TooEarly)) if self.facts.bounds_pending_debits => Phase::Held,
-            (Phase::Held, Ok(Answer::Accounts(found))) if found.len() == self.plan.held_bounds().count() => {
-                self.facts.bounds_pending_debits = false;
-                let sent = self.plan.check_held_bounds(&found).and_then(|()| self.send());
-                sent.unwrap_or_else(|refusal| Phase::Rival(Some(refusal)))
             }
             (Phase::Sent(sent), Ok(Answer::Transacted { status, replayed, decision })) => {
                 let (transaction, note) = *sent;

@@ -51,8 +51,6 @@ pub enum PeriodAnswer {
     Sums(Summed),
     /// The result of the transaction.
     Transacted(Status),
-    /// The transaction had no effect, because the cluster lacks its format level.
-    TooEarly,
 }
 
 /// The next question of a [`PeriodMachine`], or its result.
@@ -104,8 +102,8 @@ pub struct Closer {
 /// A fence cannot be undone, so the stages before it look for everything that would make a later one fail.
 #[derive(Clone, Copy, Debug)]
 enum Stage {
-    /// Asks the group of the definition for format level 2, in a way that nodes of version 0.2.0 understand.
-    Level,
+    /// Checks that the ledger is defined, and that the user may send its transactions.
+    Ledger,
     /// Asks all groups whether they would take a fence from this user.
     Probe,
     Definition,
@@ -122,7 +120,7 @@ enum Stage {
 impl Closer {
     /// A closing in a cluster with this many shards. `today` is the driver's date, and `id` must be new.
     pub fn new(shards: usize, ledger: u32, before: Date, today: Date, id: TransferId) -> Closer {
-        Closer { shards, fence: Fence { ledger, before }, today, id, stage: Stage::Level }
+        Closer { shards, fence: Fence { ledger, before }, today, id, stage: Stage::Ledger }
     }
 
     fn enter(&mut self, stage: Stage) -> PeriodStep<bool> {
@@ -130,7 +128,7 @@ impl Closer {
         let Fence { ledger, before } = self.fence;
         let reach = |moment| PeriodQuestion::Leaders(CutQuestion::Reach(moment));
         Continue(match stage {
-            Stage::Level => {
+            Stage::Ledger => {
                 PeriodQuestion::Transact(Transaction::of_ledger(TransferId(!self.id.0), ledger, Vec::new()))
             }
             Stage::Probe => PeriodQuestion::Leaders(CutQuestion::Fence(Fence { ledger, before: Date(0) })),
@@ -161,7 +159,6 @@ impl Closer {
         for answer in answers {
             match answer {
                 CutAnswer::Now(now) => nows.push(now),
-                CutAnswer::Unfenced(Unfenced::Level) => return too_early(),
                 CutAnswer::Unfenced(Unfenced::Full) => {
                     return refused(Code::Invalid, format!("at most {LEDGERS_LIMIT} ledgers can have closed periods"));
                 }
@@ -175,16 +172,9 @@ impl Closer {
             Stage::Fence => planted!(Bug::RecordedUndrained => Stage::Record, else Stage::Drain(cut)),
             Stage::Drain(_) => Stage::Advance(cut),
             Stage::Advance(_) => Stage::Record,
-            Stage::Level | Stage::Definition | Stage::Record => return Break(Err(UNKNOWN)),
+            Stage::Ledger | Stage::Definition | Stage::Record => return Break(Err(UNKNOWN)),
         })
     }
-}
-
-fn too_early() -> PeriodStep<bool> {
-    refused(
-        Code::Invalid,
-        "closing a period needs format level 2; an operator enables it with `drachma cluster upgrade finish`",
-    )
 }
 
 fn already_closed() -> PeriodStep<bool> {
@@ -195,16 +185,15 @@ impl PeriodMachine for Closer {
     type Output = bool;
 
     fn begin(&mut self) -> PeriodStep<bool> {
-        self.enter(Stage::Level)
+        self.enter(Stage::Ledger)
     }
 
     fn on_answer(&mut self, answer: PeriodAnswer) -> PeriodStep<bool> {
         match (self.stage, answer) {
             (stage, PeriodAnswer::Remapped) => self.enter(stage),
             (_, PeriodAnswer::Leaders(answers)) => self.on_leaders(answers),
-            (_, PeriodAnswer::TooEarly) => too_early(),
             (Stage::Definition, PeriodAnswer::Account(definition)) => self.on_definition(closed_before(definition)),
-            (Stage::Level, PeriodAnswer::Transacted(Status::Committed)) => self.enter(Stage::Probe),
+            (Stage::Ledger, PeriodAnswer::Transacted(Status::Committed)) => self.enter(Stage::Probe),
             (Stage::Record, PeriodAnswer::Transacted(Status::Committed)) => Break(Ok(true)),
             (_, PeriodAnswer::Transacted(Status::Rejected(Reason::PeriodClosed))) => already_closed(),
             (_, PeriodAnswer::Transacted(Status::Rejected(Reason::NoSuchAccount))) => {

@@ -20,7 +20,7 @@ use crate::error::{Code, Error};
 use crate::note::{Fields, NOT_HELD, Note, Party, Step, parts, seconds, sha256};
 use crate::request::{
     Action, Amounts, Bound, Check, Hold, LEGS_LIMIT, METADATA_ENTRIES_LIMIT, METADATA_LIMIT, Measure, Payment,
-    Quantity, REFERENCE_LIMIT, Rule, Write,
+    Quantity, REFERENCE_LIMIT, Write,
 };
 use crate::slots::{REVERSALS_LIMIT, Slots};
 use crate::stored::Stored;
@@ -37,10 +37,10 @@ pub(crate) struct Facts {
     pub(crate) round: u32,
     /// The slot of its holds: 0 at first, and a random one after each such attempt.
     pub(crate) slot: u32,
-    /// Whether conditions on held amounts are sent as conditions on pending debits, which need format level 2. The digest
+    /// Whether conditions on held amounts are sent as conditions on pending debits. The digest
     /// always has the older form.
     pub(crate) bounds_pending_debits: bool,
-    /// Whether each sweep has a condition on the amount that it has read. The vectors of 0.2.0 lack it.
+    /// Whether each sweep has a condition on the amount that it has read. Payments in old backups lack it.
     pub(crate) guards_sweeps: bool,
 }
 
@@ -288,7 +288,7 @@ impl Plan {
             &payment.effective_at,
         ];
         let mut bytes = Vec::with_capacity(128);
-        // Updates count only if there are any, so that the digests of 0.2.0 stay the same (hazard R24).
+        // Updates count only if there are any, so that stored digests stay the same (hazard R24).
         let updates = self.has_updates().then_some(&self.updates);
         encode_array_len(&mut bytes, 1 + rest.len() + usize::from(updates.is_some()));
         encode_array_len(&mut bytes, self.note.own().len());
@@ -301,7 +301,7 @@ impl Plan {
         sha256(&bytes)
     }
 
-    /// Whether it updates an account or forces a transfer, which needs format level 2.
+    /// Whether it updates an account or forces a transfer.
     pub(crate) fn has_updates(&self) -> bool {
         !self.updates.is_empty()
     }
@@ -309,21 +309,6 @@ impl Plan {
     /// The accounts whose available amounts it needs.
     pub(crate) fn sweeps(&self) -> impl Iterator<Item = AccountId> {
         self.sweeps.iter().map(|index| self.note.steps[*index].from.id)
-    }
-
-    /// The index and the account of each condition on a held amount.
-    pub(crate) fn held_bounds(&self) -> impl Iterator<Item = (usize, AccountId)> {
-        self.conditions.iter().enumerate().filter_map(|(index, it)| Some((index, it.on_pending_debits()?.0)))
-    }
-
-    /// Refuses a condition of [`Plan::held_bounds`] that format level 1 would apply to the holds *for* its account. (An account
-    /// that is always zero has no holds in either direction.)
-    pub(crate) fn check_held_bounds(&self, accounts: &[Option<Account>]) -> Result<(), Error> {
-        let is_mirrored = |account: &Account| Rule::of(account.flags) == Rule::NeverPositive;
-        let detail = "a condition on the held amount of an account without a credit balance needs format level 2; \
-                      an operator enables it with `drachma cluster upgrade finish`";
-        let found = self.held_bounds().zip(accounts).find(|(_, account)| account.as_ref().is_some_and(is_mirrored));
-        found.map_or(Ok(()), |((index, _), _)| Err(invalid(format_args!("/conditions/{index}/of"), detail)))
     }
 
     /// The facts before anything is read.
@@ -345,7 +330,6 @@ impl Plan {
         } else {
             let moves = note.operations(&self.name).into_iter().map(|(_, operation)| operation);
             let creations = self.creations.iter().copied().map(Operation::Create);
-            // Clients of 0.2.0 get records without updates. With these last, the index of a blamed operation means the same to them.
             let rest = self.writes.iter().chain(&self.updates).cloned();
             transaction.operations = creations.chain(moves).chain(rest).collect();
             let exact = |it: &Condition| it.on_pending_debits().filter(|_| facts.bounds_pending_debits);

@@ -33,7 +33,7 @@ pub enum Question<'a> {
     Holds(Vec<TxnId>),
     /// Read the [`title`](crate::title) of each of these transactions that has one.
     Titles(Vec<TxnId>),
-    /// Send a transaction. Report a denial or [`Answer::TooEarly`] as `Unknown` if an earlier copy went unanswered (hazard H26).
+    /// Send a transaction. Report a denial as `Unknown` if an earlier copy went unanswered (hazard H26).
     Transact(&'a Transaction),
     /// Back off, because another transaction has won a race.
     Pause,
@@ -63,8 +63,6 @@ pub enum Answer {
         /// The decision, if it has an outcome.
         decision: Option<Decision>,
     },
-    /// The transaction had no effect, because the cluster lacks its format level.
-    TooEarly,
     /// The pause is over. With a random number, so that no other client can foresee the next ids of a hold.
     Paused(u32),
 }

@@ -359,7 +359,7 @@ pub enum Measure {
     Balance,
     /// The balance after the account's holds.
     Available,
-    /// The amount that holds from the account have reserved. With [`Rule::NeverPositive`], this needs format level 2.
+    /// The amount that holds from the account have reserved.
     Held,
 }
 
@@ -419,7 +419,7 @@ pub struct Payment {
     pub transfers: Vec<Leg>,
     /// Accounts to create first, unless they exist with the same content.
     pub create: Vec<Create>,
-    /// Changes to accounts. They need format level 2.
+    /// Changes to accounts.
     pub update: Vec<AccountUpdate>,
     /// Reserves `transfers` instead of posting them.
     pub hold: Option<Hold>,

@@ -12,7 +12,6 @@ use drachma_types::time::Date;
 
 use crate::amount::{Amount, Sum};
 use crate::cursor::Cursor;
-use crate::error::{Code, Error};
 use crate::request::{AccountRef, AccountUpdate, Create, Hold, LedgerRef, Rule};
 
 /// A ledger. It never changes once it is defined.
@@ -453,14 +452,7 @@ pub struct TrialBalance {
 
 impl TrialBalance {
     /// Raw sums, in the scale of their ledger.
-    ///
-    /// # Errors
-    /// [`Code::Invalid`] if a sum exceeds 128 bits, and a node of version 0.2.0 has computed it.
-    pub fn of(ledger: Ledger, found: &cut::TrialBalance) -> Result<TrialBalance, Error> {
-        if found.overflowed {
-            let why = format!("the sums of {ledger} exceed 128 bits, and a node is too old for that: upgrade it");
-            return Err(Error::refused(Code::Invalid, why));
-        }
+    pub fn of(ledger: Ledger, found: &cut::TrialBalance) -> TrialBalance {
         let sum = |units| Sum { units, scale: ledger.scale, is_negative: false };
         let sums = |it: &cut::CodeTotals| Sums {
             accounts: it.accounts,
@@ -469,7 +461,7 @@ impl TrialBalance {
             balance: Sum { is_negative: it.credits < it.debits, ..sum(it.credits.abs_diff(it.debits)) },
         };
         let (codes, total) = (found.codes.iter().map(|it| (it.code, sums(it))).collect(), sums(&found.total()));
-        Ok(TrialBalance { ledger, codes, total })
+        TrialBalance { ledger, codes, total }
     }
 }
 

@@ -207,7 +207,6 @@ impl Words {
             Command::Forget(forget) => {
                 forget.ended.iter().for_each(|(txn, _)| self.add(txn.id, format!("forget {txn}")));
             }
-            Command::Capacity(capacity) => self.part(format!("limit of {} holds", capacity.holds)),
             Command::Fence(fence) => self.part(format!("fence ledger {} before {}", fence.ledger, fence.before.0)),
             Command::Advance(to) => self.part(format!("advance to {}", to.0)),
             Command::Read(read) => self.part(format!("read account {}", read.account)),

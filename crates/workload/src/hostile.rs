@@ -83,7 +83,7 @@ pub fn accounts() -> [(NewAccount, AccountName); RULES.len()] {
     })
 }
 
-/// Why no ledger from level 2 on may commit these operations of `txn`, if there is a reason. It shares no code with the ledger's check.
+/// Why only a ledger at the test level may commit these operations of `txn`, if there is a reason. It shares no code with the ledger's check.
 pub fn excess(txn: TxnId, operations: &[Operation]) -> Option<&'static str> {
     let posts = |it: &Operation| matches!(it, Operation::Transfer(_) | Operation::Post(_)) && it.named().is_none();
     let is_derived = |id| operations.iter().enumerate().any(|(index, it)| posts(it) && txn.posting(index) == id);

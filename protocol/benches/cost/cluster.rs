@@ -77,7 +77,7 @@ impl Cluster {
                     leader_timeout: Span::from_millis(300),
                     restart_wait: Span(0),
                     promise: Ballot::default(),
-                    capacity: Capacity::default().into(),
+                    capacity: Capacity::default(),
                     seed,
                     known_level: FORMAT,
                     first_level: FORMAT,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Situation;
 use super::period::{Period, Slice};
-use crate::format::FIRST;
+use crate::format::OLDEST;
 use crate::ids::{Ballot, GroupId, NodeId};
 use crate::message::load::{DiskUse, GroupReport, NodeReport, PAIRS_LIMIT, ShardSize};
 use crate::placement::cluster::{GROUPS_PER_NODE_LIMIT, GroupFact, GroupStage};
@@ -57,7 +57,7 @@ impl NodeState {
             up: Span(0),
             disk: None,
             is_disk_failing: false,
-            known_level: FIRST,
+            known_level: OLDEST,
             was_replaced: None,
         }
     }
@@ -133,7 +133,7 @@ impl Observer {
             (None, _) => report.uptime,
         };
         (state.heard, state.reported, state.disk) = (now, Some(now), report.disk);
-        (state.known_level, state.is_disk_failing) = (report.known_level.max(FIRST), report.is_disk_failing);
+        (state.known_level, state.is_disk_failing) = (report.known_level, report.is_disk_failing);
         for report in report.groups.iter().take(GROUPS_PER_NODE_LIMIT + 1) {
             let may_lead = |fact: &&GroupFact| {
                 fact.stage == GroupStage::Open && fact.voters.contains(&from) && !fact.witnesses.contains(&from)

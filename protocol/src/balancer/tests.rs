@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::format::{FIRST, FORMAT};
+use crate::format::{FORMAT, NEXT};
 use crate::ids::{AccountId, Ballot, ReplicaId, Term};
 use crate::message::load::{DiskUse, GroupLoad, GroupReport, NodeReport, PAIRS_LIMIT, ShardSize};
 use crate::placement::cluster::GroupFact;
@@ -46,7 +46,7 @@ struct Cluster {
     /// Used GiB of 100; a shard has 1 GiB.
     disks: BTreeMap<NodeId, u64>,
     spares: Vec<NodeId>,
-    /// Nodes that run 0.2.0, whose reports have no level.
+    /// Nodes that do not know the test level.
     old: Vec<NodeId>,
     failing: Vec<NodeId>,
     maintenance: Vec<NodeId>,
@@ -180,7 +180,7 @@ impl Cluster {
             uptime: Span((self.seconds - self.started.get(&node).unwrap_or(&0)) * SECOND),
             disk: Some(DiskUse { free: (100 - used) * GIB, total: 100 * GIB }),
             groups: led.into_iter().map(|group| self.group_report(group)).collect(),
-            known_level: if self.old.contains(&node) { 0 } else { FORMAT },
+            known_level: if self.old.contains(&node) { FORMAT } else { NEXT },
             is_disk_failing: self.failing.contains(&node),
         }
     }
@@ -506,9 +506,9 @@ fn a_spare_must_know_the_format_level_of_its_groups() {
         (cluster.down, cluster.old) = (ids([6]), old);
         (cluster.run(11 * MINUTE), cluster)
     };
-    assert_eq!(repair(FIRST, ids([10, 11])).0, replace(6, 11));
-    assert_eq!(repair(FORMAT, ids([11])).0, replace(6, 10));
-    let (actions, mut cluster) = repair(FORMAT, ids([10, 11]));
+    assert_eq!(repair(FORMAT, ids([10, 11])).0, replace(6, 11));
+    assert_eq!(repair(NEXT, ids([11])).0, replace(6, 10));
+    let (actions, mut cluster) = repair(NEXT, ids([10, 11]));
     assert_eq!((actions, cluster.dead()), (vec![], vec![(6, "spare n11 runs a version that is too old for g0")]));
     cluster.old.clear();
     assert_eq!(cluster.run(MINUTE), replace(6, 11));

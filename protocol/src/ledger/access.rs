@@ -13,12 +13,11 @@
 //! - **A name that says its home is also one of that account's ids**: only posters of the account's ledger may send or cancel it.
 //!   Reading its outcome needs no ledger, or a home elsewhere could hide a payment from the readers of its ledger. Prefixes protect it.
 //! - **The names in other ledgers are secret.** A named account of such a ledger, or the definition of its name, is not denied, but
-//!   looks missing. Where a missing account is denied, both are. Entries do this from format level 2 on.
-//! - **A reserved key belongs to its ledger**, whose readers read it, and whose managers write it. Entries do this from format level 2 on.
+//!   looks missing. Where a missing account is denied, both are.
+//! - **A reserved key belongs to its ledger**, whose readers read it, and whose managers write it.
 //! - **`max_amount` bounds each transfer, hold and capture**, because totals grow by gross amounts, which need no funds. A transaction
 //!   may have many: each leaves its row in the history, so they fill an account no faster than single transfers. Releases always pass.
 
-use crate::format::SECOND;
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::admission::locks::Lock;
 use crate::ledger::shards::accounts::Lookup;
@@ -94,37 +93,25 @@ fn raw_home(name: &TxnName) -> Option<AccountId> {
 }
 
 /// A user's rights in the current state.
+///
+/// Whatever passes must look accounts up as they are [`seen`] by the user.
 #[derive(Clone, Copy)]
 pub(super) struct Access<'a> {
     state: &'a LedgerState,
     grant: &'a Grant,
     /// Whether other groups check their own accounts.
     is_part: bool,
-    /// The grant again, if the rules of format level 2 apply: named accounts are hidden instead of denied.
-    viewer: Option<&'a Grant>,
-}
-
-/// The user from whom the present entry hides the named accounts of other ledgers. Whatever passes [`Access`] must look accounts
-/// up as they are [`seen`] by it.
-#[inline]
-pub(super) fn viewer<'a>(state: &LedgerState, grant: &'a Grant) -> Option<&'a Grant> {
-    (state.clock.level() >= SECOND).then_some(grant)
 }
 
 impl<'a> Access<'a> {
     /// For an operation within this group.
     pub(super) fn whole(state: &'a LedgerState, grant: &'a Grant) -> Access<'a> {
-        Access { state, grant, is_part: false, viewer: viewer(state, grant) }
+        Access { state, grant, is_part: false }
     }
 
     /// For this group's part of an operation across groups.
     pub(super) fn part(state: &'a LedgerState, grant: &'a Grant) -> Access<'a> {
-        Access { state, grant, is_part: true, viewer: viewer(state, grant) }
-    }
-
-    /// For a read outside the log, which hides names at every level.
-    pub(super) fn reading(self) -> Access<'a> {
-        Access { viewer: Some(self.grant), ..self }
+        Access { state, grant, is_part: true }
     }
 
     /// Checks a transfer whose debit and credit accounts are looked up already.
@@ -174,7 +161,7 @@ impl<'a> Access<'a> {
         };
         let LedgerState { shards, admission, .. } = self.state;
         let hold = post.named().txn;
-        if !matches!(seen(shards, self.viewer, hold.first, shards.lookup(hold.first)), Lookup::Local(_)) {
+        if !matches!(seen(shards, Some(self.grant), hold.first, shards.lookup(hold.first)), Lookup::Local(_)) {
             return Ok(());
         }
         match shards.scope(None).pending(post.named()) {
@@ -252,7 +239,7 @@ impl<'a> Access<'a> {
 
     /// Checks an account that only has a history if it exists. If it has a name, a missing one is denied like a hidden one.
     fn existing(self, role: UserRole, account: AccountId) -> Result<(), Barred> {
-        if self.viewer.is_some() && account.is_from_name() { self.ids(role, account) } else { Ok(()) }
+        if account.is_from_name() { self.ids(role, account) } else { Ok(()) }
     }
 
     /// Whether the user may see the record of an id.
@@ -270,8 +257,7 @@ impl<'a> Access<'a> {
             Subject::Account(_) if self.grant.has_in_all_ledgers(role) => Ok(()),
             Subject::Account(account) => self.account(role, account, self.state.shards.lookup(account)),
             Subject::Key(key) => {
-                let has = if self.viewer.is_some() { Grant::has_for_key } else { Grant::has_for_part };
-                planted!(Bug::KeysUnbounded => Ok(()), else require(has(self.grant, role, key)))
+                planted!(Bug::KeysUnbounded => Ok(()), else require(self.grant.has_for_key(role, key)))
             }
             Subject::Name(name) if role == Reader => require(self.grant.may_see(name)),
             Subject::Name(name) => require(self.grant.may_decide(name)),
@@ -286,13 +272,13 @@ impl<'a> Access<'a> {
             );
         }
         self.account(role, account, found)?;
-        let found = seen(&self.state.shards, self.viewer, account, found);
+        let found = seen(&self.state.shards, Some(self.grant), account, found);
         require(matches!(found, Lookup::Local(_) | Lookup::Remote) || self.grant.has_in_all_ledgers(role))
     }
 
     fn account(self, role: UserRole, account: AccountId, found: Lookup) -> Result<(), Barred> {
         require(self.grant.has(role))?;
-        match seen(&self.state.shards, self.viewer, account, found) {
+        match seen(&self.state.shards, Some(self.grant), account, found) {
             _ if self.grant.has_in_all_ledgers(role) => Ok(()),
             Lookup::Local(place) => require(self.grant.has_in_ledger(role, self.state.shards.row(place).ledger)),
             Lookup::NotFound if self.state.is_being_created(account) => Err(Barred::Undecided),

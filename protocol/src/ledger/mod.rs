@@ -305,7 +305,7 @@ impl Ledger {
 
     fn look(&self, operations: &[Operation], by: &Grant, asked: Option<Date>) -> QueryState {
         assert!(self.entry.is_none(), "a state is read between two entries");
-        if planted!(Bug::ReadUnchecked => false, else Access::part(self, by).reading().denies_any(operations)) {
+        if planted!(Bug::ReadUnchecked => false, else Access::part(self, by).denies_any(operations)) {
             return QueryState::Denied;
         }
         self.state.view().look(operations, by, asked)

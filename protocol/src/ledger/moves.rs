@@ -60,7 +60,7 @@ pub(crate) struct Arrival {
     /// Its size when it was offered. Further offers must leave room for it.
     pub(crate) size: Capacity,
     pub(crate) copy: ShardCopy,
-    /// When the copy was begun; 0 at format level 1.
+    /// When the copy was begun.
     pub(crate) begun: Date,
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::format::FIRST;
+use crate::format::{NEXT, OLDEST};
 use crate::ids::{Ballot, Epoch, Slot, TxnId};
 use crate::ledger::admission::Admission;
 use crate::ledger::commit::CommitRecords;
@@ -45,18 +45,18 @@ pub(super) struct Clock {
 impl Clock {
     /// The group's format level. Everything in which levels differ asks here, and never which build runs (hazard G48).
     pub(super) fn level(&self) -> u8 {
-        self.members.as_ref().map_or(FIRST, |members| members.level)
+        self.members.as_ref().map_or(OLDEST, |members| members.level)
+    }
+
+    /// Whether the group has the [test level](NEXT).
+    pub(super) fn has_test_level(&self) -> bool {
+        self.level() == NEXT
     }
 
     /// Adds the clocks to a digest, with the other numbers that are in no table.
     pub(super) fn digest(&self, arrivals: u64, capacity: Capacity, epoch: Epoch, sum: &mut DigestSum) {
         let Clock { applied, time, date, last, leader, lineage, members, ages } = self;
         sum.row(b'g', &[applied, time, date, last, ages, &arrivals, leader, lineage, members, &capacity, &epoch]);
-    }
-
-    /// The date from which the age of stored replies and of copies counts; 0 at level 1, which records none.
-    pub(super) fn retention_date(&self) -> Date {
-        if self.level() > FIRST { self.date } else { Date(0) }
     }
 
     /// The moment that [`Clock::fresh`] would return. It never goes back.

@@ -309,11 +309,6 @@ impl AttributeIndex {
         runs.filter(|run| run.overlap(dates, dated)).filter_map(|run| run.timestamps.newest_below(until)).collect()
     }
 
-    /// The start of the last run that may have a row with the date 0.
-    pub(crate) fn last_undated(&self) -> Option<u64> {
-        self.dates.iter().rposition(|run| run.posted.0 == Date(0)).map(|run| (run * self.run) as u64)
-    }
-
     /// The positions of the rows that may have an attribute, in the run that starts at `first`, in order.
     pub(crate) fn positions_with(&self, first: u64, of: &impl Hash, ledgers: Option<&[u32]>) -> Vec<u64> {
         let rows = self.rows_with(first as usize / self.run, &entries(self.hash(of), ledgers));

@@ -75,11 +75,6 @@ pub trait RowFile: Send + Sync {
         Err(std::io::ErrorKind::Unsupported.into())
     }
 
-    /// Whether an earlier process has found damage in it.
-    fn is_suspect(&self) -> bool {
-        false
-    }
-
     /// Replaces the content under all names of the file. Only a planted bug does that (hazard D4).
     #[doc(hidden)]
     fn overwrite(&self, _bytes: &[u8]) {}
@@ -281,9 +276,6 @@ impl Pages {
         let (size, index) = (file.size(), index?);
         let (ends, is_packed, leads) = from_stored(&index[INDEX_HEAD..]).ok()?;
         let pages = Pages::new(file, ends, size, is_packed);
-        if pages.file.is_suspect() {
-            pages.note_damage();
-        }
         Some((pages, leads))
     }
 

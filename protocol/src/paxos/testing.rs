@@ -575,7 +575,7 @@ fn boot(node: NodeId, all: &[NodeId], disk: &mut Disk, snapshot_every: u64) -> (
         leader_timeout: Span::from_millis(250),
         restart_wait: LeaderConfig::restart_wait(Span::from_millis(250)),
         promise,
-        capacity: Capacity::default().into(),
+        capacity: Capacity::default(),
         known_level,
         first_level: FORMAT,
         seed,

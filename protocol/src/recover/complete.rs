@@ -127,7 +127,7 @@ impl Draft {
                 _ => rows.push((what, repeat)),
             }
         }
-        // At level 1, a transaction may have several postings under one id (hazard B28).
+        // In rows of an old backup, a transaction may have several postings under one id (hazard B28).
         let identity = |(row, repeat): &(Changed, u32)| (rank(row), posted_within(row).copied(), *repeat);
         rows.sort_by_key(identity);
         rows.dedup_by(|other, row| {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::paths::Paths;
-use crate::format::FIRST;
 use crate::ids::{GroupId, NodeId};
 use crate::message::TxnMessage;
 use crate::message::address::Address;
@@ -91,7 +90,7 @@ impl Leaders {
 
     /// Whether all open groups are known to have a format level.
     pub(super) fn all_have(&self, level: u8) -> bool {
-        level == FIRST || self.hosts.keys().all(|group| self.levels.get(group).is_some_and(|has| *has >= level))
+        self.hosts.keys().all(|group| self.levels.get(group).is_some_and(|has| *has >= level))
     }
 
     /// Whether a group is known to be closed.

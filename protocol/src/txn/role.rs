@@ -8,7 +8,7 @@ use super::guests::Guests;
 use super::leaders::Leaders;
 use super::outbox::Outbox;
 use super::paths::Paths;
-use crate::format::FIRST;
+use crate::format::NEXT;
 use crate::ids::{AccountId, GroupId, NodeId, Origin};
 use crate::message::Message;
 use crate::message::address::{Address, RoleKind};
@@ -18,7 +18,7 @@ use crate::message::moves::Pulled;
 use crate::message::output::TxnOutput;
 use crate::message::txn::VoteKind;
 use crate::message::txn::{Redirect, Relay, TxnMessage};
-use crate::model::{Action, Grant, Rejection};
+use crate::model::{Action, Grant, Reason, Rejection};
 use crate::placement::Participants;
 use crate::placement::cluster::GroupFact;
 use crate::placement::guests::Hosts;
@@ -81,9 +81,8 @@ impl Shared {
     /// This group's own vote, as all groups can read it. Its reason becomes the outcome in each of them.
     pub(super) fn readable(&self, vote: VoteKind) -> VoteKind {
         match vote {
-            VoteKind::No(it) if !self.leaders.all_have(it.reason.level()) => {
-                let level = planted!(Bug::MessageOfOwnLevel => it.reason.level(), else FIRST);
-                VoteKind::No(Rejection { reason: it.reason.at(level), ..it })
+            VoteKind::No(rejection) if rejection == Rejection::OF_TEST_LEVEL && !self.leaders.all_have(NEXT) => {
+                planted!(Bug::MessageOfOwnLevel => vote, else VoteKind::No(Reason::HoldsLimit.into()))
             }
             vote => vote,
         }

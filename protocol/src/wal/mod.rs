@@ -47,7 +47,7 @@
 //!
 //! # The second format
 //!
-//! From level 2 on, segments have version 2, and the log has a [`summary`]. The checksums of records, and their field with the
+//! Once a node knows that its cluster has begun, segments have version 2, and the log has a [`summary`]. The checksums of records, and their field with the
 //! segment's number, then depend on the directory's id ([`segment::Seed`]). Recovery skips damage to the next intact record, also
 //! past a bad header or a missing segment. Each group takes its *floor*, which is its newest intact base in a segment or in the
 //! summary, and the unbroken records after it. Then the first matching row decides:

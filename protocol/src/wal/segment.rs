@@ -40,7 +40,7 @@ pub struct Seed {
 }
 
 impl Seed {
-    /// Version 1, the format of level 1.
+    /// Version 1, with which a new log begins.
     pub const NONE: Seed = Seed { version: 1, checksum: 0, mask: 0 };
     const VERSION: u8 = 2;
 

@@ -256,7 +256,7 @@ impl<D: Device> Store<D> {
         }
     }
 
-    /// Switches to the second format, unless the log has it. Builds of level 1 cannot read it afterwards.
+    /// Switches to the second format, unless the log has it.
     ///
     /// # Errors
     /// If the device fails.

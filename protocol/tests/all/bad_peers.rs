@@ -182,7 +182,7 @@ fn leader(promise: Ballot) -> Leader {
         leader_timeout: Span::from_millis(300),
         restart_wait: Span(0),
         promise,
-        capacity: Capacity::default().into(),
+        capacity: Capacity::default(),
         seed: 7,
         known_level: FORMAT,
         first_level: FORMAT,

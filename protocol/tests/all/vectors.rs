@@ -274,7 +274,7 @@ fn session() -> Session {
 
 fn whole<T: Encode>(name: &str, kind: Kind, correlation: u64, body: &T) -> Value {
     let mut bytes = Vec::new();
-    frame::encode(&mut bytes, frame::FIRST, kind, correlation, body);
+    frame::encode(&mut bytes, frame::NEWEST, kind, correlation, body);
     let decoded = frame::decode(&bytes).unwrap();
     let value = plain(decoded.body);
     let (hex, kind) = (hex(&bytes), format!("{kind:?}"));
@@ -542,8 +542,8 @@ fn responses() -> Vec<Value> {
 fn frames() -> Vec<Value> {
     let cluster = ClusterId(0x1234_5678_9abc_def0_1234_5678_9abc_def0);
     let stranger = Hello {
-        lowest: 1,
-        highest: 1,
+        lowest: frame::NEWEST,
+        highest: frame::NEWEST,
         cluster: None,
         caller: Caller::Client,
         node: None,
@@ -556,7 +556,7 @@ fn frames() -> Vec<Value> {
     let mut vectors = vec![
         whole("a client that does not know the cluster", Kind::Hello, 0, &stranger),
         whole("a client that knows the cluster", Kind::Hello, 0, &client),
-        whole("welcome", Kind::Welcome, 0, &Welcome { version: 1, cluster, node: NodeId(1) }),
+        whole("welcome", Kind::Welcome, 0, &Welcome { version: frame::NEWEST, cluster, node: NodeId(1) }),
         whole("goodbye", Kind::Goodbye, 0, &goodbye),
         whole("a tunnel to n2", Kind::Tunnel, 0, &NodeId(2)),
     ];
@@ -629,7 +629,7 @@ fn refused() -> Vec<Value> {
     let mut good = Vec::new();
     frame::encode(
         &mut good,
-        frame::FIRST,
+        frame::NEWEST,
         Kind::Request,
         8,
         &Request { group: GroupId::NONE, call: Call::Map(MapCall::default()) },
@@ -660,7 +660,7 @@ fn document() -> String {
         ("derived", derived::vectors()),
         ("refused", refused()),
     ];
-    let mut text = format!("{{\n\"about\": {},\n\"version\": 1", json!(ABOUT));
+    let mut text = format!("{{\n\"about\": {},\n\"version\": {}", json!(ABOUT), frame::NEWEST);
     for (name, vectors) in sections {
         let lines: Vec<String> = vectors.iter().map(Value::to_string).collect();
         text.push_str(&format!(",\n\"{name}\": [\n{}\n]", lines.join(",\n")));

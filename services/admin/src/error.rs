@@ -1,6 +1,6 @@
 //! The errors of all operations.
 
-use drachma_client::{ChangesError, ClientError};
+use drachma_client::ClientError;
 use drachma_protocol::ids::{GroupId, NodeId, ShardId, Slot};
 use drachma_protocol::message::members::MembersResult;
 use drachma_protocol::message::operator::{LeaderTransferEnd, OperatorAnswer, ReplaceDiskEnd};
@@ -238,24 +238,6 @@ pub enum Error {
     /// An upgrade cannot be finished without this node.
     #[error("{0} does not respond, so it may still run the old version")]
     UpgradeNeedsNode(NodeId),
-    /// A raise would give a group a default limit that it has nearly reached.
-    #[error(
-        "{group} has {}, and by the memory of {} format level 2 would set [limits] {} to {}",
-        .near.used, .near.node, .near.setting, .near.limit
-    )]
-    UpgradeNearLimit { group: GroupId, near: crate::upgrade::NearLimit },
-    /// A key begins like those that format level 2 reserves for ledgers.
-    #[error(
-        "the key \"{}\" (in hexadecimal) begins like those that format level 2 reserves for ledgers",
-        String::from_iter(.0.as_bytes().iter().map(|byte| format!("{byte:02x}")))
-    )]
-    UpgradeReservedKey(drachma_protocol::model::Key),
-    /// The search for such keys needs a cut, and so a response from every group.
-    #[error("the search for reserved keys has timed out: a group does not respond, or a move has not ended")]
-    UpgradeKeysUnread,
-    /// That search has failed for a reason that waiting does not remove.
-    #[error("cannot search for reserved keys: {0}")]
-    UpgradeKeysUnreadable(ChangesError),
     /// A group's level cannot be raised now.
     #[error("{0} is changing its members, so its format level cannot be raised")]
     RaiseBusy(GroupId),
@@ -320,9 +302,6 @@ impl Error {
             | Error::NewerEntry { .. }
             | Error::NotUpgraded { .. }
             | Error::UpgradeNeedsNode(_)
-            | Error::UpgradeNearLimit { .. }
-            | Error::UpgradeReservedKey(_)
-            | Error::UpgradeKeysUnreadable(_)
             | Error::RaiseBusy(_)
             | Error::NoSnapshotSinceRaise { .. }
             | Error::NeedsDowntime { .. }
@@ -346,7 +325,6 @@ impl Error {
             | Error::GroupStarting(_)
             | Error::ResumeUnconfirmed { .. }
             | Error::LossUnconfirmed(_)
-            | Error::UpgradeKeysUnread
             | Error::NotBack { .. }
             | Error::LeaderNotTransferred { .. }
             | Error::LeaderNotServing { .. } => ErrorKind::Unavailable,

@@ -1,14 +1,12 @@
 //! A recovery's use of backups: it reads one as a further source, and its result is one.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use bytes::Bytes;
 use drachma_types::ids::ClusterId;
 use drachma_types::message::changes::StreamOrigin;
 use drachma_types::stream::chain::{Part, Tip};
 
 use crate::store::{Store, random};
-use crate::{Backup, Error};
+use crate::{Backup, Error, KnownUsers};
 
 /// The size at which an object is stored, in bytes.
 const OBJECT_BYTES: usize = 8 << 20;
@@ -54,14 +52,25 @@ impl Assembly {
     pub async fn add(&mut self, part: &Part) -> Result<(), Error> {
         let flawed = |flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw);
         self.tip.pass(part, self.backup.origin().layout.shards()).map_err(flawed)?;
-        if let Part::Changes(stretch) = part {
-            let level = stretch.rows.iter().map(|row| row.what.level()).max();
-            self.backup.store.level.fetch_max(level.unwrap_or_default(), Relaxed);
-        }
         let packed = part.pack().map_err(flawed)?;
         self.bytes += packed.len();
         self.packed.push(packed);
         if self.bytes >= OBJECT_BYTES { self.flush().await } else { Ok(()) }
+    }
+
+    /// Stores the users, if they have a list.
+    ///
+    /// # Errors
+    /// If the store fails, or has another writer.
+    pub async fn add_users(&mut self, users: &KnownUsers) -> Result<(), Error> {
+        if users.list.is_some() && !self.backup.append_users(users).await? {
+            return Err(self.overtaken());
+        }
+        Ok(())
+    }
+
+    fn overtaken(&self) -> Error {
+        Error::Usage(format!("another process writes to {}; stop it", self.backup.store.url))
     }
 
     /// Stores the parts that are still in memory.
@@ -71,7 +80,7 @@ impl Assembly {
     pub async fn flush(&mut self) -> Result<(), Error> {
         self.bytes = 0;
         if !self.packed.is_empty() && self.backup.append(std::mem::take(&mut self.packed), &self.tip).await?.is_none() {
-            return Err(Error::Usage(format!("another process writes to {}; stop it", self.backup.store.url)));
+            return Err(self.overtaken());
         }
         Ok(())
     }

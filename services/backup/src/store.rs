@@ -4,13 +4,11 @@ use std::io::Read;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU8;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use bytes::Bytes;
-use drachma_types::format::FIRST;
+use drachma_types::format::STREAM;
 use drachma_types::stream::chain::{self, Envelope, Flaw, LARGEST_PART, OBJECT_LIMIT, PART_LIMIT, Part};
 use drachma_types::time::Timestamp;
 use drachma_types::wire::codec::{Decode, Encode, from_slice, to_vec};
@@ -65,9 +63,6 @@ pub(crate) struct Store {
     pub(crate) activity: watch::Sender<Activity>,
     /// How long failed requests are repeated. Zero at first, so that a wrong address fails at once.
     pub(crate) patience: Duration,
-    /// The format level of new objects: the highest that was read, or that their contents need. So an older version can use the
-    /// backup for as long as possible, and levels never fall.
-    pub(crate) level: Arc<AtomicU8>,
     /// The size of the machine's memory, in bytes.
     pub(crate) memory: u64,
     objects: Arc<dyn ObjectStore>,
@@ -139,7 +134,6 @@ impl Store {
             url,
             activity: watch::Sender::default(),
             patience: Duration::ZERO,
-            level: Arc::new(FIRST.into()),
             memory: machine_memory().unwrap_or(ASSUMED_MEMORY),
             objects,
             directory,
@@ -298,20 +292,19 @@ impl Store {
 
     /// The bytes of an object with this content. Encrypted content is followed by its tag and its nonce.
     pub(crate) fn seal(&self, content: &impl Encode) -> Result<Bytes, Error> {
-        let (mut content, level) = (to_vec(content), self.level.load(Relaxed));
+        let mut content = to_vec(content);
         if let Some(key) = &self.key {
             let nonce = random::<NONCE_LEN>()?;
-            key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from([level]), &mut content)
+            key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from([STREAM]), &mut content)
                 .map_err(|_| Error::Usage("cannot encrypt the backup".to_owned()))?;
             content.extend(nonce);
         }
-        Ok(Envelope { level, is_encrypted: self.key.is_some(), content: content.into() }.seal())
+        Ok(Envelope { level: STREAM, is_encrypted: self.key.is_some(), content: content.into() }.seal())
     }
 
     /// The content of an object. The founding decides whether the key is right.
     pub(crate) fn unseal<T: Decode>(&self, number: u64, bytes: &Bytes) -> Result<T, Error> {
         let Envelope { level, is_encrypted, content } = Envelope::open(bytes).map_err(|it| self.flawed(number, it))?;
-        self.level.fetch_max(level, Relaxed);
         let refused = |text: &str| match number {
             0 => Error::Usage(format!("the backup in {} {text}", self.url)),
             _ => self.flawed(number, Flaw::Foreign),

@@ -4,7 +4,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use drachma_types::format::SECOND;
 use drachma_types::ids::{AccountId, ClusterId, TransferId, TxnId};
 use drachma_types::message::changes::{ShardKeys, StreamOrigin};
 use drachma_types::message::command::FORMAT;
@@ -13,6 +12,7 @@ use drachma_types::model::{
     Change, Changed, Decided, Decision, Key, KeyParts, Operation, Outcome, Posting, PostingKind, Record, Sides,
     Transfer, TxnName, Value,
 };
+use drachma_types::placement::access::{AccessList, AccessVersion};
 use drachma_types::placement::layout::Layout;
 use drachma_types::rng::Rng;
 use drachma_types::stream::Window;
@@ -23,7 +23,7 @@ use tempfile::TempDir;
 
 use crate::patrol::{PAGE, Patrol};
 use crate::store::Store;
-use crate::{Backup, Error};
+use crate::{Backup, Error, KnownUsers};
 
 fn url(directory: &Path) -> &str {
     directory.to_str().unwrap()
@@ -278,9 +278,7 @@ async fn ledger_rows_of_one_timestamp_may_exceed_a_part_on_a_machine_with_the_me
         row(5, id.id.0, Changed::Outcome(decided.into()))
     }));
     let window = Window { until: Timestamp(6), rows: rows.clone(), ..Window::default() };
-    let (directory, mut backup) = written(&[window.into()]).await;
-    let level = Envelope::open(&fs::read(object(&directory, 1)).unwrap().into()).unwrap().level;
-    assert_eq!(level, SECOND, "0.2.0 cannot read it");
+    let (_directory, mut backup) = written(&[window.into()]).await;
 
     // The first refuses the object, and the second its part.
     for (gib, needed) in [(4, 7), (8, 9)] {
@@ -346,4 +344,37 @@ async fn b24_a_scan_replaces_all_keys_and_cuts_in_the_gap_are_refused() {
     assert_eq!(keys(25, false).await.unwrap(), [pair("a", "2"), pair("b", "1")]);
     assert_eq!(keys(30, false).await.unwrap(), [pair("a", "2"), pair("b", "2")]);
     assert!(matches!(keys(31, true).await, Err(Error::BeyondEnd { .. })));
+}
+
+fn users(number: u64, confirmed: u64, denial: &str) -> KnownUsers {
+    let list = AccessList { version: AccessVersion { number, ..AccessVersion::FIRST }, text: format!("# {number}") };
+    KnownUsers { list: Some(list), confirmed: Some(Date(confirmed)), denials: [denial.to_owned()].into() }
+}
+
+#[test]
+fn a_lagging_source_neither_replaces_nor_confirms_the_list_but_its_denials_count() {
+    let mut known = users(5, 10, "token a");
+    known.merge(users(4, 20, "token b"));
+    known.merge(KnownUsers::default());
+    let denials = ["token a", "token b"].map(str::to_owned).into();
+    assert_eq!(known, KnownUsers { denials, ..users(5, 10, "") });
+}
+
+#[tokio::test]
+async fn the_last_object_leads_to_the_newest_users_and_to_no_older_ones() {
+    let (directory, mut backup) = written(&[changes(5, vec![paid(2, 1, 1)])]).await;
+    assert_eq!(backup.users().await.unwrap(), KnownUsers::default());
+    assert!(backup.append_users(&users(1, 10, "token a")).await.unwrap());
+    let older = backup.last.users_at;
+    assert!(backup.append_users(&users(2, 20, "token b")).await.unwrap());
+    assert!(append(&mut backup, &changes(9, vec![paid(7, 2, 1)])).await);
+    let opened = Backup::open(url(directory.path()), None).await.unwrap();
+    opened.verify().await.unwrap();
+    assert_eq!(opened.users().await.unwrap(), users(2, 20, "token b"));
+
+    backup.last.users_at = older;
+    assert!(append(&mut backup, &changes(11, Vec::new())).await);
+    assert!(complaint(&directory).await.contains("does not point to the newest users"));
+    fs::remove_file(object(&directory, 3)).unwrap();
+    assert!(matches!(opened.users().await, Err(Error::Missing(_))));
 }

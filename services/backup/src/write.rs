@@ -4,26 +4,23 @@
 
 use std::path::Path;
 use std::pin::pin;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use drachma_client::{ChangeCursor, ChangeFilter, Changes, ChangesError, Client, CursorError, Status};
-use drachma_types::format::SECOND;
 use drachma_types::ids::{ClusterId, ShardId};
 use drachma_types::message::changes::{KeysQuestion, StreamOrigin};
 use drachma_types::message::cut::Check;
 use drachma_types::model::Change;
 use drachma_types::stream::Window;
-use drachma_types::stream::chain::{
-    BackupFounding, KeyState, Link, PART_LIMIT, Packed, Part, Tip, hash_of, unpacked_len,
-};
+use drachma_types::stream::chain::{BackupFounding, KeyState, Link, Packed, Part, SavedUsers, Tip, UsersAt, hash_of};
 use drachma_types::time::{Date, Timestamp};
+use tokio::sync::watch;
 
 use crate::patrol::Patrol;
 use crate::read::After;
 use crate::store::{PAUSE, Store, random};
-use crate::{Backup, Error};
+use crate::{Backup, Error, KnownUsers};
 
 /// The size of a window's rows in memory, in bytes.
 pub(crate) const WINDOW_BYTES: usize = 16 << 20;
@@ -105,7 +102,7 @@ impl Backup {
     }
 
     /// Appends all that the cluster has acknowledged so far, and a check. With `follows`, it then continues indefinitely, and
-    /// reports missing objects in its activity. It waits while a group is down.
+    /// reports missing objects in its activity. It waits while a group is down. It also stores the `users`, and each change of them.
     ///
     /// When `stop` resolves, it stores what it has read, and returns `false` within 8 s.
     ///
@@ -115,6 +112,7 @@ impl Backup {
     pub async fn extend(
         &mut self,
         client: &Client,
+        users: &watch::Receiver<KnownUsers>,
         follows: bool,
         stop: impl Future<Output = ()>,
     ) -> Result<bool, Error> {
@@ -126,10 +124,10 @@ impl Backup {
             self.store.activity.send_modify(|it| it.intact_at = Some(SystemTime::now()));
             return tokio::select! {
                 Err(error) = patrol.run() => Err(error),
-                ended = self.write(client, follows, stop) => ended,
+                ended = self.write(client, users, follows, stop) => ended,
             };
         }
-        if !self.write(client, follows, &mut stop).await? {
+        if !self.write(client, users, follows, &mut stop).await? {
             return Ok(false);
         }
         tokio::select! {
@@ -138,14 +136,14 @@ impl Backup {
         }
     }
 
-    async fn write(&mut self, client: &Client, follows: bool, stop: impl Future<Output = ()>) -> Result<bool, Error> {
+    async fn write(&mut self, client: &Client, users: &watch::Receiver<KnownUsers>, follows: bool, stop: impl Future<Output = ()>) -> Result<bool, Error> {
         let (mut stop, mut is_overtaken) = (pin!(stop), false);
         loop {
             let begin = async {
                 if is_overtaken {
                     self.pass_others().await?;
                 }
-                Run::begin(self, client, follows).await
+                Run::begin(self, client, users, follows).await
             };
             let mut run = tokio::select! {
                 run = begin => run?,
@@ -167,7 +165,7 @@ impl Backup {
     /// Moves the end past the objects of other writers.
     async fn pass_others(&mut self) -> Result<(), Error> {
         while let Some((link, hash, _)) = self.link(self.last.number + 1).await? {
-            self.last = After { number: link.number, hash, tip: link.tip };
+            self.last = After { number: link.number, hash, tip: link.tip, users_at: link.users_at };
         }
         self.report(0, 0, None);
         Ok(())
@@ -175,17 +173,34 @@ impl Backup {
 
     /// Stores the next object, unless another writer has (hazard B13). Returns its size.
     pub(crate) async fn append(&mut self, parts: Vec<Bytes>, tip: &Tip) -> Result<Option<usize>, Error> {
-        let (number, previous) = (self.last.number + 1, self.last.hash.clone());
-        // Version 0.2.0 would take a larger part or object for a damaged one.
-        let bytes: usize = parts.iter().map(Bytes::len).sum();
-        if bytes > PART_LIMIT as usize || parts.iter().any(|part| unpacked_len(part) > PART_LIMIT) {
-            self.store.level.fetch_max(SECOND, Relaxed);
-        }
-        let bytes = self.store.seal(&Link { backup: self.founding.id, number, previous, tip: tip.clone(), parts })?;
+        self.append_link(parts, tip, None, None).await
+    }
+
+    /// Stores an object that has only these users. False if another writer was first.
+    pub(crate) async fn append_users(&mut self, users: &KnownUsers) -> Result<bool, Error> {
+        let tip = self.last.tip.clone();
+        Ok(self.append_link(Vec::new(), &tip, users.to_saved(), users.confirmed).await?.is_some())
+    }
+
+    /// `users` are given if they have changed. `confirmed` is about the newest users, in whichever object they are.
+    async fn append_link(
+        &mut self,
+        parts: Vec<Bytes>,
+        tip: &Tip,
+        users: Option<SavedUsers>,
+        confirmed: Option<Date>,
+    ) -> Result<Option<usize>, Error> {
+        let number = self.last.number + 1;
+        let previous = self.last.hash.clone();
+        let users_at = match users {
+            Some(_) => Some(UsersAt { object: number, confirmed }),
+            None => self.last.users_at.map(|place| UsersAt { confirmed: place.confirmed.max(confirmed), ..place }),
+        };
+        let bytes = self.store.seal(&Link { backup: self.founding.id, number, previous, tip: tip.clone(), parts, users_at, users })?;
         if !self.store.create(number, &bytes).await? {
             return Ok(None);
         }
-        self.last = After { number, hash: hash_of(&bytes), tip: tip.clone() };
+        self.last = After { number, hash: hash_of(&bytes), tip: tip.clone(), users_at };
         Ok(Some(bytes.len()))
     }
 
@@ -223,6 +238,9 @@ struct Draft {
 struct Run<'a> {
     backup: &'a mut Backup,
     client: &'a Client,
+    users: &'a watch::Receiver<KnownUsers>,
+    /// The users that the backup has.
+    stored_users: KnownUsers,
     changes: Changes,
     follows: bool,
     /// The state after the draft.
@@ -240,7 +258,7 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    async fn begin(backup: &'a mut Backup, client: &'a Client, follows: bool) -> Result<Run<'a>, Error> {
+    async fn begin(backup: &'a mut Backup, client: &'a Client, users: &'a watch::Receiver<KnownUsers>, follows: bool) -> Result<Run<'a>, Error> {
         let (tip, began) = (backup.last.tip.clone(), SystemTime::now());
         let goal = loop {
             if let Some(cut) = backup.answered(client.cut(None, TIMEOUT).await).await? {
@@ -252,7 +270,8 @@ impl<'a> Run<'a> {
         }
         let changes = backup.stream(client, tip.end, backup.compare_end(client).await?).await?;
         let (draft, sighting) = (Draft::default(), (began, goal));
-        Ok(Run { backup, client, changes, follows, tip, draft, goal, first: None, sighting, timeouts: 0, scans: 0 })
+        let stored_users = backup.users().await?;
+        Ok(Run { backup, client, users, stored_users, changes, follows, tip, draft, goal, first: None, sighting, timeouts: 0, scans: 0 })
     }
 
     async fn run(&mut self) -> Result<Ending, Error> {
@@ -325,9 +344,6 @@ impl<'a> Run<'a> {
         let has_time = window.is_current || is_small;
         self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
         self.draft.changes += window.rows.len() as u64;
-        if window.lost.listed().is_some() || window.rows.iter().any(|row| row.what.level() >= SECOND) {
-            self.backup.store.level.fetch_max(SECOND, Relaxed);
-        }
         self.add(window.into())?;
         if self.tip.end >= self.sighting.1 {
             self.draft.current_at = Some(self.sighting.0);
@@ -377,17 +393,28 @@ impl<'a> Run<'a> {
         added.map_err(|flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw))
     }
 
-    /// Stores the draft if it has anything. False if another writer was first.
+    /// Stores the draft if it has anything, and the users if they have changed. False if another writer was first.
     async fn store(&mut self) -> Result<bool, Error> {
         if !self.draft.parts.is_empty() {
             let finished = std::mem::take(&mut self.draft.parts).finish();
             self.draft.finished =
                 finished.map_err(|flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw))?;
         }
-        if self.draft.finished.is_empty() {
+        let mut users = self.stored_users.clone();
+        users.merge(self.users.borrow().clone());
+        let changed = if users.differ_from(&self.stored_users) { users.to_saved() } else { None };
+        if self.draft.finished.is_empty() && changed.is_none() {
             return Ok(true);
         }
-        let Some(size) = self.backup.append(self.draft.finished.clone(), &self.tip).await? else { return Ok(false) };
+        // Without parts the object ends where the last one did: windows without rows stay in the draft.
+        let tip = if self.draft.finished.is_empty() { self.backup.last.tip.clone() } else { self.tip.clone() };
+        let appended = self.backup.append_link(self.draft.finished.clone(), &tip, changed, users.confirmed).await?;
+        let Some(size) = appended else { return Ok(false) };
+        self.stored_users = users;
+        if self.draft.finished.is_empty() {
+            self.backup.report(0, size, None);
+            return Ok(true);
+        }
         let Draft { changes, current_at, .. } = std::mem::take(&mut self.draft);
         self.backup.report(changes, size, current_at);
         Ok(true)

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use drachma_admin::Admin;
-use drachma_backup::{Backup, moment};
+use drachma_backup::{Backup, KnownUsers, moment};
 use drachma_client::ClientError;
+use drachma_config::Settings;
 use drachma_formats::date;
 use drachma_formats::literals::not_an_option;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
@@ -21,11 +22,12 @@ use drachma_protocol::stream::{ChangeCursor, CursorError, Replay};
 use drachma_protocol::time::{Date, Timestamp};
 use tokio::task::JoinSet;
 
+use super::users;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
 use crate::cli::progress::Progress;
-use crate::cli::{Context, block_on, settings};
+use crate::cli::{Context, block_on, configured, settings};
 
 /// Messages that are sent at once. Two waves of pieces may be under way.
 const WAVE: usize = 64;
@@ -59,6 +61,9 @@ pub(crate) struct RestoreArgs {
     /// File with the key of an encrypted backup
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
+    /// The new cluster's users, in the format of access.toml [default: the backup's newest access list]
+    #[arg(long, value_name = "FILE", requires = "prepare", value_parser = crate::cli::files::local())]
+    access: Option<PathBuf>,
     /// Restore the ledger, but no keys
     #[arg(long)]
     without_keys: bool,
@@ -83,22 +88,28 @@ impl From<drachma_backup::Error> for Stopped {
 /// the cluster does not respond.
 pub(crate) fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
     block_on(async {
-        let backup = open(args).await?;
+        let (backup, is_whole) = open(args).await?;
         let chosen = chosen_cut(args, &backup).await?;
         match &args.prepare {
-            Some(file) => prepare(args, &backup, chosen.unwrap_or(backup.end()), file, globals).await,
+            Some(file) => {
+                // The part that this version cannot read may have revocations.
+                let saved = if is_whole { backup.users().await? } else { KnownUsers::default() };
+                prepare(args, &backup, &saved, chosen.unwrap_or(backup.end()), file, globals).await
+            }
             None => {
                 let context = Context::connect(globals).await.map_err(|it| hinted(it, &args.url, globals))?;
-                load(args, &backup, chosen, &context).await
+                let cut = founded_cut(&args.url, &backup, chosen, &context).await?;
+                load(args, &backup, cut, &configured(globals)?, &context).await
             }
         }
     })
 }
 
-/// The backup. If a newer version has continued it, only the part before that: this is the way back after an upgrade.
-async fn open(args: &RestoreArgs) -> Result<Backup, Failure> {
+/// The backup, and whether that is all of it. The part that a newer version has added is left out: this is the way back
+/// after an upgrade.
+async fn open(args: &RestoreArgs) -> Result<(Backup, bool), Failure> {
     let (backup, newer) = Backup::open_readable(&args.url, args.key.as_deref()).await?;
-    let Some(newer) = newer else { return Ok(backup) };
+    let Some(newer) = newer else { return Ok((backup, true)) };
     let (end, cursor) = (moment(backup.end()), ChangeCursor::before(backup.cluster(), backup.end()));
     // Without --prepare, the cut is that of the new cluster.
     if args.prepare.is_some() && args.at.is_none() && args.before.is_none() && args.cursor.is_none() {
@@ -108,7 +119,7 @@ async fn open(args: &RestoreArgs) -> Result<Backup, Failure> {
     output::remark(format!(
         "warning: this version reads the backup only up to {end}; all later changes have a newer format level, and are ignored"
     ));
-    Ok(backup)
+    Ok((backup, false))
 }
 
 fn how_to_prepare(url: &str) -> String {
@@ -206,8 +217,8 @@ async fn replay(
     let (mut books, lost) = replayed.map_err(|Stopped(failure)| failure)?;
     if let planted @ 1.. = books.remove_planted_keys() {
         output::remark(format!(
-            "warning: {planted} of the reserved keys are left out, because they were not set as charts of accounts. Under version \
-             0.2.0, any poster could write them"
+            "warning: {planted} of the reserved keys are left out, because they were not set as charts of accounts. When they were \
+             written, any poster could write them"
         ));
     }
     crate::cli::backups::warn_of_late(books.late);
@@ -224,12 +235,16 @@ fn report(format: output::Format, cut: ChangeCursor, (books, transactions): &(Re
     Ok(Exit::Done)
 }
 
-async fn prepare(args: &RestoreArgs, backup: &Backup, cut: Timestamp, file: &Path, globals: &Globals) -> Outcome {
+async fn prepare(args: &RestoreArgs, backup: &Backup, saved: &KnownUsers, cut: Timestamp, file: &Path, globals: &Globals) -> Outcome {
     let unwritable = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", file.display()));
     if file.exists() {
         return Err(unwritable(&"the file exists; name another one"));
     }
-    let text = settings(globals)?.for_restore((backup.cluster(), cut), backup.origin(), crate::id::random()?);
+    let shape = settings(globals)?;
+    let mut text = shape.for_restore((backup.cluster(), cut), backup.origin(), crate::id::random()?);
+    if let Some(users) = users::choose(saved, args.access.as_deref(), &shape)? {
+        text = users.add_to(&text);
+    }
     // The cut cannot be changed after the founding, so it must be known to be restorable now.
     // A replay only meets the checks up to the cut. The later ones prove that nothing before it is missing.
     backup.verify().await?;
@@ -273,9 +288,11 @@ async fn founded_cut(
     }
 }
 
-async fn load(args: &RestoreArgs, backup: &Backup, chosen: Option<Timestamp>, context: &Context) -> Outcome {
-    let cut = founded_cut(&args.url, backup, chosen, context).await?;
-    let replayed = copy(args, backup, cut, context).await?;
+async fn load(args: &RestoreArgs, backup: &Backup, cut: Timestamp, prepared: &Settings, context: &Context) -> Outcome {
+    // First, so that a cluster that already serves never gets the advice to begin again.
+    let sender = Sender::open(&args.url, context).await?;
+    users::check_unchanged(backup, prepared).await?;
+    let replayed = copy(args, backup, cut, sender).await?;
     if context.format == output::Format::Table {
         output::remark(
             "The cluster is restored, and serves now. Audit it, and start a new backup in another location.",
@@ -287,7 +304,7 @@ async fn load(args: &RestoreArgs, backup: &Backup, chosen: Option<Timestamp>, co
 /// Restores a whole backup into a cluster that was founded for that.
 pub(super) async fn fill(url: &str, backup: &Backup, context: &Context) -> Result<(), Failure> {
     let args = RestoreArgs { url: url.to_owned(), ..RestoreArgs::default() };
-    copy(&args, backup, backup.end(), context).await.map(drop)
+    copy(&args, backup, backup.end(), Sender::open(url, context).await?).await.map(drop)
 }
 
 /// Moves every shard from the backup into the cluster. Returns what [`replay`] does.
@@ -295,9 +312,8 @@ async fn copy(
     args: &RestoreArgs,
     backup: &Backup,
     cut: Timestamp,
-    context: &Context,
+    mut sender: Sender,
 ) -> Result<(Replay, u64), Failure> {
-    let mut sender = Sender::open(&args.url, context).await?;
     let mut restore = Restore::new(&backup.origin().layout, cut);
     let replayed = replay(args, backup, cut, async |transaction, books| {
         restore.add(transaction, books);

@@ -36,7 +36,7 @@ pub(crate) async fn upgrade(context: &Context, command: UpgradeCommand) -> Outco
             let survey = Survey::take(admin).await?;
             output::print(context.format, &HEADERS, &rows(&survey))?;
             let target = survey.target();
-            if let Err(error) = survey.check_nodes().and_then(|()| survey.check_limits()) {
+            if let Err(error) = survey.check_nodes() {
                 output::remark(format!("hint: {error}"));
             } else if survey.groups.values().any(|group| group.level < target) {
                 output::remark(unfinished_upgrade(target));

@@ -153,9 +153,9 @@ fn a_damaged_identity_is_refused() {
 fn a_directory_of_another_version_is_refused_and_fresh_replaces_it() {
     let scratch = formatted("version");
     let path = scratch.0.join("data/n1/identity");
-    let other = std::fs::read_to_string(&path).unwrap().replacen("format 6.", "format 2.", 1);
+    let other = std::fs::read_to_string(&path).unwrap().replacen("format 7.", "format 8.", 1);
     std::fs::write(&path, &other).unwrap();
-    let advice = ["written by another version of Drachma, in format 2", "`drachma up --fresh`"];
+    let advice = ["written by another version of Drachma, in format 8", "`drachma up --fresh`"];
     refused(&scratch, N1, &advice);
     scratch.refused(&["up", "--detach"], 2, &advice);
     let fresh = command(&scratch.0, &["up", "--detach", "--fresh", "--yes"]).output().unwrap();

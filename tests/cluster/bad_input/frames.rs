@@ -88,7 +88,7 @@ fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_ar
     };
     let unexpected = [
         version(0, 0),
-        version(frame::FIRST, 0),
+        version(frame::NEWEST - 1, 0),
         version(255, 0),
         version(frame::NEWEST, 1),
         raw_frame(0, 1, &map),
@@ -199,7 +199,7 @@ fn a_non_member_is_refused_as_a_peer_and_another_cluster_as_anything() {
         (Hello { cluster: other, ..client_hello() }, Refusal::Cluster),
         (Hello { cluster: other, caller: Caller::Operator, ..client_hello() }, Refusal::Cluster),
         (Hello { lowest: frame::NEWEST + 1, highest: 255, ..client_hello() }, Refusal::Version),
-        (Hello { lowest: 0, highest: 0, ..client_hello() }, Refusal::Version),
+        (Hello { lowest: 1, highest: frame::NEWEST - 1, ..client_hello() }, Refusal::Version),
         (Hello { lowest: 2, highest: 1, ..client_hello() }, Refusal::Version),
     ];
     for (hello, refusal) in &cases {

@@ -117,7 +117,7 @@ fn forged_messages_of_a_node_reach_no_role_without_its_certificate() {
 fn play_node(listener: &TcpListener, identity: &str) -> usize {
     let tls = rustls::ServerConnection::new(Credentials::parse(identity).unwrap().server()).unwrap();
     let mut stream = rustls::StreamOwned::new(tls, listener.accept().unwrap().0);
-    let welcome = Welcome { version: 1, cluster: drachma_protocol::ids::ClusterId(1), node: NodeId(1) };
+    let welcome = Welcome { version: frame::NEWEST, cluster: drachma_protocol::ids::ClusterId(1), node: NodeId(1) };
     let mut received = Vec::new();
     let _ = std::io::Write::write_all(&mut stream, &raw_frame(Kind::Welcome as u16, 0, &to_vec(&welcome)));
     let _ = stream.read_to_end(&mut received);

@@ -9,7 +9,7 @@ use drachma_payments::{Answer, Ledger, Leg, Payer, Payment, Question};
 use serde_json::{Value, json};
 
 use super::api::{Api, Reply, assert_has, count, leg, one};
-use crate::support::{Rig, until};
+use crate::support::Rig;
 
 pub(super) fn a_caller_writes_out_what_takes_everything(rig: &Rig, api: &Api) {
     // No preference brings the short forms back.
@@ -121,24 +121,5 @@ pub(super) fn held_is_what_leaves_an_account_under_every_rule(rig: &Rig, api: &A
             rig.scratch.file("held.json", &body.to_string());
             rig.says(status, &format!("txn run held.json --run-id {name}:at-most-{most}"));
         }
-    }
-}
-
-/// For a cluster of an earlier release. Returns the checks for after `cluster upgrade finish`.
-pub(crate) fn held_before_the_raise<'a>(rig: &'a Rig, api: &'a Api) -> impl FnOnce() + 'a {
-    api.put("/v1/ledgers/LOAN", json!({"number": 4711, "scale": 0})).is(201);
-    let create = |name, rule| api.put(&format!("/v1/ledgers/LOAN/accounts/{name}"), json!({"rule": rule})).is(201);
-    create("bank", "none");
-    create("free", "none");
-    create("loan", "no_credit_balance");
-    let first = api.pay("held:free", &only_hold("LOAN", "free")).is(201);
-    api.pay("held:free:2", &only_hold("LOAN", "free")).fails(402, "condition");
-    if rig.map_of(rig.nodes()[0]).founding_level() == 1 {
-        api.pay("held:loan", &only_hold("LOAN", "loan")).fails(400, "invalid_request").says("cluster upgrade finish");
-    }
-    move || {
-        until("the level is known", || api.pay("held:loan", &only_hold("LOAN", "loan")).status == 201);
-        api.pay("held:loan:2", &only_hold("LOAN", "loan")).fails(402, "condition");
-        api.pay("held:free", &only_hold("LOAN", "free")).replays(&first);
     }
 }

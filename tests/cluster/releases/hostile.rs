@@ -1,24 +1,23 @@
-//! No committed row stops a reader, on real processes. A [hostile client](hostile) continues the misleading rows that 0.2.0 has
-//! accepted, at format level 1 and after the raise. Then every reader runs. The simulator and the fuzzer `history` check the same
+//! No committed row stops a reader, on real processes. A [hostile client](hostile) continues the misleading rows of an old
+//! backup. Then every reader runs. The simulator and the fuzzer `history` check the same
 //! with far more histories, but cannot run commands or the HTTP API.
 
 use std::collections::VecDeque;
-use std::path::Path;
 
 use drachma_client::Status;
 use drachma_protocol::model::{Operation, TxnName};
 use drachma_workload::hostile::{self, Hostile, Request};
 use serde_json::{Value, json};
 
-use super::{DATA, ROOT, Release};
+use super::{BACKUPS, Release, restore};
 use crate::http::api::Api;
 use crate::http::schema::{assert_obeys, is_date};
 use crate::support::{PATIENCE, Rig, configuration, content, text};
 
-/// The turns of the client at each level.
-const TURNS: usize = 30;
+/// The turns of the client.
+const TURNS: usize = 60;
 
-/// Returns the names that have got outcomes. Even at level 1, this build lets no excess in.
+/// Returns the names that have got outcomes. The ledger must let no excess in.
 fn play(rig: &Rig, hostile: &mut Hostile<'_>) -> Vec<TxnName> {
     let (mut requests, mut names) = (VecDeque::from([hostile.opening()]), Vec::new());
     (0..TURNS).for_each(|_| requests.extend(hostile.draw()));
@@ -135,27 +134,17 @@ fn read_with_commands(rig: &Rig) {
 
 #[test]
 fn every_reader_copes_with_what_a_hostile_client_has_committed() {
-    let mut rig = Rig::resume("hostile", Release(Path::new(ROOT).join("tests/misleading-rows")).unpack(DATA));
+    let backups = Release::old_backup("misleading-rows").unpack(BACKUPS);
+    let shape = configuration(1, &[&[1], &[1]]);
+    let mut rig = restore(&backups.path("backup"), &shape);
     let (map, mut rng) = (rig.cluster.settings().shard_map(), rig.rng.fork());
     let mut below = |bound| rng.below(bound);
     let mut hostile = Hostile::new(&map, 1 << 64, &mut below);
-    let mut names = play(&rig, &mut hostile);
-    // Nodes of 0.2.0 must be able to read the file, until they cannot come back.
-    rig.expect(0, "access token create earlier --role poster", "earlier gets no max_amount");
-    rig.expect(1, "access token create bounded --role poster --max-amount 100", "needs format level 2");
-    assert!(!std::fs::read_to_string(rig.cluster.tls().access()).unwrap().contains("max_amount"));
-    rig.says(0, "cluster upgrade finish");
-    rig.says(0, "access token create later --role poster");
-    rig.expect(0, "cluster config check", "earlier, owner can block an account");
-    names.extend(play(&rig, &mut hostile));
+    let names = play(&rig, &mut hostile);
     read_over_http(&Api::new(&rig), &names);
     read_with_commands(&rig);
 
-    let (saved, shape) = (rig.scratch.path("saved"), rig.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]])));
-    let output = rig.scratch.run(&["--config", &shape, "backup", "restore", &saved, "--prepare", "new.toml"]);
-    assert!(output.status.success(), "{output:?}");
-    let restored = Rig::start("hostile_restored", &std::fs::read_to_string(rig.scratch.path("new.toml")).unwrap());
-    restored.says(0, &format!("backup restore {saved}"));
+    let restored = restore(&rig.scratch.path("saved"), &shape);
     restored.says(0, "cluster audit");
 
     rig.cluster.stop_all().unwrap();

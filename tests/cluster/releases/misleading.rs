@@ -1,15 +1,13 @@
-//! Starts a cluster in which a client of 0.2.0 has taken derived ids, and made holds that expire after 9999. That release cannot
-//! read its own rows there. `tests/misleading-rows/record.sh` has written it.
+//! Restores an old backup in which a client has taken derived ids, and made holds that expire after 9999.
 
 use std::fs;
-use std::path::Path;
 
 use drachma_client::{Operation, Pend, Span, Status, Transaction, Transfer};
 use drachma_formats::literals::read;
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use serde_json::{Value, json};
 
-use super::{DATA, ROOT, Release};
+use super::{BACKUPS, Release, restore};
 use crate::http::api::Api;
 use crate::support::raw::capture;
 use crate::support::{PATIENCE, Rig, configuration, text, transfer};
@@ -43,9 +41,8 @@ fn history(rig: &Rig, options: &str) -> Vec<Value> {
     lines(rig, &format!("changes{options}")).iter().map(|it| json!([it["id"], it["changes"]])).collect()
 }
 
-/// Sends the recorded requests again, and new ones of their kinds, within a group and across groups. The ids of the new ones
-/// begin with `first`; they end with these words, and those for dates.
-fn only_stored_outcomes_remain(rig: &Rig, first: u128, (for_ids, for_dates): (&str, &str)) {
+/// Sends the recorded requests again, and new ones of their kinds, within a group and across groups.
+fn only_stored_outcomes_remain(rig: &Rig) {
     const DAY: u64 = 24 * 60 * 60 * 1000;
     let word =
         |status| if let Status::Rejected(reason) = status { reason.to_string() } else { status.name().to_owned() };
@@ -63,26 +60,25 @@ fn only_stored_outcomes_remain(rig: &Rig, first: u128, (for_ids, for_dates): (&s
     };
     assert_eq!(take_derived_id(0xa1, 11), Status::Committed);
     rig.must_commit(endless_hold(0xb2, 2));
-    for (id, credit) in [(first, 2), (first + 0x10, 11)] {
-        assert_eq!(word(take_derived_id(id, credit)), for_ids);
-        assert_eq!(word(rig.submit(endless_hold(id + 1, credit))), for_dates);
+    for (id, credit) in [(0x200, 2), (0x210, 11)] {
+        assert_eq!(word(take_derived_id(id, credit)), "id_conflict");
+        assert_eq!(word(rig.submit(endless_hold(id + 1, credit))), "overflow");
         let late = Transfer { effective_at: read("9999-06-01").unwrap(), ..transfer(id + 2, 1, credit, 1) };
-        assert_eq!(word(rig.submit(Operation::Transfer(late))), for_dates);
+        assert_eq!(word(rig.submit(Operation::Transfer(late))), "overflow");
     }
 }
 
 #[test]
-fn b28_b29_rows_that_stop_the_readers_of_0_2_0_stop_none_of_today() {
-    let mut rig = Rig::resume("misleading", Release(Path::new(ROOT).join("tests/misleading-rows")).unpack(DATA));
-    let changes = consume(&Api::new(&rig), &fs::read_to_string(rig.scratch.path("cursor")).unwrap());
+fn b28_b29_misleading_rows_of_an_old_backup_stop_no_reader() {
+    let backups = Release::old_backup("misleading-rows").unpack(BACKUPS);
+    let mut rig = restore(&backups.path("backup"), &configuration(1, &[&[1], &[1]]));
+    let changes = consume(&Api::new(&rig), &fs::read_to_string(backups.path("cursor")).unwrap());
     let posted = changes.iter().filter(|it| it["type"] == "transfer_posted").map(|it| it["amount"].as_str().unwrap());
     assert_eq!(Vec::from_iter(posted), ["1", "2", "1", "1", "1", "2", "3", "1", "5"]);
     assert_eq!(Vec::from_iter(changes.iter().filter_map(|it| it["expires_at"].as_str())), [LAST_SECOND; 3]);
     assert_eq!(rig.posted_at(1).iter().filter(|(row, _)| row.transfer.debit == AccountId(1)).count(), 9);
 
-    only_stored_outcomes_remain(&rig, 0x100, ("cancelled", "cancelled"));
-    rig.says(0, "cluster upgrade finish");
-    only_stored_outcomes_remain(&rig, 0x200, ("id_conflict", "overflow"));
+    only_stored_outcomes_remain(&rig);
 
     // The move leaves copies of the rows behind, and brings the sides of some together.
     for line in ["account move 11 g1", "cluster audit", "backup backup", "backup verify backup", "ledger export books"]
@@ -100,14 +96,8 @@ fn b28_b29_rows_that_stop_the_readers_of_0_2_0_stop_none_of_today() {
     }
     assert_eq!(history(&rig, " --backup recovered/backup"), all);
 
-    let (backup, shape) =
-        (rig.scratch.path("backup"), rig.scratch.file("one.toml", &configuration(1, &[&[1]]).replace("g2", "g1")));
-    let prepared = rig.scratch.run(&["--config", &shape, "backup", "restore", &backup, "--prepare", "new.toml"]);
-    assert!(prepared.status.success(), "{prepared:?}");
-    let restored = Rig::start("restored", &fs::read_to_string(rig.scratch.path("new.toml")).unwrap());
-    for line in [&format!("backup restore {backup}"), "cluster audit"] {
-        restored.says(0, line);
-    }
+    let restored = restore(&rig.scratch.path("backup"), &configuration(1, &[&[1]]).replace("g2", "g1"));
+    restored.says(0, "cluster audit");
     restored.must_commit(capture(0x300, transfer(0xb2, 1, 2, 1), None));
     for line in ["backup again", "backup verify again"] {
         restored.says(0, line);

@@ -1,7 +1,6 @@
 //! A stored request to the command line or the HTTP API, with its expected answer.
 
 use std::fs;
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 use serde::{Deserialize, Serialize};
@@ -9,7 +8,7 @@ use serde_json::Value;
 
 use super::old_commands;
 use crate::http::api::{Api, assert_has};
-use crate::support::{BINARY, Rig, Running, text};
+use crate::support::{Rig, Running, text};
 
 /// Members that say nothing about the books: texts for people, and where and how the cluster found the answer. Cursors name
 /// their cluster, so they differ after a restore; that old ones stay valid is a step of its own.
@@ -78,7 +77,7 @@ impl Step {
             },
         };
         match &self.answer {
-            Some(rows) if self.request.starts_with("drachma ") && has_todays_program(rig) => {
+            Some(rows) if self.request.starts_with("drachma ") => {
                 assert_has(&answer, &old_commands::with_new_members(rows.clone()));
             }
             Some(expected) => assert_has(&answer, expected),
@@ -108,11 +107,7 @@ impl Step {
     }
 
     fn process(&self, rig: &Rig, line: &str) -> Command {
-        let (line, file) = if has_todays_program(rig) {
-            old_commands::renamed(line, self.file())
-        } else {
-            (line.to_owned(), self.file().map(str::to_owned))
-        };
+        let (line, file) = old_commands::renamed(line, self.file());
         let words: Vec<&str> = line.split(' ').chain(["--output", "json", "--timeout", "30s"]).collect();
         if let Some(content) = file {
             rig.scratch.file(words.iter().find(|word| word.contains('.')).unwrap(), &content);
@@ -121,9 +116,7 @@ impl Step {
     }
 
     fn command(&self, rig: &Rig, line: &str) -> Value {
-        if has_todays_program(rig)
-            && let Some((status, rows)) = old_commands::send(rig, line, self.file())
-        {
+        if let Some((status, rows)) = old_commands::send(rig, line, self.file()) {
             assert_eq!(status, self.status, "{line}: {rows}");
             return rows;
         }
@@ -158,10 +151,6 @@ fn written_out(path: &str, mut body: Value) -> Value {
         body["full"] = true.into();
     }
     body
-}
-
-fn has_todays_program(rig: &Rig) -> bool {
-    rig.program == Path::new(BINARY)
 }
 
 fn strip(value: &mut Value) {

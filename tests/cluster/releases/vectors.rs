@@ -5,7 +5,7 @@
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::hello::{Goodbye, Hello, Welcome};
+use drachma_protocol::message::hello::{Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::wire::codec::from_slice;
 use drachma_protocol::wire::frame::{self, Kind};
 use serde_json::{Value, json};
@@ -63,7 +63,7 @@ fn lost(old: &Value, new: &Value) -> Vec<String> {
     lost
 }
 
-/// A node accepts the release's handshake, and answers its first request.
+/// A node accepts the release's handshake, and answers its first request; or says that its protocol is too old.
 pub(super) fn a_client_connects(release: &Release, mut line: Line) {
     let [old, _] = release.then_and_now(VECTORS);
     let mut send = |name: &str| {
@@ -71,6 +71,10 @@ pub(super) fn a_client_connects(release: &Release, mut line: Line) {
         line.hear()
     };
     let heard = send("a client that does not know the cluster");
+    if old["version"].as_u64().unwrap() < u64::from(*frame::VERSIONS.start()) {
+        assert!(matches!(&heard, Heard::Goodbye(goodbye) if goodbye.refusal == Refusal::Version), "{heard:?}");
+        return;
+    }
     assert!(matches!(heard, Heard::Welcome), "{heard:?}");
     let heard = send("ask for the map");
     assert!(matches!(heard, Heard::Answer(_, Response::Map(_))), "{heard:?}");
@@ -80,7 +84,13 @@ pub(super) fn a_client_connects(release: &Release, mut line: Line) {
 fn the_vectors_of_every_release_mean_the_same() {
     Release::each(|release| {
         for file in [VECTORS, NAMED_VECTORS] {
-            let [old, new] = release.then_and_now(file);
+            let [mut old, new] = release.then_and_now(file);
+            // The handshake names the version of the protocol.
+            if old["version"] != new["version"]
+                && let Some(frames) = old["frames"].as_array_mut()
+            {
+                frames.retain(|frame| frame["kind"] != "Hello" && frame["kind"] != "Welcome");
+            }
             let lost = lost(&old, &new);
             assert!(lost.is_empty(), "changed or gone in {file}:\n{}", lost.join("\n"));
         }

@@ -215,7 +215,7 @@ fn roles(
         leader_timeout: Span::from_millis(100),
         restart_wait: Span(0),
         promise: recovered.promise,
-        capacity: drachma_protocol::message::command::Capacity::default().into(),
+        capacity: drachma_protocol::message::command::Capacity::default(),
         seed,
         known_level: FORMAT,
         first_level: FORMAT,

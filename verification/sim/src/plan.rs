@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-use drachma_protocol::format::{FIRST, FORMAT};
 use drachma_protocol::planted::{Bug, is_planted};
 use drachma_protocol::rng::Rng;
 
@@ -42,9 +41,6 @@ impl Plan {
         let mut own = Rng::new(self.seed ^ 0x0075_7067_7261_6465);
         let upgrade = pick(&mut own, &[None, None, None, Some(1_000_000), Some(300_000)]);
         swarm.upgrade = upgrade.filter(|_| !swarm.kinds.is_empty());
-        if own.chance(if upgrade.is_some() { 60 } else { 15 }) {
-            swarm.shape.level = FORMAT - 1;
-        }
         let mut own = Rng::new(self.seed ^ 0x7061_796d_656e_7473);
         swarm.payments = own.chance(88).then(|| pick(&mut own, &[2_000_000, 2_000_000, 1_000_000]));
         swarm.clients.hostile = pick(&mut own, &[0, 0, 0, 0, 5, 15]);
@@ -201,7 +197,6 @@ const KNOBS: &[Knob] = &[
     knob("policies", 60_000_000, |s| s.policies.unwrap_or(0), |s, n| s.policies = (n > 0).then_some(n)),
     knob("zones", 100, |s| s.shape.zones.into(), |s, n| s.shape.zones = n as u16),
     knob("repairs", 3_600_000_000, |s| s.repairs.unwrap_or(0), |s, n| s.repairs = (n > 0).then_some(n)),
-    knob("format", FORMAT as u64, |s| s.shape.level.into(), |s, n| s.shape.level = n as u8).at_least(FIRST as u64),
     knob("upgrade", 3_600_000_000, |s| s.upgrade.unwrap_or(0), |s, n| s.upgrade = (n > 0).then_some(n)),
     knob("holds", 1_000_000, |s| s.shape.holds, |s, n| s.shape.holds = n),
     knob("lacks-memory", 100, |s| s.shape.lacks_memory, |s, n| s.shape.lacks_memory = n),
@@ -271,7 +266,6 @@ witnesses=N (in each group at first; 0 for none at any time) new-groups=N (at mo
 placement=N (1 to found a placement group; 0 for none) \
 policies=N (microseconds between two load reports; 0 for no balancing and repair) zones=N (0 for none) \
 repairs=N (microseconds between two looks at the disks, lost ones of which are replaced; 0 for none) \
-format=N (the format level at which the cluster is founded) \
 upgrade=N (microseconds between two restarts with another version, or orders to raise a format level; 0 for none) \
 holds=N (the least limit of open holds; 0 for none) lacks-memory=N (percent of the time, on each node) \
 erasure=N (seconds after which old values of keys are erased; 0 for never) \

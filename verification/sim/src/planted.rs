@@ -182,11 +182,11 @@ const BARE: &str = "stream=0,audits=0,books=0,disasters=0,payments=0,members=0,p
 /// # Panics
 /// If a list in this file is invalid.
 pub fn overrides(bug: Bug) -> Overrides {
-    const SECOND: &str = "format=2,upgrade=0,destroy=0,disasters=0,restore=0";
+    const PLAIN: &str = "upgrade=0,destroy=0,disasters=0,restore=0";
     let list = match (damage_for(bug), controls_for(bug)) {
-        (Some(list), _) => format!("{SECOND},controls=0,{list}"),
+        (Some(list), _) => format!("{PLAIN},controls=0,{list}"),
         // Damage and controls only make the other hunts slower.
-        (None, Some(list)) => format!("{SECOND},damage=0,pages=1,{list}"),
+        (None, Some(list)) => format!("{PLAIN},damage=0,pages=1,{list}"),
         (None, None) => {
             let list = reports_for(bug).or_else(|| focus_for(bug)).unwrap_or_else(|| options_for(bug).to_owned());
             // Most bugs show within seconds, and some only in few seeds. So short runs find them sooner.
@@ -298,7 +298,7 @@ fn focus_for(bug: Bug) -> Option<String> {
         }
         Bug::ReadWhileHandingOver => format!("{ONE_GROUP},reads=50,moves=200000"),
         Bug::RecoveredNotSynced => format!("{ONE_GROUP},kinds=crash-loop+failed-sync+power-loss,gap=200000"),
-        Bug::TruncatedLogVotes => format!("{ONE_GROUP},format=2,destroy=0,damage=100000,damage-in=tail,safety=20s"),
+        Bug::TruncatedLogVotes => format!("{ONE_GROUP},destroy=0,damage=100000,damage-in=tail,safety=20s"),
         _ => return None,
     };
     Some(format!("{BARE},{list}"))
@@ -324,12 +324,12 @@ fn options_for(bug: Bug) -> &'static str {
         }
         Bug::RowsBeyondMark | Bug::TrimNotPassedOn | Bug::BookmarkSkips => "stream=10000",
         Bug::NewerLevelRead | Bug::ScanKeepsOldKeys | Bug::CutInGap | Bug::OutcomesUnchecked => "stream=40000",
-        Bug::DerivedIdTaken | Bug::DateUnbounded => "hostile=50,format=2,safety=5s",
-        // Only nodes of the old version let twins in, and they are upgraded too late.
-        Bug::TwinRowsUnpaired => "hostile=50,format=1,upgrade=10000000,stream=40000,safety=5s",
+        Bug::DerivedIdTaken | Bug::DateUnbounded => "hostile=50,upgrade=0,safety=5s",
+        // Only the test level lets twins in.
+        Bug::TwinRowsUnpaired => "hostile=50,upgrade=30000,kinds=none,members=0,stream=40000,safety=8s",
         Bug::ListByPosition => "books=10000,names=50,account-moves=50,shard-moves=400000",
         Bug::ReportBeyondCut | Bug::RunsByPostingDate => "books=10000,payments=200000",
-        Bug::LedgerKeysOpen => "books=10000,format=2",
+        Bug::LedgerKeysOpen => "books=10000",
         Bug::OutcomesUnfiltered => "stream=10000,names=50",
         Bug::BalancesCopied | Bug::ServedBeforeAllCopies | Bug::OldCursorAccepted => {
             "stream=40000,restore=1,safety=10s"
@@ -349,19 +349,23 @@ fn options_for(bug: Bug) -> &'static str {
         Bug::NoRest => {
             "placement=1,policies=200000,shard-moves=1000000,account-moves=0,members=0,moves=0,kinds=none,loss=0"
         }
-        Bug::LeaderWritesOwnLevel | Bug::ApplyFollowsBuild | Bug::RaisedByMajority => "format=1,upgrade=1000000",
-        // A raised group must be full of holds while another one still has level 1.
-        Bug::MessageOfOwnLevel => "format=1,upgrade=1000000,holds=1",
-        Bug::MoveAcrossLevels => "format=1,upgrade=1000000,shard-moves=400000",
+        Bug::LeaderWritesOwnLevel | Bug::ApplyFollowsBuild | Bug::RaisedByMajority => "upgrade=1000000",
+        // A raised group must be full of holds while another one is not raised yet.
+        Bug::MessageOfOwnLevel => "upgrade=1000000,holds=1",
+        Bug::MoveAcrossLevels => "upgrade=1000000,shard-moves=400000",
         // The placement group must be replaced, which needs all nodes up, and so late that its successor logs fewer lists.
         Bug::AccessNumbersCompared => {
-            "placement=1,format=2,upgrade=0,members=10000000,shard-moves=0,policies=0,kinds=none,loss=0,operations=5,\
+            "placement=1,upgrade=0,members=10000000,shard-moves=0,policies=0,kinds=none,loss=0,operations=5,\
              payments=0,stream=0,audits=0,books=0,disasters=0,safety=30s"
         }
-        Bug::OwnMemoryRejects => "format=2,holds=1000,lacks-memory=30",
+        Bug::OwnMemoryRejects => "holds=1000,lacks-memory=30",
         // The last change of a key must outlive the other work of its group.
-        Bug::IdleGroupKeepsValues | Bug::IdleLogKeepsValues => "format=2,upgrade=0,erasure=10,kinds=none",
-        Bug::FullGroupKeepsHolds => "format=2,holds=1",
+        Bug::IdleGroupKeepsValues | Bug::IdleLogKeepsValues => "upgrade=0,erasure=10,kinds=none",
+        Bug::FullGroupKeepsHolds => "holds=1",
+        // These show before the first request, so the rest of a run can be short.
+        Bug::EmptiedFounderVotes | Bug::OutdatedInitObeyed | Bug::InitIgnoresRecord => {
+            "groups=1,kinds=none,clients=1,operations=1,safety=1s"
+        }
         // With this interval, the disk of n1 is too full.
         Bug::DiskLimitIgnored => "placement=1,policies=200015,shard-moves=400000,members=0",
         // A new placer must find exactly one node down, and a spare free.

@@ -160,8 +160,7 @@ impl Assembly for RealRoles {
                 holds: self.shape.holds * (1 + seed / 3 % 3),
                 key_change_seconds: self.shape.erasure,
                 ..Capacity::default()
-            }
-            .into(),
+            },
             known_level,
             first_level: fact.level,
             seed,

@@ -1,6 +1,5 @@
 //! The shape of a simulated cluster: its nodes, groups and shards.
 
-use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, ClusterId, DirectoryId, GroupId, Incarnation, NodeId};
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
@@ -21,8 +20,6 @@ const STRIDE: u64 = 256;
 pub struct Shape {
     /// Every data group with its nodes.
     pub groups: Vec<(GroupId, Vec<NodeId>)>,
-    /// The format level at which it is founded.
-    pub level: u8,
     /// Whether it is founded with a placement group.
     pub has_placement: bool,
     /// The number of zones, over which the first nodes are spread in turn; 0 for none.
@@ -73,7 +70,6 @@ impl Shape {
         let heartbeat = between(rng, 30, 80);
         Shape {
             groups: (0..groups).map(|group| (GroupId(group + 1), members(group))).collect(),
-            level: FORMAT,
             has_placement: false,
             zones: 0,
             witnesses: 0,
@@ -144,9 +140,7 @@ impl Shape {
             self.groups.iter().map(founding),
         );
         map.nodes.iter_mut().for_each(|fact| fact.zone = self.zone(fact.node));
-        let mut map = if self.has_placement { map.with_placement_group() } else { map };
-        map.groups.iter_mut().for_each(|fact| fact.level = self.level);
-        map
+        if self.has_placement { map.with_placement_group() } else { map }
     }
 
     /// The zone of a node. The one that joins later has none, nor has one that does not exist.

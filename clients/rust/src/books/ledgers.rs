@@ -214,6 +214,6 @@ impl Books {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;
         let found = self.client.trial_balance(ledger.number, until.left()).await?;
-        TrialBalance::of(ledger, &found)
+        Ok(TrialBalance::of(ledger, &found))
     }
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use drachma_payments::{Lister, Listing, Of, Stored, check_reference, reference_hash};
 use drachma_types::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
 use drachma_types::model::{self, Balance, LIST_LIMIT, LedgerName, List, ListOf, ListedRows, RecordReply, Sides};
-use drachma_types::stream::StreamError;
 use drachma_types::time::{Date, Dated};
 use drachma_types::wire::codec::{Decode, Encode, Nothing};
 
@@ -434,7 +433,7 @@ impl Books {
     /// with one, the filter may be the default.
     ///
     /// # Errors
-    /// [`Code::Invalid`] for a bad filter, the cursor of another list, or a group whose nodes are all of version 0.2.0.
+    /// [`Code::Invalid`] for a bad filter, or the cursor of another list.
     /// [`Error::Unknown`] if a group does not respond, or a transaction stays in doubt.
     pub async fn transactions(
         &self,
@@ -452,7 +451,6 @@ impl Books {
         let listed = Box::pin(changes::list(&self.client, &mut lister, until.0)).await;
         let Listing { rows: found, next, searched_to, .. } = listed.map_err(|error| match error {
             ChangesError::Denied => Status::Denied.into(),
-            ChangesError::Stream(old @ StreamError::TooOld(_)) => Error::refused(Code::Invalid, old.to_string()),
             _ => unexpected(),
         })?;
         let mut rows = Vec::with_capacity(found.len());

@@ -46,8 +46,8 @@ impl<'a> Driver<'a> {
                 let begun = client.begin(Asked::Transact(transaction), Level::Linearizable);
                 let done = transaction::transact(&client.inner, transaction, until.0).await;
                 begun.transacted(&done);
-                let TransactionAnswer { status, replayed, decision, is_too_early, .. } = done;
-                if is_too_early { Answer::TooEarly } else { Answer::Transacted { status, replayed, decision } }
+                let TransactionAnswer { status, replayed, decision, .. } = done;
+                Answer::Transacted { status, replayed, decision }
             }
             Question::Record(name) => Box::pin(self.record(name)).await?,
             Question::Rival(name) => {

@@ -28,7 +28,7 @@ impl Books {
     /// Repeating it is harmless. After [`Error::Unknown`], do repeat it: some groups may reject such transfers already.
     ///
     /// # Errors
-    /// [`Code::Invalid`] for a date in the future, and until an upgrade from 0.2.0 is finished;
+    /// [`Code::Invalid`] for a date in the future;
     /// [`Code::AlreadyClosed`] for a date before the last closing.
     pub async fn close_period(
         &self,
@@ -112,10 +112,9 @@ impl Books {
                 PeriodAnswer::Remapped
             }
             PeriodQuestion::Sums(request) => PeriodAnswer::Sums(client.report(&request, until.left()).await?),
-            PeriodQuestion::Transact(transaction) => match client.transact(&transaction, until.left()).await {
-                done if done.is_too_early => PeriodAnswer::TooEarly,
-                done => PeriodAnswer::Transacted(done.status),
-            },
+            PeriodQuestion::Transact(transaction) => {
+                PeriodAnswer::Transacted(client.transact(&transaction, until.left()).await.status)
+            }
         })
     }
 }

@@ -13,7 +13,7 @@ impl From<ReportFailure> for Error {
         let code = match failure {
             ReportFailure::Status(status) => return status.into(),
             ReportFailure::Report(ReportError::TooManyLines) => Code::TooManyLines,
-            ReportFailure::Report(_) | ReportFailure::TooOld(_) => Code::ReportFailed,
+            ReportFailure::Report(_) => Code::ReportFailed,
         };
         Error::refused(code, failure.to_string())
     }
@@ -41,7 +41,7 @@ impl Books {
     /// past, and changes no account.
     ///
     /// # Errors
-    /// [`Code::Invalid`] until an upgrade from 0.2.0 is finished, or if the group has no room for keys.
+    /// [`Code::Invalid`] if the group has no room for keys.
     pub async fn set_chart(&self, ledger: &LedgerRef, chart: &Chart, deadline: Option<Duration>) -> Result<(), Error> {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;
@@ -52,9 +52,6 @@ impl Books {
         let invalid = |detail: &str| Err(Error::refused(Code::Invalid, detail));
         match answer.status {
             Status::Committed => Ok(()),
-            status if answer.is_too_early || status == Status::Rejected(Reason::Cancelled) => {
-                invalid("charts need format level 2; an operator enables it with `drachma cluster upgrade finish`")
-            }
             Status::Rejected(Reason::KeyBytesLimit) => invalid("the group is full: raise [limits] key_bytes"),
             status => Err(status.into()),
         }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use drachma_payments::{ListStep, Lister, Listing};
@@ -342,7 +341,6 @@ async fn any_replica(
         if nodes.is_empty() {
             break;
         }
-        let not_too_old = &AtomicUsize::new(nodes.len());
         let asked = nodes.into_iter().map(|node| async move {
             match replicas::ask_node(inner, (group, node), |_| Call::Changes(call.clone()), until).await? {
                 Response::Changes(answer) => Some(Ok(Some(answer))),
@@ -350,9 +348,6 @@ async fn any_replica(
                     Why::Moved => Some(Ok(None)),
                     Why::Denied => Some(Err(ChangesError::Denied)),
                     Why::Malformed => Some(Err(StreamError::Protocol.into())),
-                    Why::Level if not_too_old.fetch_sub(1, Ordering::Relaxed) == 1 => {
-                        Some(Err(StreamError::TooOld(group).into()))
-                    }
                     _ => None,
                 },
                 _ => Some(Err(StreamError::Protocol.into())),

@@ -10,7 +10,7 @@ use drachma_client::{
 use drachma_types::message::client::{Call, OutcomeDone, Response, TransactionDone, TransfersDone, Why};
 use drachma_types::message::command::CommandKind;
 use drachma_types::message::level::{WriteDone, WriteResult};
-use drachma_types::model::{Condition, HeldIs, TransferResult, TxnName};
+use drachma_types::model::{TransferResult, TxnName};
 
 use crate::fake::{Fake, Question, Reply, item, refused, transfer};
 
@@ -169,21 +169,5 @@ async fn h26_a_denial_waits_for_the_copy_that_another_node_got() {
             let closing = Transaction::new(TransferId(1), Vec::new(), vec![Operation::Close(AccountId(1)); count]);
             assert_eq!(fake.client().await.transact(&closing, None).await.status, expected, "{count} operations");
         }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn h26_a_transaction_is_only_too_early_if_no_attempt_was_lost() {
-    for (loses_one, has_moved) in [(false, false), (true, false), (false, true), (true, true)] {
-        let (is_lost, is_moved) = (AtomicBool::new(loses_one), AtomicBool::new(has_moved));
-        let refuse = move |question: Question| match is_lost.swap(false, Ordering::Relaxed) {
-            true => Reply::HangUp,
-            false if is_moved.swap(false, Ordering::Relaxed) => question.transacted(&TransferResult::Moved.into()),
-            false => refused(Why::Malformed, None),
-        };
-        let fake = Fake::start(&[&[1]], &[], refuse).await;
-        let of_level_2 = vec![Condition::PendingDebitsAtMost(HeldIs { account: AccountId(1), amount: 0 })];
-        let transaction = Transaction::new(TransferId(1), of_level_2, vec![Operation::Close(AccountId(1))]);
-        assert_eq!(fake.client().await.transact(&transaction, None).await.is_too_early, !loses_one);
     }
 }

@@ -39,7 +39,6 @@ async fn a_report_begins_on_a_read_only_member_and_continues_on_any_replica_with
                 ReportAnswer::Lines(LinesPage { lines, next: (page.from < 3).then_some(page.from + 1), posted: 0 })
             }
             (3 | 4, 1, _) => ReportAnswer::Lines(LinesPage { lines: Vec::new(), next: None, posted: 0 }),
-            (_, 3, _) => return refused(Why::Level, None),
             (_, 4, _) => return refused(Why::Moved, None),
             _ => ReportAnswer::NoMemory(Nothing {}),
         };
@@ -57,9 +56,6 @@ async fn a_report_begins_on_a_read_only_member_and_continues_on_any_replica_with
     assert_eq!(asked.lock().unwrap()[0], 4);
     let failure = client.report(&SumsRequest { ledger: 2, ..request.clone() }, None).await;
     assert_eq!(failure, Err(ReportFailure::Report(ReportError::NoMemory(GroupId(1)))));
-    // The client gives this refusal itself for a node of 0.2.0.
-    let failure = client.report(&SumsRequest { ledger: 3, ..request.clone() }, None).await;
-    assert_eq!(failure, Err(ReportFailure::TooOld(GroupId(1))));
     // Moves that never end restart it until its deadline.
     let failure = client.report(&SumsRequest { ledger: 4, ..request }, Some(Duration::from_millis(200))).await;
     assert!(matches!(failure, Err(ReportFailure::Status(Status::Unknown | Status::Unavailable))), "{failure:?}");

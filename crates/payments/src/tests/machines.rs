@@ -250,21 +250,14 @@ fn a_mistaken_date_is_refused_unless_the_name_has_an_outcome() {
 }
 
 #[test]
-fn a_held_amount_is_that_of_the_holds_from_an_account_at_every_level() {
+fn a_held_amount_is_that_of_the_holds_from_an_account() {
     let bound = Bound { ledger: parse("EUR"), account: parse("bob"), measure: Measure::Held, amount: parse("0.00") };
     let payment = Payment { conditions: vec![Check::AtMost(bound)], ..hold("bob shop 7.00") };
     let start = |answers: Vec<Answer>| payer("h", payment.clone(), [euros()].into_iter().chain(answers));
     assert!(matches!(sending(&start(vec![])).conditions[..], [Condition::PendingDebitsAtMost(_)]));
 
-    let early = |rule| start(vec![Answer::TooEarly, balance(0, rule)]);
-    let old = sending(&early(Rule::NoOverdraft));
+    // An old backup may have the payment with the other condition.
+    let old = sent(&plan("h", &payment, None), |_| {});
     assert!(matches!(old.conditions[..], [Condition::HeldAtMost(_)]));
-    assert_eq!(
-        refusal(end(early(Rule::NeverPositive), Answer::Record(RecordReply::Absent))),
-        "invalid /conditions/0/of"
-    );
-    // Version 0.2.0 has sent the old condition for every rule.
-    for retry in [early(Rule::NeverPositive), start(vec![CONFLICT])] {
-        assert!(end(retry, found(&stored(&old))).unwrap().replayed);
-    }
+    assert!(end(start(vec![CONFLICT]), found(&stored(&old))).unwrap().replayed);
 }

@@ -81,10 +81,9 @@ fn a_closing_that_is_refused_or_repeated_sets_no_fence() {
         [0, 49, 101].map(|before| code(ends(before))),
         [Code::Invalid, Code::AlreadyClosed, Code::Invalid].map(Some)
     );
-    let old_group = PeriodAnswer::Leaders(vec![CutAnswer::Unfenced(Unfenced::Level)]);
+    let full_group = PeriodAnswer::Leaders(vec![CutAnswer::Unfenced(Unfenced::Full)]);
     for (answers, expected) in [
-        (vec![PeriodAnswer::TooEarly], Code::Invalid),
-        (vec![COMMITTED, old_group], Code::Invalid),
+        (vec![COMMITTED, full_group], Code::Invalid),
         (vec![PeriodAnswer::Transacted(Status::Rejected(Reason::NoSuchAccount))], Code::NoSuchLedger),
         (vec![PeriodAnswer::Transacted(Status::Denied)], Code::Denied),
     ] {

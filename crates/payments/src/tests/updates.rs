@@ -1,8 +1,8 @@
 //! Updates of accounts, forced transfers, and the guards of sweeps.
 
-use drachma_types::model::{Freeze, RecordReply, Update};
+use drachma_types::model::{Freeze, Update};
 
-use super::machines::{balance, end, euros, found, payer, sending};
+use super::machines::{balance, euros, payer, sending};
 use super::*;
 
 fn update(name: &str) -> AccountUpdate {
@@ -101,16 +101,6 @@ fn a_rejection_points_at_the_update_or_the_frozen_debit() {
 }
 
 #[test]
-fn before_level_2_an_update_is_refused_unless_its_name_has_an_outcome() {
-    for payment in [updating([freeze("a")]), forcing(pay("a b 1.00"), &[0])] {
-        let early = || payer("u", payment.clone(), [euros(), Answer::TooEarly]);
-        let refused = end(early(), Answer::Record(RecordReply::Absent)).unwrap_err();
-        assert!(refused.code() == Some(Code::Invalid) && refused.to_string().contains("cluster upgrade finish"), "{refused}");
-        assert!(matches!(end(early(), found(&made("u", &pay("a b 1.00"), None))), Err(Error::Conflict(_))));
-    }
-}
-
-#[test]
 fn r17_a_sweep_needs_what_it_has_read_and_fails_for_lack_of_funds() {
     let conditions = vec![Check::Committed(parse("kyc"))];
     let payment = Payment { conditions, ..pay("alice fees 1.00, bob fees 1.00, bob bank sweep") };
@@ -128,7 +118,7 @@ fn r17_a_sweep_needs_what_it_has_read_and_fails_for_lack_of_funds() {
     assert_eq!(shown(rejected(3)), "exceeds_credits /transfers/2 bob");
     assert_eq!(shown(rejected(0)), "condition /conditions/0");
 
-    // Version 0.2.0 has sent it without the guard.
+    // An old backup may have it without the guard.
     let plan = plan("s", &payment, None);
     let old = sent(&plan, |facts| facts.swept = vec![account("bob", Rule::NoOverdraft, 500, 0)]);
     assert!(old != transaction && plan.is_answered_by(&stored(&old)) && plan.is_answered_by(&rejected(3)));

@@ -24,7 +24,7 @@ pub enum ChangesCall {
     Rows(RowsQuestion),
     /// The keys of a shard, for a reader of everything. `Moved` if the shard is not here, `Lagging` if the mark is too low.
     Keys(KeysQuestion),
-    /// The candidates of a list of transactions. Refused like `Rows`. From version 2 of the protocol on.
+    /// The candidates of a list of transactions. Refused like `Rows`.
     Records(RecordsQuestion),
 }
 wire_enum!(ChangesCall { 1 => Origin, 2 => Mark, 3 => Rows, 4 => Keys, 5 => Records });
@@ -148,7 +148,7 @@ pub struct RowsPage {
     /// The greatest timestamp of a permanent row in the window that was examined for this page, whether the filter selects it and the
     /// user may read it or not; 0 if there is none.
     pub examined: Timestamp,
-    /// With `trimmed`: the keys whose changes are missing. Only a reader of everything gets parts, and only from format level 2 on.
+    /// With `trimmed`: the keys whose changes are missing. Only a reader of everything gets parts.
     pub lost: KeyParts,
 }
 wire_struct!(RowsPage { rows, position, is_last, trimmed, examined; lost });

@@ -75,7 +75,7 @@ pub enum Call {
     Changes(ChangesCall),
     /// Wait for the next sign of the group's leader.
     Leader(LeaderCall),
-    /// Read a page of a report from any replica. It needs version 2 of the protocol.
+    /// Read a page of a report from any replica.
     Report(ReportCall),
 }
 wire_enum!(Call {
@@ -514,15 +514,6 @@ impl Response {
     /// A refusal without hints.
     pub fn refused(why: Why) -> Response {
         Response::Refused(Refused { why, leader: None, after: Span(0) })
-    }
-
-    /// What a connection of version 1 of the protocol gets instead, if the response may have something that this version lacks.
-    pub fn in_first_version(&self) -> Option<Response> {
-        match self {
-            Response::Grant(grant) => Some(Response::Grant(grant.clone().with_max_amount(None))),
-            Response::Cut(CutAnswer::Sums(sums)) => Some(Response::Cut(CutAnswer::Sums(sums.without_carries()))),
-            _ => self.with_first_values(),
-        }
     }
 
     /// Whether the request, or a part of it, was denied.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::format::FIRST;
+use crate::format::OLDEST;
 use crate::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, Session, TxnId};
 use crate::message::bundle::TxnBundle;
 use crate::message::moves::MoveCommand;
@@ -77,7 +77,7 @@ impl Entry {
     /// Whether a node that knows the levels up to `known` can apply the entry; does not check the bodies of clients' commands.
     /// Entries from peers are checked before they are accepted, because every replica must apply them once they are chosen.
     pub fn is_well_formed(bytes: &[u8], known: u8) -> bool {
-        let Some(level) = Entry::level(bytes).filter(|level| (FIRST..=known).contains(level)) else { return false };
+        let Some(level) = Entry::level(bytes).filter(|level| (OLDEST..=known).contains(level)) else { return false };
         let mut reader = Reader::new(bytes);
         Entry::check(&mut reader, level).and_then(|()| reader.finish()).is_ok()
     }
@@ -138,9 +138,9 @@ pub struct Capacity {
     pub key_bytes: u64,
     /// Bytes of the recent changes of keys. Beyond it the oldest are dropped; nothing is refused.
     pub key_change_bytes: u64,
-    /// Open holds; one between two groups counts half in each. As a limit, 0 is none. Always 0 at format level 1.
+    /// Open holds; one between two groups counts half in each. As a limit, 0 is none.
     pub holds: u64,
-    /// The age at which changes of keys and stored replies are dropped. 0 for none, as at format level 1, and in sizes.
+    /// The age at which changes of keys and stored replies are dropped. 0 for none, and in sizes.
     pub key_change_seconds: u64,
 }
 wire_struct!(Capacity { accounts, key_bytes, key_change_bytes; holds, key_change_seconds });
@@ -149,12 +149,6 @@ impl Capacity {
     /// No data at all.
     pub const ZERO: Capacity =
         Capacity { accounts: 0, key_bytes: 0, key_change_bytes: 0, holds: 0, key_change_seconds: 0 };
-
-    /// The same without what a format level lacks.
-    #[must_use]
-    pub fn at(self, level: u8) -> Capacity {
-        if level > FIRST { self } else { Capacity { holds: 0, key_change_seconds: 0, ..self } }
-    }
 
     /// `key_change_seconds`, if it is set.
     #[inline]
@@ -206,14 +200,12 @@ pub enum Command {
     Advance(Timestamp),
     /// Any group of a transaction: many `Begin` and `Decide`, or many `Prepare` and `Resolve` commands.
     TxnBundle(TxnBundle),
-    /// From format level 2 on: the limits of a leader whose first entry had level 1.
-    Capacity(Capacity),
-    /// From format level 2 on: raises the group's fence for a ledger, unless the date is still to come.
+    /// Raises the group's fence for a ledger, unless the date is still to come.
     Fence(Fence),
 }
 wire_enum!(Command {
     1 => Client, 2 => Begin, 3 => Prepare, 4 => Decide, 5 => Resolve, 6 => Forget, 7 => Read, 8 => Cancel, 9 => Bundle,
-    10 => BundleEnd, 11 => Move, 12 => Advance, 13 => TxnBundle, 14 => Capacity, 15 => Fence, 20 => Catalog,
+    10 => BundleEnd, 11 => Move, 12 => Advance, 13 => TxnBundle, 15 => Fence, 20 => Catalog,
 });
 
 /// Maximum encoded size of a command in bytes. The rest of a peer's frame is for the entry and the message around it.
@@ -240,7 +232,6 @@ impl Command {
             | Command::BundleEnd(_)
             | Command::Move(_)
             | Command::Catalog(_)
-            | Command::Capacity(_)
             | Command::Fence(_)
             | Command::Advance(_) => &[],
         }

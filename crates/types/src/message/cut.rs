@@ -138,12 +138,10 @@ wire_enum!(CutAnswer { 1 => Now, 2 => Sums, 3 => Complete, 5 => Check, 6 => Awai
 /// Why a group cannot take a fence.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Unfenced {
-    /// It has format level 1.
-    Level,
     /// It has fences for [`LEDGERS_LIMIT`](crate::model::LEDGERS_LIMIT) other ledgers.
     Full,
 }
-wire_tags!(Unfenced { 1 => Level, 2 => Full });
+wire_tags!(Unfenced { 2 => Full });
 
 /// How far a group is.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -175,11 +173,8 @@ pub struct TrialBalance {
     pub cut: Timestamp,
     /// The codes that have accounts, in ascending order.
     pub codes: Vec<CodeTotals>,
-    /// Whether a sum has lost its carries, because the node or the client speaks only version 1 of the protocol. The amounts are
-    /// then meaningless.
-    pub overflowed: bool,
 }
-wire_struct!(TrialBalance { cut, codes, overflowed });
+wire_struct!(TrialBalance { cut, codes });
 
 /// The sums over the accounts with one code.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -194,7 +189,7 @@ pub struct CodeTotals {
     pub credits: Total,
 }
 
-/// [`CodeTotals`] on the wire. The carries come last, so sums that have none keep the bytes of version 1.
+/// [`CodeTotals`] on the wire. The carries come last, so sums that have none omit them.
 struct CodeRow {
     code: u16,
     accounts: u64,
@@ -244,14 +239,13 @@ impl CodeTotals {
 impl TrialBalance {
     /// Adds up the parts of all groups.
     pub fn of_groups(cut: Timestamp, parts: impl IntoIterator<Item = TrialBalance>) -> TrialBalance {
-        let (mut codes, mut overflowed) = (BTreeMap::new(), false);
+        let mut codes = BTreeMap::new();
         for part in parts {
-            overflowed |= part.overflowed;
             for row in &part.codes {
                 codes.entry(row.code).or_insert(CodeTotals { code: row.code, ..CodeTotals::default() }).add(row);
             }
         }
-        TrialBalance { cut, codes: codes.into_values().collect(), overflowed }
+        TrialBalance { cut, codes: codes.into_values().collect() }
     }
 
     /// The sums over all codes, under the code 0.
@@ -259,14 +253,6 @@ impl TrialBalance {
         let mut total = CodeTotals::default();
         self.codes.iter().for_each(|row| total.add(row));
         total
-    }
-
-    /// The answer for version 1 of the protocol, which has no carries.
-    #[must_use]
-    pub fn without_carries(&self) -> TrialBalance {
-        let low = |it: &CodeTotals| CodeTotals { debits: it.debits.low.into(), credits: it.credits.low.into(), ..*it };
-        let codes = Vec::from_iter(self.codes.iter().map(low));
-        TrialBalance { cut: self.cut, overflowed: self.overflowed || codes != self.codes, codes }
     }
 }
 
@@ -309,11 +295,7 @@ mod tests {
         let small = sum([vec![row(7, 2)], vec![row(1, 0), row(7, 3)]]);
         assert_eq!(small.codes, [row(1, 0), CodeTotals { accounts: 2, credits: 2.into(), ..row(7, 5) }]);
         assert_eq!(small.total(), CodeTotals { accounts: 3, credits: 3.into(), ..row(0, 5) });
-        assert_eq!(small.without_carries(), small);
         let large = sum([vec![row(1, u128::MAX)], vec![row(1, 3)]]);
-        assert_eq!((large.total().debits, large.overflowed), (Total { carries: 1, low: 2 }, false));
-        let old = large.without_carries();
-        assert_eq!((old.total().debits, old.overflowed), (2.into(), true));
-        assert!(TrialBalance::of_groups(Timestamp(1), [large, old]).overflowed);
+        assert_eq!(large.total().debits, Total { carries: 1, low: 2 });
     }
 }

@@ -21,7 +21,7 @@ pub struct NodeReport {
     pub disk: Option<DiskUse>,
     /// The groups that it leads.
     pub groups: Vec<GroupReport>,
-    /// The highest format level that it knows. Version 0.2.0 omits it, so 0 stands for the first level.
+    /// The highest format level that it knows.
     #[serde(default)]
     pub known_level: u8,
     /// Whether its disk keeps damaging files.

@@ -16,7 +16,6 @@ pub mod cut;
 pub mod damage;
 pub mod erasure;
 pub mod faults;
-mod first_version;
 pub mod health;
 pub mod hello;
 pub mod history;
@@ -48,15 +47,4 @@ pub enum Message {
     Txn(TxnMessage),
     /// Between the roles of one group on one node.
     Local(LocalMessage),
-}
-
-impl Message {
-    /// The first version of the protocol that has this message. A link of an earlier version drops it, like a lost message.
-    #[inline]
-    pub fn since(&self) -> u8 {
-        match self {
-            Message::Paxos(message) => message.since(),
-            Message::Txn(_) | Message::Local(_) => crate::wire::frame::FIRST,
-        }
-    }
 }

@@ -288,7 +288,7 @@ pub struct Founding {
     /// The node's whole configuration, from which a joining node without one takes its timers and limits.
     #[serde(default)]
     pub settings: String,
-    /// The access list or `access.toml` in force, for a joining node. Empty without TLS, and unless the caller has a node's certificate.
+    /// The access list in force, for a joining node. Empty without TLS, and unless the caller has a node's certificate.
     #[serde(default)]
     pub access: String,
 }
@@ -485,7 +485,7 @@ pub struct NodeStatus {
     pub actors: Vec<ActorStatus>,
     /// All counters, by name.
     pub counters: Vec<Counter>,
-    /// The version of its program, such as `0.2.0`.
+    /// The version of its program, such as `0.4.0`.
     #[serde(default)]
     pub version: String,
     /// The highest format level that it knows.

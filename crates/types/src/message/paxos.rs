@@ -8,7 +8,6 @@ use crate::time::{Date, Time};
 use crate::wal::lineage::{Lineage, LogMark, LogStart};
 use crate::wal::record::Remembered;
 use crate::wire::codec::{wire_enum, wire_newtype, wire_struct};
-use crate::wire::frame;
 
 wire_newtype!(Time);
 
@@ -69,17 +68,6 @@ wire_enum!(PaxosMessage {
 });
 
 impl PaxosMessage {
-    /// See [`Message::since`](super::Message::since).
-    #[inline]
-    pub fn since(&self) -> u8 {
-        match self {
-            PaxosMessage::FetchRows(_) | PaxosMessage::HistoryRows(_) => frame::SECOND,
-            // Without the flag, an older candidate would count it as only possibly truncated.
-            PaxosMessage::Promise(promise) if promise.get().lost_tail => frame::SECOND,
-            _ => frame::FIRST,
-        }
-    }
-
     /// The ballot of the sender, if it sends this as candidate or leader. Only the node of that ballot's replica may
     /// send it.
     pub fn speaks_for(&self) -> Option<Ballot> {
@@ -347,10 +335,9 @@ pub struct HeartbeatAck {
     pub known_level: u8,
     /// The format level of the snapshot at which its log begins. A witness has none, and repeats `known_level`.
     pub stored_level: u8,
-    /// Whether its node has used up its memory. A group at format level 1 may have a leader that cannot decode it, so there it only
-    /// goes to the own node.
+    /// Whether its node has used up its memory.
     pub is_memory_full: bool,
-    /// Whether it needs a peer to repair its disk. At format level 1 it also only goes to the own node.
+    /// Whether it needs a peer to repair its disk.
     pub has_hole: bool,
 }
 wire_struct!(HeartbeatAck { ballot, round, chosen, members, life, clock, digest, room, known_level, stored_level; is_memory_full, has_hole });

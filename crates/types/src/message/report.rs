@@ -1,7 +1,5 @@
 //! The calls of reports and of sorted lists of accounts. Any replica with a state answers them, a page at a time, and keeps no job: each
 //! page may come from another replica. [`Reporter`](crate::stream::report::Reporter) adds them up.
-//!
-//! They need version 2 of the protocol, but no format level.
 
 use crate::ids::AccountId;
 use crate::model::{Account, AccountName, Cursor, Grouping, LineKey, Selector, Turnover};

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use crate::format::{FIRST, SECOND};
 use crate::ids::{AccountId, TxnId};
 use crate::time::Moment;
 use crate::wire::codec::{from_slice, wire_enum, wire_struct, wire_tags};
@@ -10,7 +9,6 @@ use crate::wire::codec::{from_slice, wire_enum, wire_struct, wire_tags};
 use super::digest::ContentDigest;
 use super::grant::UserName;
 use super::key::{Key, Value};
-use super::operation::Operation;
 use super::outcome::Outcome;
 use super::pending::PendingTransfer;
 use super::record::{Blame, Record};
@@ -118,22 +116,6 @@ impl Changed {
     pub fn hold(&self) -> Option<&PendingTransfer> {
         let Changed::Transition(transition) = self else { return None };
         if let Transition::Hold(hold) = &**transition { Some(hold) } else { None }
-    }
-
-    /// The lowest [format level](crate::format) whose readers can decode it. A committed update has a row of its own.
-    pub fn level(&self) -> u8 {
-        let updates = |record: Record| record.operations.iter().any(|(_, it)| matches!(it, Operation::Update(_)));
-        match self {
-            Changed::Outcome(it) if let Outcome::Rejected(reason) = it.outcome => {
-                if it.decoded().is_some_and(updates) {
-                    SECOND
-                } else {
-                    reason.level()
-                }
-            }
-            _ if self.updated().is_some() => SECOND,
-            _ => FIRST,
-        }
     }
 
     /// The transfer of a posting or a hold, and the row's sides.

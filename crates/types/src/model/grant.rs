@@ -1,13 +1,12 @@
 //! Users and their rights.
 //!
 //! The node that admits a request looks up its user, and sends the rights along with it: into the log, and to other groups. So
-//! all replicas decide alike, whatever their own `access.toml` says.
+//! all replicas decide alike, whichever access list their nodes have.
 
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use crate::format::SECOND;
 use crate::ids::AccountId;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
@@ -87,11 +86,13 @@ pub enum UserRole {
     Admin,
     /// A poster who may also force debits, in spite of the payer's floor and freeze. No other role includes it.
     Forcer,
+    /// A reader who may also read the access list, which every backup contains.
+    Backup,
 }
 
 impl UserRole {
     /// All roles.
-    pub const ALL: [UserRole; 7] = [
+    pub const ALL: [UserRole; 8] = [
         UserRole::Reader,
         UserRole::Poster,
         UserRole::Manager,
@@ -99,6 +100,7 @@ impl UserRole {
         UserRole::Importer,
         UserRole::Forcer,
         UserRole::Admin,
+        UserRole::Backup,
     ];
     /// The roles that give rights in data groups.
     pub const OF_DATA: [UserRole; 6] = [
@@ -110,7 +112,7 @@ impl UserRole {
         UserRole::Forcer,
     ];
 
-    /// The role's name in `access.toml`.
+    /// The role's name in the access list.
     pub fn word(self) -> &'static str {
         match self {
             UserRole::Reader => "reader",
@@ -120,6 +122,7 @@ impl UserRole {
             UserRole::Importer => "importer",
             UserRole::Admin => "admin",
             UserRole::Forcer => "forcer",
+            UserRole::Backup => "backup",
         }
     }
 
@@ -133,6 +136,7 @@ impl UserRole {
             UserRole::Importer => 0b1_0011,
             UserRole::Admin => 0b10_0000,
             UserRole::Forcer => 0b100_0011,
+            UserRole::Backup => 0b1000_0001,
         }
     }
 }
@@ -144,7 +148,7 @@ impl FromStr for UserRole {
         UserRole::ALL
             .into_iter()
             .find(|role| role.word() == word)
-            .ok_or("reader, poster, manager, operator, importer, forcer or admin")
+            .ok_or("reader, poster, manager, operator, importer, forcer, backup or admin")
     }
 }
 
@@ -165,7 +169,7 @@ struct Rights {
     keys: Option<Vec<String>>,
     /// Prefixes of the names of transactions, without the colon that follows them; `None` for all.
     names: Option<Vec<String>>,
-    /// In smallest units; `None` for any amount. Only from format level 2 on.
+    /// In smallest units; `None` for any amount.
     max_amount: Option<u128>,
 }
 wire_struct!(Rights { user, roles, ledgers, keys; names, max_amount });
@@ -248,13 +252,6 @@ impl Grant {
         Grant(self.0.map(|rights| Arc::new(Rights { max_amount, ..Arc::unwrap_or_clone(rights) })))
     }
 
-    /// The grant without the bounds that a group at this [format level](crate::format) cannot read.
-    #[must_use]
-    #[inline]
-    pub fn at_level(self, level: u8) -> Grant {
-        if level < SECOND && self.max_amount().is_some() { self.with_max_amount(None) } else { self }
-    }
-
     /// The most that one of the user's transfers may move or hold, in smallest units; `None` for any amount.
     #[inline]
     pub fn max_amount(&self) -> Option<u128> {
@@ -299,6 +296,11 @@ impl Grant {
     /// Whether the user may read all ledgers, keys and names.
     pub fn reads_everything(&self) -> bool {
         self.has_everywhere(UserRole::Reader) && self.sees_all_names()
+    }
+
+    /// Whether the user may read the access list.
+    pub fn reads_access_list(&self) -> bool {
+        [UserRole::Backup, UserRole::Operator, UserRole::Admin].into_iter().any(|role| self.has(role))
     }
 
     /// The user, if there is one.
@@ -375,8 +377,8 @@ impl Grant {
         key.ledger().map_or_else(|| self.has_in_all_ledgers(role), |ledger| self.has_in_ledger(role, ledger))
     }
 
-    /// Whether the user has this role for the part of a key. At format level 1, that decides for reserved keys, too.
-    pub fn has_for_part(&self, role: UserRole, key: &Key) -> bool {
+    /// Whether the user has this role for the part of a key.
+    fn has_for_part(&self, role: UserRole, key: &Key) -> bool {
         let parts = self.bounds(role).and_then(|rights| rights.keys.as_ref());
         self.has(role) && parts.is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
     }

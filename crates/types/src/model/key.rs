@@ -39,7 +39,7 @@ impl Key {
         Key::new([Key::RESERVED, format!("{ledger}:{}/{name}", account.0).as_bytes()].concat())
     }
 
-    /// Whether rights to a ledger govern it, from format level 2 on.
+    /// Whether rights to a ledger govern it.
     #[inline]
     pub fn is_reserved(&self) -> bool {
         self.0.starts_with(Key::RESERVED)

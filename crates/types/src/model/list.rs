@@ -67,7 +67,7 @@ pub enum ListOf {
     Ledgers(Nothing),
     /// As `Matching`, but `since` and `until` select by effective date.
     Effective(Filter),
-    /// The updates of an account, without those that only force. From version 2 of the protocol on.
+    /// The updates of an account, without those that only force.
     Updates(AccountId),
 }
 wire_enum!(ListOf {

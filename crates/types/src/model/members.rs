@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use crate::format::FIRST;
+use crate::format::OLDEST;
 use crate::ids::{Incarnation, NodeId, ReplicaId};
 use crate::planted::{Bug, planted};
 use crate::wire::codec::{DecodeError, wire_struct};
@@ -89,7 +89,7 @@ impl Members {
     pub fn first(voters: Vec<Member>) -> Members {
         let last = voters.iter().map(|member| member.replica).max().unwrap_or_default();
         let change = MemberChange::default();
-        Members { last, voters, read_only: Vec::new(), change, retired: Vec::new(), level: FIRST }
+        Members { last, voters, read_only: Vec::new(), change, retired: Vec::new(), level: OLDEST }
     }
 
     /// Whether a group may have this many voters and, among them, witnesses. It needs a full replica. And it has at most one
@@ -197,7 +197,7 @@ impl fmt::Display for Members {
         for (name, nodes) in lists.into_iter().filter(|(_, nodes)| !nodes.is_empty()) {
             write!(f, "; {name} {}", nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))?;
         }
-        if self.level == FIRST { Ok(()) } else { write!(f, "; level {}", self.level) }
+        if self.level == OLDEST { Ok(()) } else { write!(f, "; level {}", self.level) }
     }
 }
 

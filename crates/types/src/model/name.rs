@@ -221,7 +221,7 @@ macro_rules! names {
             }
         }
 
-        /// Also takes the stored spelling, which programs of version 0.2.0 show.
+        /// Also takes the stored spelling.
         impl FromStr for $name {
             type Err = NameError;
 

@@ -47,9 +47,9 @@ pub enum Condition {
     /// Never holds, and rejects with this reason, before anything else is checked. It lets a client make a rejection of its own
     /// the outcome of a name. Only in named transactions, and not with `Cancelled`, `IdConflict` or `ZeroId`.
     Never(Reason),
-    /// As `AtLeast`, for the pending debits, whatever the account's rule. From format level 2 on.
+    /// As `AtLeast`, for the pending debits, whatever the account's rule.
     PendingDebitsAtLeast(HeldIs),
-    /// As `AtMost`, for the pending debits. From format level 2 on.
+    /// As `AtMost`, for the pending debits.
     PendingDebitsAtMost(HeldIs),
 }
 wire_enum!(Condition {
@@ -131,7 +131,7 @@ pub enum Operation {
     Hold(TxnId),
     /// Reads the outcome of an id, with its transfer, and the transaction that contains it. Only for queries. Returns `Recorded`.
     Outcome(TxnId),
-    /// Changes the terms of an account, or forces its debits. Returns `Done`. From format level 2 on.
+    /// Changes the terms of an account, or forces its debits. Returns `Done`.
     Update(Update),
 }
 wire_enum!(Operation {

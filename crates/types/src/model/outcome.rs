@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use crate::format::{FIRST, SECOND};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_tags};
 
 /// The reason for a rejection.
@@ -73,9 +72,9 @@ pub enum Reason {
     /// A reason that the connection's version of the protocol does not have. Later nodes send it in place of their new ones,
     /// because no other reason fits every case: after `Condition`, for example, a client would read again and retry.
     Other,
-    /// The group has reached its limit of open holds, `[limits] holds`. From format level 2 on.
+    /// The group has reached its limit of open holds, `[limits] holds`.
     HoldsLimit,
-    /// One of the accounts is frozen. From format level 2 on, like the following ones.
+    /// One of the accounts is frozen.
     Frozen,
     /// The effective date is in a closed period; or the closing date of an update is before the present one.
     PeriodClosed,
@@ -91,27 +90,6 @@ wire_tags!(Reason {
     26 => ZeroId, 27 => ExceedsReversible, 28 => NotAHold, 29 => NotReversible, 30 => NoSuchTransaction, 31 => NotEmpty,
     32 => Other, 33 => HoldsLimit, 34 => Frozen, 35 => PeriodClosed, 36 => NoFloor,
 });
-
-impl Reason {
-    /// The first [format level](crate::format) that has it.
-    pub fn level(self) -> u8 {
-        if matches!(self, Reason::HoldsLimit | Reason::Frozen | Reason::PeriodClosed | Reason::NoFloor) {
-            SECOND
-        } else {
-            FIRST
-        }
-    }
-
-    /// The reason for a group or a client that only knows a format level.
-    #[must_use]
-    pub fn at(self, level: u8) -> Reason {
-        match self {
-            _ if self.level() <= level => self,
-            Reason::Frozen => Reason::Closed,
-            _ => Reason::Other,
-        }
-    }
-}
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

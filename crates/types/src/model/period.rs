@@ -1,4 +1,4 @@
-//! Closed periods: the fences that keep transfers out of them, and the totals that are kept of them. From format level 2 on.
+//! Closed periods: the fences that keep transfers out of them, and the totals that are kept of them.
 
 use std::collections::BTreeMap;
 

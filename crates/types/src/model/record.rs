@@ -40,6 +40,10 @@ pub struct Rejection {
 }
 
 impl Rejection {
+    /// What the [test level](crate::format::NEXT) gives instead of [`Reason::HoldsLimit`]. It stands in for a reason
+    /// that a later version adds. A client's own `Other` differs from it, because that blames a condition.
+    pub const OF_TEST_LEVEL: Rejection = Rejection::new(Reason::Other);
+
     /// A rejection without a single cause.
     pub const fn new(reason: Reason) -> Rejection {
         Rejection { reason, blame: None }

@@ -1,4 +1,4 @@
-//! The terms of an account, which change during its life, and the operation that changes them. From format level 2 on.
+//! The terms of an account, which change during its life, and the operation that changes them.
 
 use std::fmt;
 use std::str::FromStr;

@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use crate::format::{FIRST, SECOND};
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::planted::{Bug, planted};
 use crate::time::Date;
@@ -131,13 +130,6 @@ impl Transaction {
         Transaction { id, conditions, operations, labels: Vec::new(), naming: None }
     }
 
-    /// The lowest [format level](crate::format) that has all its parts. Below it, the transaction is malformed.
-    pub fn level(&self) -> u8 {
-        let is_new =
-            |it: &Condition| matches!(it, Condition::PendingDebitsAtLeast(_) | Condition::PendingDebitsAtMost(_));
-        if self.conditions.iter().any(is_new) || self.updates().next().is_some() { SECOND } else { FIRST }
-    }
-
     /// Whether a group that lacks memory delays it. It still takes one that ends holds and begins none, whatever else that does, and
     /// one that only reads, deletes keys, or closes or updates accounts (hazard D18): a freeze cannot wait.
     pub fn takes_memory(&self) -> bool {
@@ -164,7 +156,7 @@ impl Transaction {
     }
 
     /// A transaction on the reserved keys of a defined ledger. It begins with the ledger's definition, so its id belongs to the ledger,
-    /// and its user needs no right to any other key. That condition always holds, but needs format level 2, which protects these keys.
+    /// and its user needs no right to any other key. That condition always holds.
     pub fn of_ledger(id: TransferId, ledger: u32, operations: Vec<Operation>) -> Transaction {
         let is_defined = Condition::PendingDebitsAtLeast(HeldIs { account: AccountId::of_ledger(ledger), amount: 0 });
         Transaction::new(id, vec![is_defined], operations)
@@ -251,12 +243,6 @@ impl Transaction {
         self.naming.is_some() || self.operations.iter().any(Operation::writes)
     }
 
-    /// Whether it may give a value to a [reserved key](super::Key::is_reserved).
-    pub fn sets_reserved_key(&self) -> bool {
-        let setting = self.operations.iter().filter(|it| it.writes() && !matches!(it, Operation::Delete(_)));
-        setting.flat_map(Operation::subjects).any(|it| matches!(it, Some(Subject::Key(key)) if key.is_reserved()))
-    }
-
     /// Whether a grant has the roles, ledgers, keys, names and amounts that it names. Only the state knows the ledgers of accounts.
     pub fn is_within(&self, by: &Grant) -> bool {
         self.has_names_within(by)
@@ -328,9 +314,9 @@ impl Transaction {
         !self.operations.iter().any(Operation::has_reply) && self.memory() < SMALL_MEMORY
     }
 
-    /// Its rejection from format level 2 on, if it would leave rows that mislead readers: with a date after [`Date::LAST`], or
-    /// with an id that it also derives. `txn` returns its identity. These are no [faults](Transaction::fault), because such
-    /// transactions have committed at level 1, and must still be decoded.
+    /// Its rejection, if it would leave rows that mislead readers: with a date after [`Date::LAST`], or
+    /// with an id that it also derives. `txn` returns its identity. These are no [faults](Transaction::fault), because a restored
+    /// backup may have the outcome of such a transaction, and a retry must get it.
     pub fn misleading(&self, txn: impl FnOnce() -> TxnId, today: Date) -> Option<Rejection> {
         let is_too_late = |operation: &Operation| match operation {
             Operation::Transfer(transfer) => transfer.is_too_late(),
@@ -391,8 +377,9 @@ impl Transaction {
                 Condition::Never(Reason::Cancelled | Reason::IdConflict | Reason::ZeroId) => {
                     return Some("a reason other than `cancelled`, `id_conflict` and `zero_id`");
                 }
-                // Version 0.2.0 could not decode it.
-                Condition::Never(reason) if reason.level() > FIRST => return Some("a reason that a client may give"),
+                Condition::Never(Reason::HoldsLimit | Reason::Frozen | Reason::PeriodClosed | Reason::NoFloor) => {
+                    return Some("a reason that a client may give");
+                }
                 _ => {}
             }
         }

@@ -18,7 +18,7 @@ pub enum Transition {
     Switched(Switch),
     /// A pending transfer has begun, if its state is `Open`. Otherwise it has ended.
     Hold(PendingTransfer),
-    /// An account was updated, or its debits were forced. From format level 2 on.
+    /// An account was updated, or its debits were forced.
     Updated(Updated),
 }
 wire_enum!(Transition { 1 => Created, 2 => Switched, 3 => Hold, 4 => Updated });

@@ -96,7 +96,7 @@ pub enum CatalogCommand {
     Advance(Advance),
     /// Logs the next configuration, as a difference.
     Configure(Configuration),
-    /// Replaces the access list by the one with the next number. From level 2 on.
+    /// Replaces the access list by the one with the next number.
     Access((Arc<AccessList>, Author)),
 }
 wire_enum!(CatalogCommand { 1 => Order, 2 => Advance, 3 => Configure, 4 => Access });
@@ -157,7 +157,7 @@ pub struct Catalog {
     pub leader_moves: BTreeMap<GroupId, Date>,
     /// The newest configurations.
     pub configurations: Configurations,
-    /// The access list, once an admin has submitted one to this group.
+    /// The access list, once an admin has submitted one to this group. The cluster's first list is in no log.
     pub access: Option<Arc<AccessList>>,
     open: BTreeMap<u64, Arc<Event>>,
     ended: BTreeMap<u64, Arc<Event>>,

@@ -8,17 +8,14 @@
 //! So a map never falls behind what its node has done, and a crash at any step only repeats the step.
 //! [`trust`](super::trust) decides which facts of its peers get into that map.
 
-use std::borrow::Cow;
-
 use super::access::AccessVersion;
 use super::layout::SHARDS_LIMIT;
 use super::map::Ownership;
-use crate::format::{FIRST, FORMAT};
+use crate::format::{FORMAT, OLDEST};
 use crate::ids::{DirectoryId, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::model::{Members, REPLICAS_LIMIT, RETIRED_LIMIT, are_distinct};
 use crate::time::Date;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
-use crate::wire::frame;
 
 /// The maximum number of nodes that a cluster ever has, including removed ones.
 pub const NODES_LIMIT: usize = 4096;
@@ -203,7 +200,7 @@ impl GroupFact {
     pub(super) fn is_sound(&self) -> bool {
         let lists = [&self.founders, &self.voters, &self.joining, &self.read_only];
         self.group != GroupId::NONE
-            && self.level >= FIRST
+            && self.level >= OLDEST
             && lists.iter().all(|list| list.len() <= REPLICAS_LIMIT)
             && self.retired.len() <= RETIRED_LIMIT
             && !self.founders.is_empty()
@@ -409,14 +406,6 @@ impl ClusterMap {
             groups: self.groups.iter().filter(|fact| other.lacks(fact)).cloned().collect(),
             owners: self.owners.iter().filter(is_newer_owner).copied().collect(),
             access: self.access.filter(|own| !other.access.is_some_and(|theirs| theirs.includes(*own))),
-        }
-    }
-
-    /// The map as a connection of this version of the protocol can carry it.
-    pub fn for_version(&self, version: u8) -> Cow<'_, ClusterMap> {
-        match self.access {
-            Some(_) if version < frame::SECOND => Cow::Owned(ClusterMap { access: None, ..self.clone() }),
-            _ => Cow::Borrowed(self),
         }
     }
 

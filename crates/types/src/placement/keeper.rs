@@ -94,15 +94,9 @@ impl MapMessage {
         }
     }
 
-    /// Appends its frame for a connection of this version, without what that version lacks.
+    /// Appends its frame for a connection of this version.
     pub fn encode_frame(&self, out: &mut Vec<u8>, version: u8) {
-        match self {
-            MapMessage::Map(map) | MapMessage::Report(map) | MapMessage::Announcement(map) | MapMessage::News(map) => {
-                frame::encode(out, version, self.kind(), 0, &*map.for_version(version));
-            }
-            MapMessage::AccessWanted(_) | MapMessage::AccessList(_) if version < frame::SECOND => {}
-            _ => frame::encode(out, version, self.kind(), 0, self),
-        }
+        frame::encode(out, version, self.kind(), 0, self);
     }
 
     /// Decodes the body of a frame.

@@ -11,6 +11,7 @@ use crate::message::changes::{KeysQuestion, ShardKeys, StreamOrigin};
 use crate::message::command::FORMAT;
 use crate::message::cut::Check;
 use crate::model::{Change, Changed, Key, KeyParts};
+use crate::placement::access::AccessList;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Timestamp};
 use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, from_stored, to_vec, wire_enum, wire_struct};
@@ -18,8 +19,7 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, from_stored, to_v
 use super::{Replay, ReplayError, Window};
 
 const MAGIC: &[u8; 8] = b"DRACHMAB";
-/// The size of an encoded [`Part`] that every reader accepts, in bytes. Only the ledger's rows of one timestamp can exceed it, and their
-/// object then has format level 2.
+/// The size of an encoded [`Part`] that every reader accepts, in bytes. Only the ledger's rows of one timestamp can exceed it.
 pub const PART_LIMIT: u32 = 48 << 20;
 /// The size that no part exceeds. The format stores sizes in 32 bits, and LZ4 makes some data a little longer.
 pub const LARGEST_PART: u32 = 3 << 30;
@@ -153,8 +153,32 @@ pub struct Link {
     pub tip: Tip,
     /// Its [packed](Part::pack) parts.
     pub parts: Vec<Bytes>,
+    /// Where the newest users are, so that a reader finds them from the last object. `None` if the backup has none yet.
+    pub users_at: Option<UsersAt>,
+    /// The users, if they have changed since the object before it.
+    pub users: Option<SavedUsers>,
 }
-wire_struct!(Link { backup, number, previous, tip, parts });
+wire_struct!(Link { backup, number, previous, tip, parts; users_at, users });
+
+/// A cluster's users. They belong to no cut: a restore to any moment takes the newest, so that it undoes no revocation.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct SavedUsers {
+    /// The access list.
+    pub list: AccessList,
+    /// The [denials](crate::message::access::DenyCall) of all nodes, one in each line.
+    pub denials: String,
+}
+wire_struct!(SavedUsers { list, denials });
+
+/// The place and age of a backup's newest users.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct UsersAt {
+    /// The number of the object that has them.
+    pub object: u64,
+    /// When their list was last known to be the cluster's newest; `None` if it never was.
+    pub confirmed: Option<Date>,
+}
+wire_struct!(UsersAt { object, confirmed });
 
 /// A step of a backup.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -180,7 +204,7 @@ pub struct Stretch {
     pub trimmed: Option<Timestamp>,
     /// See [`Window::rows`].
     pub rows: Vec<Change>,
-    /// See [`Window::lost`]. An object that lists parts has format level 2.
+    /// See [`Window::lost`].
     pub lost: KeyParts,
 }
 wire_struct!(Stretch { until, complete, trimmed, rows; lost });

@@ -59,9 +59,6 @@ pub enum StreamError {
     /// A transfer or a hold has only one side.
     #[error("one side of a transfer is missing from the history; run `drachma cluster audit`. The other side is {0:?}")]
     Unpaired(Box<Change>),
-    /// No replica of a group knows the question.
-    #[error("the nodes of {0} are too old for this request; upgrade them")]
-    TooOld(GroupId),
     /// An answer does not fit its question.
     #[error("a node has answered with something else than was asked for")]
     Protocol,

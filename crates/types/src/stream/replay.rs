@@ -114,10 +114,10 @@ impl Replay {
         self.outcomes
     }
 
-    /// Removes the reserved keys that were not set as charts, and returns their number. At format level 1, any poster could write
-    /// them (hazard R20). A backup does not know the level, but it has the digest of every commit, and [`Chart::put`] only commits
-    /// from level 2 on. So does an update, which comes with all metadata and before all kept totals. It proves every key, because
-    /// `cluster upgrade finish` has found none.
+    /// Removes the reserved keys that were not set as charts, and returns their number. An old backup may begin at a
+    /// time when any poster could write them. It has the digest of every commit, and [`Chart::put`] has only ever
+    /// committed while these keys were protected. So has an update, which comes with all metadata and before all kept
+    /// totals. It proves every key, because the protection only began in a cluster that had none.
     pub fn remove_planted_keys(&mut self) -> usize {
         if self.has_updates {
             return 0;
@@ -366,7 +366,7 @@ mod tests {
     fn r20_a_reserved_key_is_only_kept_with_the_commit_that_has_set_it_as_a_chart() {
         let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() };
         let honest = chart(1).put(TransferId(7), 978);
-        // At level 1, a reader of the ledger can put an id under its definition, too.
+        // In an old backup, a reader of the ledger may have put an id under its definition, too.
         let conditions = vec![Condition::Never(Reason::Condition)];
         let planted = Transaction { conditions, ..honest.clone() };
         let left = |transaction: &Transaction, outcome, key: Key, code| {

@@ -15,12 +15,9 @@
 
 use super::codec::{DecodeError, Encode};
 
-/// The version of the protocol in 0.2.0.
-pub const FIRST: u8 = 1;
-/// The version of the protocol in 0.3.0. It only adds messages, fields and tags, which a connection of [`FIRST`] never gets.
-pub const SECOND: u8 = 2;
-/// The versions of the protocol that this build speaks.
-pub const VERSIONS: std::ops::RangeInclusive<u8> = FIRST..=SECOND;
+/// The versions of the protocol that this build speaks. Programs of earlier ones cannot decode all names of
+/// transactions, so they are refused in the handshake.
+pub const VERSIONS: std::ops::RangeInclusive<u8> = 3..=3;
 /// The newest of them.
 pub const NEWEST: u8 = *VERSIONS.end();
 /// The version of the frames with which a connection begins and ends. They never change, so that programs of any two
@@ -52,6 +49,8 @@ pub enum Kind {
     Welcome = 2,
     /// A typed error, after which the connection is closed.
     Goodbye = 3,
+    /// The state of a node without data, or an order of `cluster init` to it.
+    Bootstrap = 4,
     /// A client's request.
     Request = 16,
     /// The response to a request.
@@ -72,7 +71,7 @@ pub enum Kind {
     Announcement = 41,
     /// Facts of a cluster map that the receiver passes on if it lacked them.
     News = 42,
-    /// The version of the sender's access list, with the request for a newer one. From version 2 on, like the next.
+    /// The version of the sender's access list, with the request for a newer one.
     AccessWanted = 43,
     /// An access list.
     AccessList = 44,
@@ -80,10 +79,11 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Kind; 15] = [
+    pub const ALL: [Kind; 16] = [
         Kind::Hello,
         Kind::Welcome,
         Kind::Goodbye,
+        Kind::Bootstrap,
         Kind::Request,
         Kind::Response,
         Kind::Tunnel,

@@ -65,7 +65,7 @@ pub(crate) struct AccountEffect {
     pub(crate) read: bool,
     /// Whether the account is closed, opened or updated, which requires that nothing else is in doubt.
     pub(crate) switched: bool,
-    /// Whether it is updated. From format level 2 on.
+    /// Whether it is updated.
     pub(crate) updated: bool,
     /// Whether that update forces its debits.
     pub(crate) forced: bool,

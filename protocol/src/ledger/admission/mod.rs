@@ -261,8 +261,8 @@ impl Admission {
     }
 
     /// Adds a requester who gets the result of a waiting operation (hazard S16). Returns false if there is no room.
-    pub(crate) fn attach(&mut self, turn: QueuePosition, requester: Requester, level: u8) -> bool {
-        self.queue.attach(turn, requester, level)
+    pub(crate) fn attach(&mut self, turn: QueuePosition, requester: Requester) -> bool {
+        self.queue.attach(turn, requester)
     }
 
     /// Another client reads the same account: extends the deadline of the waiting read if necessary.

@@ -13,7 +13,6 @@ use super::lock_set::{AccountEffects, LockSet};
 use super::order::{PriorityClass, QueuePosition, TxnAge};
 use crate::collections::table::Table;
 use crate::collections::tally::Tally;
-use crate::format::SECOND;
 use crate::ids::{AccountId, CommandRef, Session, TxnId};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::section::{Fault, Row};
@@ -191,10 +190,10 @@ impl Queue {
         self.waiters.len() + self.attached >= self.limit
     }
 
-    /// Whether a user may take another place at a format level. From level 2 on, it leaves half to the others.
-    pub(crate) fn has_place_for(&self, user: UserNumber, level: u8) -> bool {
+    /// Whether a user may take another place. It leaves half to the others.
+    pub(crate) fn has_place_for(&self, user: UserNumber) -> bool {
         let free = self.limit.saturating_sub(self.waiters.len() + self.attached);
-        free > 0 && is_within_share(level >= SECOND && user != UserNumber::NONE, self.places.of(Some(&user)), free)
+        free > 0 && is_within_share(user != UserNumber::NONE, self.places.of(Some(&user)), free)
     }
 
     /// Whether there is memory for a transaction, of which its user leaves half to the others.
@@ -297,12 +296,12 @@ impl Queue {
     }
 
     /// Adds a requester who gets the result of a waiting operation (hazard S16). Returns false if there is no room.
-    pub(crate) fn attach(&mut self, turn: QueuePosition, requester: Requester, level: u8) -> bool {
+    pub(crate) fn attach(&mut self, turn: QueuePosition, requester: Requester) -> bool {
         let is_crowded = |waiter: &QueuedOperation| {
             matches!(waiter.what, QueuedKind::Transaction(_)) && waiter.requesters.len() >= REQUESTERS_LIMIT
         };
         let user = self.get(turn).and_then(|waiter| waiter.what.user()).copied();
-        if !self.has_place_for(user.unwrap_or(UserNumber::NONE), level) || self.get(turn).is_some_and(is_crowded) {
+        if !self.has_place_for(user.unwrap_or(UserNumber::NONE)) || self.get(turn).is_some_and(is_crowded) {
             return false;
         }
         self.places.add(user.as_ref(), 1);

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::departure::output;
-use crate::format::SECOND;
 use crate::ids::{GroupId, MoveId, ShardId, Term};
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::posted::{PostedRow, with_sides};
@@ -75,7 +74,7 @@ pub(super) fn expect(state: &mut LedgerState, Offer { stream, size }: Offer, out
     }
     state.moves.stays = state.moves.stays.max(stay.number);
     let copy = ShardCopy::new(&state.shards, id.shard, stay);
-    state.moves.arrivals.insert(lane(id), Arrival { progress, size, copy, begun: state.clock.retention_date() });
+    state.moves.arrivals.insert(lane(id), Arrival { progress, size, copy, begun: state.clock.date });
     outputs.push(output(MoveOutput::Progress(progress)));
 }
 
@@ -187,8 +186,7 @@ impl Importing {
                 planted!(Bug::AccountOutcomesStay => if id.is_of_accounts() { return Ok(()) }, else {});
                 (row.by, row.stay) = (user(row.by), stay);
                 outcomes::import(&mut state.history, txn, row);
-                let level = state.clock.level();
-                record.into_iter().for_each(|record| records::import(&mut state.history, txn, record, level));
+                record.into_iter().for_each(|record| records::import(&mut state.history, txn, record));
             }
             ShardRow::Transition(row) => {
                 let Some(transition) = row.transition.among(is_in) else { return foreign };
@@ -198,7 +196,6 @@ impl Importing {
             ShardRow::Balances(row) if is_in(row.after.account) => {
                 balances::import(&mut state.history, BalanceRow { stay, ..row })
             }
-            ShardRow::Replies(row) if row.at.0 > 0 && state.clock.level() < SECOND => return Err("a malformed row"),
             ShardRow::Replies(row) if is_in(row.txn.first) => state.replies.import(&row),
             ShardRow::Outcome(_) | ShardRow::Balances(_) | ShardRow::Replies(_) => return foreign,
             ShardRow::Table(mut row) => {
@@ -257,7 +254,7 @@ impl Importing {
 /// Takes over the source's fences, because this group may have had no shard when they were set (hazard R10). They stay if the move
 /// is cancelled: a manager has asked for them.
 fn take_fences(state: &mut LedgerState, seal: &Seal) {
-    if planted!(Bug::FencesStay => false, else state.clock.level() >= SECOND) {
+    if planted!(Bug::FencesStay => false, else true) {
         let fences = seal.fences.iter().map(|it| Fence { before: it.before.min(seal.date), ..*it });
         fences.for_each(|fence| state.admission.fences.raise(fence));
     }

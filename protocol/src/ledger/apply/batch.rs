@@ -295,7 +295,7 @@ impl LedgerState {
         // What could not run in this entry anyway is not even decoded.
         if batch.body.is_open() && (batch.steps < STEPS_PER_USER || batch.body.left == 0) {
             let (decoded, end) = (batch.body.items.len(), &batch.end);
-            if batch.body.step(|reader, from| end.transaction(reader, from, self.clock.level())).is_err() {
+            if batch.body.step(|reader, from| end.transaction(reader, from)).is_err() {
                 outputs.push(client(batch.command, CommandResult::Refused(Why::Malformed)));
                 return None;
             }

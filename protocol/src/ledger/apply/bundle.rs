@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 use super::transfer::{AHEAD, OperationError, check_content};
 use crate::ids::{AccountId, BundleId, TransferId, TxnId};
-use crate::ledger::access::{Access, Barred, viewer};
+use crate::ledger::access::{Access, Barred};
 use crate::ledger::admission::Fit;
 use crate::ledger::commit::bundles::{
     BundledTransfer, OpenBundle, decode_some, effect, head, is_recorded, transfers_of,
@@ -187,8 +187,7 @@ impl Preparing {
         let rival = if is_home { state.is_under_way(txn) } else { state.commits.held(txn).is_some() };
         let known = state.history.known_transfer(transfer);
         let mut place = None;
-        let account =
-            seen(&state.shards, viewer(state, by), if is_home { transfer.debit } else { transfer.credit }, account);
+        let account = seen(&state.shards, Some(by), if is_home { transfer.debit } else { transfer.credit }, account);
         let accounts = if is_home { [account, Lookup::Remote] } else { [Lookup::Remote, account] };
         let row = match Access::part(state, by).transfer(transfer, accounts) {
             Err(Barred::Denied) => TransferRow::Denied,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::ids::{Attempt, TxnId};
-use crate::ledger::access::{Access, Barred, viewer};
+use crate::ledger::access::{Access, Barred};
 use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
@@ -221,7 +221,7 @@ impl LedgerState {
         if moves::closing_for(&self.shards, listed, &held.action).is_some() {
             return Some(VoteKind::Expired); // It must not wait, or shards that move towards each other never drain (hazard G8).
         }
-        let scope = self.shards.scope(Some(listed)).seen_by(viewer(self, by));
+        let scope = self.shards.scope(Some(listed)).seen_by(Some(by));
         let needs = match LockSetBuilder::of_action(self, &held.action, scope) {
             Ok(needs) if self.admission.affords(held.by, &needs) => needs,
             Ok(_) => return Some(VoteKind::Expired),
@@ -376,7 +376,7 @@ impl LedgerState {
             if verdict == Verdict::Commit {
                 self.take_effect(&held.expect("a commit requires this group's own yes vote"), &swapped, stamp);
                 if keeps_replies {
-                    self.replies.keep(txn, &replies, self.clock.retention_date());
+                    self.replies.keep(txn, &replies, self.clock.date);
                 }
                 done.replies = (!requesters.is_empty()).then(|| replies.clone());
             }

@@ -93,7 +93,7 @@ impl DecodedEntry {
     /// Decodes the transactions of a command that ends at `end`, until one is malformed or applying takes over.
     fn transactions(&self, command: &Command, end: usize) -> Option<impl Iterator<Item = Found> + use<'_>> {
         let ClientCommand { kind, body, .. } = with_transactions(command)?.clone();
-        let (level, decision) = (Entry::level(&self.entry)?, Decision::of(None, Entry::date(&self.entry)?));
+        let decision = Decision::of(None, Entry::date(&self.entry)?);
         let mut reader = Reader::new(&body);
         let count = if kind == CommandKind::Transaction { 1 } else { reader.array_len().ok()? };
         let mut left = reader.remaining();
@@ -102,7 +102,7 @@ impl DecodedEntry {
             let mut reader = Reader::new(from);
             let mut decoded = Decoded::read(&mut reader, from).ok()?;
             let record = Record::of(&decoded.transaction, decision);
-            decoded.record = record.map(|record| Arc::new(EncodedRecord::of(&record, level)));
+            decoded.record = record.map(|record| Arc::new(EncodedRecord::of(&record)));
             left = reader.remaining();
             Some(Found { key, len: from.len() - left, decoded })
         }))
@@ -161,16 +161,12 @@ impl Position {
     /// Reads the next transaction of the command. `from` has the bytes that the reader has left, up to the end of the body.
     ///
     /// # Errors
-    /// If it is malformed at this format level.
-    pub(super) fn transaction(&self, reader: &mut Reader<'_>, from: &[u8], level: u8) -> Result<Decoded, DecodeError> {
-        let decoded = match self.entry.as_ref().and_then(|entry| entry.find(self.at, from.len())) {
-            Some(found) => reader.take(found.len).map(|_| found.decoded.clone())?,
-            None => Decoded::read(reader, from)?,
-        };
-        if decoded.transaction.level() > level {
-            return Err(DecodeError::Expected("a transaction of the group's format level"));
+    /// If it is malformed.
+    pub(super) fn transaction(&self, reader: &mut Reader<'_>, from: &[u8]) -> Result<Decoded, DecodeError> {
+        match self.entry.as_ref().and_then(|entry| entry.find(self.at, from.len())) {
+            Some(found) => reader.take(found.len).map(|_| found.decoded.clone()),
+            None => Decoded::read(reader, from),
         }
-        Ok(decoded)
     }
 }
 

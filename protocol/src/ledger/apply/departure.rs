@@ -114,7 +114,7 @@ fn start(state: &mut LedgerState, order: MoveOrder, to: Destination, outputs: &m
     };
     let replaced = state.moves.departures.extract_if(.., is_replaced);
     outputs.extend(replaced.map(|(id, _)| output(MoveOutput::Forgotten(id))));
-    let size = state.shards.own().size(id.shard).expect("the shard has its term here").0.at(state.clock.level());
+    let size = state.shards.own().size(id.shard).expect("the shard has its term here").0;
     state.moves.departures.insert(id, Departure { id, to, size, phase: COPYING, term: Term(0) });
     enter(state, id, COPYING, outputs);
     OrderResult::Accepted

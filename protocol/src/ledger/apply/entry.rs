@@ -11,7 +11,7 @@ use super::bundle::{Ending, Preparing};
 use super::decoded::{Decoded, DecodedEntry, Position};
 use super::transfer::stop_waiting;
 use super::{close, departure, prefetch};
-use crate::format::{FIRST, SECOND};
+use crate::format::OLDEST;
 use crate::ids::{Attempt, CommandRef, Session, SessionId, Slot, TxnId};
 use crate::ledger::admission::budget::Budget;
 use crate::ledger::admission::lock_set::WaitPoint;
@@ -264,8 +264,8 @@ impl LedgerState {
         assert!(start.ballot >= self.clock.leader, "a leader's first entry follows those of lower ballots");
         self.clock.leader = start.ballot;
         self.clock.lineage.push(Leadership { ballot: start.ballot, slot: self.clock.applied, date: work.date() });
-        let level = entry::level(&work.entry).unwrap_or(FIRST);
-        self.capacity = start.capacity.at(level);
+        let level = entry::level(&work.entry).unwrap_or(OLDEST);
+        self.capacity = start.capacity;
         departure::reopen_all(self, &mut Vec::new());
         planted!(Bug::HoldsLostAtFailover => super::planted::lose_holds(self, Date(u64::MAX)), else {});
         if self.clock.members.is_none() {
@@ -303,7 +303,6 @@ impl LedgerState {
                 let (number, command) = *numbered;
                 outputs.push(Output::Catalog(number, Arc::make_mut(&mut self.catalog).apply(command, self.clock.date)));
             }
-            Command::Capacity(capacity) => self.capacity = capacity.at(self.clock.level()),
             Command::Fence(fence) => raise_fence(self, fence),
             Command::Advance(timestamp) => self.clock.raise(timestamp),
             Command::Read(read) => self.read_in_turn(read, outputs),
@@ -357,7 +356,7 @@ impl LedgerState {
             CommandKind::Transaction => {
                 self.check_session(command.session, by.number)?;
                 let mut reader = Reader::new(&command.body);
-                let decoded = end.transaction(&mut reader, &command.body, self.clock.level());
+                let decoded = end.transaction(&mut reader, &command.body);
                 let decoded = reader.finish().and(decoded).map_err(|_| Why::Malformed)?;
                 let requester = Requester { command: place, index: 0, alone: true, session: command.session };
                 prefetch::transaction(&mut self.history, &self.shards, &decoded.transaction);
@@ -437,7 +436,7 @@ fn change_members(state: &mut LedgerState, members: Members, outputs: &mut Vec<O
 /// Takes a fence whose date has come. Transfers without an effective date then need no check.
 fn raise_fence(state: &mut LedgerState, fence: Fence) {
     let fences = &mut state.admission.fences;
-    if state.clock.level() >= SECOND && fence.before <= state.clock.date && fences.has_room_for(&[fence]) {
+    if fence.before <= state.clock.date && fences.has_room_for(&[fence]) {
         fences.raise(fence);
     }
 }

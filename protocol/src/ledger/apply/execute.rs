@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use super::balances::Legs;
 use super::terms::Aftermath;
 use crate::collections::small_map::SmallMap;
-use crate::format::SECOND;
 use crate::ids::{TransferId, TxnId};
 use crate::ledger::meter::Sample;
 use crate::ledger::shards::accounts::Lookup;
@@ -46,13 +45,13 @@ impl LedgerState {
             writes.insert(left.clone(), swapped.right.clone());
             writes.insert(right.clone(), swapped.left.clone());
         }
-        let (before, level) = (self.shards.key_sums().bytes, self.clock.level());
-        let idle = if level >= SECOND { appended_nothing(transaction) } else { BTreeSet::new() };
+        let before = self.shards.key_sums().bytes;
+        let idle = appended_nothing(transaction);
         for (key, value) in writes.into_entries() {
             let is_change = !idle.contains(&key) || self.shards.value(&key) != value.as_ref();
             if is_change && self.shards.scope(listed).owns(&key) {
                 self.history.meter.count(|| Sample::Key(self.shards.map().shard_of_key(&key)));
-                self.shards.set_key(&key, value, (self.clock.applied, level), stamp);
+                self.shards.set_key(&key, value, self.clock.applied, stamp);
             }
         }
         // The values that are replaced are hashed once more.

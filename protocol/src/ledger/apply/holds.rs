@@ -18,5 +18,11 @@ pub(super) fn check_room(state: &LedgerState, scope: Scope<'_>, transaction: &Tr
     }
     let fits = open_sides(&state.shards) + state.commits.sides + added <= limit.saturating_mul(2);
     let fits = planted!(Bug::OwnMemoryRejects => fits && state.history.backlog_limit > 0, else fits);
-    if fits { Ok(()) } else { Err(Reason::HoldsLimit.into()) }
+    if fits {
+        Ok(())
+    } else if state.clock.has_test_level() {
+        Err(Rejection::OF_TEST_LEVEL)
+    } else {
+        Err(Reason::HoldsLimit.into())
+    }
 }

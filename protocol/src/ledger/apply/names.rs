@@ -22,10 +22,10 @@ pub(super) fn settle(
     prepared: Option<&EncodedRecord>,
     stamp: Stamp,
 ) -> Option<Decision> {
-    let (decision, level) = (Decision::of(rejection, stamp.date), state.clock.level());
-    let prepared = prepared.filter(|record| record.is_for(decision, level));
+    let decision = Decision::of(rejection, stamp.date);
+    let prepared = prepared.filter(|record| record.is_for(decision));
     let made = transaction.filter(|_| prepared.is_none()).and_then(|it| Record::of(it, decision));
-    let made = made.map(|record| EncodedRecord::of(&record, level));
+    let made = made.map(|record| EncodedRecord::of(&record));
     let record = prepared.or(made.as_ref());
     record_with(state, stamp.txn, Some(digest), rejection, record, stamp);
     record.map(|_| decision)
@@ -34,7 +34,7 @@ pub(super) fn settle(
 /// Cancels an id or a name that has no outcome, whatever its content. Returns the result for clients that wait for it.
 pub(super) fn cancel(state: &mut LedgerState, name: Option<TxnName>, stamp: Stamp) -> TransactionDone {
     let record = name.map(|name| Record::cancelled(name, stamp.date));
-    let encoded = record.as_ref().map(|record| EncodedRecord::of(record, state.clock.level()));
+    let encoded = record.as_ref().map(EncodedRecord::of);
     let encoded = planted!(Bug::CancelWithoutRecord => None, else encoded);
     record_with(state, stamp.txn, None, Some(Reason::Cancelled.into()), encoded.as_ref(), stamp);
     let result = TransferResult::Done(Outcome::Rejected(Reason::Cancelled));

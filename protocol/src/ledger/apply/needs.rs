@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use crate::collections::small_map::SmallMap;
-use crate::format::SECOND;
 use crate::ids::{AccountId, Slot, TxnId};
 use crate::ledger::admission::in_doubt::refusal;
 use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet};
@@ -113,7 +112,7 @@ impl<'a> LockSetBuilder<'a> {
     ) -> Result<LockSet, OperationError> {
         let mut needs = LockSetBuilder::new(state, scope);
         let has_name = needs.names(transaction)?;
-        if state.clock.level() >= SECOND
+        if !state.clock.has_test_level()
             && let Some(rejection) = transaction.misleading(|| transaction.txn(state.shards.map()), state.clock.date)
         {
             return Err(OperationError::Never(rejection));

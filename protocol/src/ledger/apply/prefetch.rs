@@ -33,7 +33,6 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
         | Command::TxnBundle(_)
         | Command::Move(_)
         | Command::Catalog(_)
-        | Command::Capacity(_)
         | Command::Fence(_)
         | Command::Advance(_) => return,
     };

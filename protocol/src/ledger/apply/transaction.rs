@@ -6,7 +6,7 @@ use super::decoded::Decoded;
 use super::transfer::{OperationError, Submitted};
 use super::{holds, names};
 use crate::ids::{Age, TransferId, TxnId};
-use crate::ledger::access::{Access, viewer};
+use crate::ledger::access::Access;
 use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
@@ -65,7 +65,7 @@ impl LedgerState {
             return Some(TransferResult::Retry.into());
         }
         let it = QueuedTransaction { txn, transaction: Arc::clone(transaction), digest, by: author.number };
-        let scope = self.shards.scope(None).seen_by(viewer(self, &author.grant));
+        let scope = self.shards.scope(None).seen_by(Some(&author.grant));
         let needs = match LockSetBuilder::of_transaction(self, &it.transaction, scope) {
             Ok(needs) if self.admission.affords(it.by, &needs) => needs,
             Ok(_) => return Some(TransferResult::Retry.into()),
@@ -76,7 +76,7 @@ impl LedgerState {
             Fit::Now => Some(self.carry_out_now(&it, record.as_deref())),
             Fit::Later => {
                 let queue = self.admission.queue();
-                let has_room = queue.has_room_for(&it) && queue.has_place_for(it.by, self.clock.level());
+                let has_room = queue.has_room_for(&it) && queue.has_place_for(it.by);
                 if !self.admission.may_queue(&needs) || !has_room || closing.is_some() {
                     return Some(TransferResult::Retry.into());
                 }
@@ -153,7 +153,7 @@ impl LedgerState {
         let mut decision = None;
         if transaction.writes() {
             decision = names::settle(self, (digest, Some(transaction)), None, prepared, stamp);
-            self.replies.keep(txn, &replies, self.clock.retention_date());
+            self.replies.keep(txn, &replies, self.clock.date);
         }
         let result = TransferResult::Done(Outcome::Committed);
         TransactionDone { result, replayed: false, replies: Some(replies), decision }

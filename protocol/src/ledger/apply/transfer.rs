@@ -4,9 +4,8 @@ use smallvec::SmallVec;
 
 use super::balances::Legs;
 use super::needs;
-use crate::format::SECOND;
 use crate::ids::{AccountId, Age, TransferId, TxnId};
-use crate::ledger::access::{Access, viewer};
+use crate::ledger::access::Access;
 use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet, WaitPoint};
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
@@ -107,7 +106,7 @@ impl LedgerState {
         if planted!(Bug::WrittenWhileFrozen => false, else closing == Some(Closing::Frozen)) {
             return Submitted::now(TransferResult::Retry);
         }
-        let credit = seen(&self.shards, viewer(self, &author.grant), transfer.credit, accounts[1]);
+        let credit = seen(&self.shards, Some(&author.grant), transfer.credit, accounts[1]);
         let effects = match needs::effects_within(self, transfer, [accounts[0], credit]) {
             Ok(effects) => effects,
             Err(OperationError::Moved) => return Submitted::now(TransferResult::Moved),
@@ -123,7 +122,7 @@ impl LedgerState {
                 self.post_all(&[alone(transfer, checksum, &effects).named()], stamp, None);
                 Submitted::Committed
             }
-            Fit::Later if !self.admission.queue().has_place_for(by, self.clock.level()) || closing.is_some() => {
+            Fit::Later if !self.admission.queue().has_place_for(by) || closing.is_some() => {
                 Submitted::now(TransferResult::Retry)
             }
             Fit::Later => {
@@ -152,7 +151,7 @@ impl LedgerState {
                 QueuedKind::Transaction(waiting) => waiting.digest == digest(),
                 QueuedKind::Prepare(_) | QueuedKind::Read(..) => false,
             };
-            same && self.admission.attach(turn, requester, self.clock.level())
+            same && self.admission.attach(turn, requester)
         } else if self.commits.is_under_way(txn) {
             self.commits.attach(txn, digest(), requester, self.limits.waiting)
         } else {
@@ -370,7 +369,7 @@ pub(crate) fn alone(transfer: &Transfer, checksum: u128, effects: &AccountEffect
 
 /// Checks the parts of a transfer that do not depend on its accounts.
 pub(crate) fn check_content(state: &LedgerState, transfer: &Transfer) -> Result<(), OperationError> {
-    if transfer.is_too_late() && state.clock.level() >= SECOND {
+    if transfer.is_too_late() && !state.clock.has_test_level() {
         return Err(OperationError::Never(Reason::Overflow.into()));
     }
     state.admission.fences.check(transfer).map_err(|reason| OperationError::Never(reason.into()))?;

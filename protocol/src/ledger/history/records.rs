@@ -7,8 +7,8 @@
 //! A record is stored in *fragments* of a few hundred bytes, one row each. So all limits on rows also limit bytes: those of a page,
 //! of the rows that wait to be flushed, and of a move's slice.
 //!
-//! From format level 2 on, each fragment has a [`Tagging`], by which lists find the record. Each replica derives it, also for a record
-//! that a move or a restore brings. Levels only rise, so the fragments without one are the first of their log.
+//! Each fragment has a [`Tagging`], by which lists find the record. Each replica derives it, also for a record
+//! that a move or a restore brings. Only a record that cannot be decoded has none.
 
 use bytes::Bytes;
 
@@ -17,12 +17,11 @@ use super::linked::Log;
 use super::outcomes::OutcomeRow;
 use super::residents::Origin;
 use super::{History, ROW_DISK_BYTES, count_row_of};
-use crate::format::SECOND;
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::users::UserNumber;
-use crate::lsm::attribute_index::{Indexed, LOOKS, Wanted};
+use crate::lsm::attribute_index::Indexed;
 use crate::model::{Decision, Facets, Record, Tag, checksum};
-use crate::time::{Date, Dated, Moment, Timestamp};
+use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::{Encode, encode_array_len, from_slice, wire_struct};
 
 /// The maximum number of a record's bytes in a row. That of a payment with a fee fits one.
@@ -118,59 +117,44 @@ impl Fragment {
         self.bytes.len() > FRAGMENT || self.tagging.as_ref().is_some_and(|it| it.tags.len() > TAGS)
     }
 
-    pub(crate) fn is_tagged(&self) -> bool {
-        self.tagging.is_some()
-    }
-
     /// The position of its outcome, and its tagging, if it has one.
     pub(crate) fn into_tagging(self) -> Option<(u64, Tagging)> {
         Some((self.outcome.0, self.tagging?))
     }
 }
 
-/// A record that is ready to be stored. It depends on nothing but the record and the format level.
+/// A record that is ready to be stored. It depends on nothing but the record.
 pub(crate) struct EncodedRecord {
     decision: Decision,
-    level: u8,
     bytes: Bytes,
-    /// Its first ledger, or 0, and its facets; `None` at format level 1.
-    facets: Option<(u32, Facets)>,
+    /// Its first ledger, or 0, and its facets.
+    facets: (u32, Facets),
     checksum: u128,
 }
 
 impl EncodedRecord {
-    pub(crate) fn of(record: &Record, level: u8) -> EncodedRecord {
+    pub(crate) fn of(record: &Record) -> EncodedRecord {
         // The record of a payment fits without growing the buffer.
         let mut bytes = Vec::with_capacity(record.note.len() + FRAGMENT / 2);
         record.encode(&mut bytes);
-        let (facets, checksum) = ((level >= SECOND).then(|| facets(record)), checksum::of_record(&bytes));
-        EncodedRecord { decision: record.decision, level, bytes: bytes.into(), facets, checksum }
+        let checksum = checksum::of_record(&bytes);
+        EncodedRecord { decision: record.decision, bytes: bytes.into(), facets: facets(record), checksum }
     }
 
-    /// Whether it was made for this decision and format level.
-    pub(crate) fn is_for(&self, decision: Decision, level: u8) -> bool {
-        self.decision == decision && self.level == level
+    /// Whether it was made for this decision.
+    pub(crate) fn is_for(&self, decision: Decision) -> bool {
+        self.decision == decision
     }
 
     /// Adds its rows. `outcome` is the last row of its log. Returns its [checksum].
     pub(super) fn store(&self, history: &mut History, txn: TxnId, outcome: &OutcomeRow) -> u128 {
-        push(history, txn, outcome, &self.bytes, self.facets.as_ref());
+        push(history, txn, outcome, &self.bytes, Some(&self.facets));
         self.checksum
     }
 }
 
 fn facets(record: &Record) -> (u32, Facets) {
     (record.ledgers.first().copied().unwrap_or(0), Facets::of(record))
-}
-
-/// A position in the log of outcomes from which on all records have tags.
-pub(crate) fn untagged(history: &History) -> u64 {
-    let (log, all) = (&history.records, history.outcomes.len());
-    let Some(first) = log.index().last_undated() else { return 0 };
-    let (of, positions, dates) = (Attribute::Record, first..log.len(), Date(0)..=Date(u64::MAX));
-    let wanted = Wanted { of, ledgers: None, positions, dates, dated: Dated::Posted, newest: false, limit: 1 };
-    let tagged = log.index().first(wanted, &mut LOOKS.clone(), |position| log.at(position));
-    tagged.ok().flatten().map_or(all, |fragment: Fragment| fragment.outcome.0.min(all))
 }
 
 /// The encoded record of the outcome at a position, if it has one. `at` returns a fragment of a log with `len` rows.
@@ -210,10 +194,10 @@ pub(crate) fn encoded(history: &History, position: u64, outcome: &OutcomeRow) ->
 ///
 /// # Panics
 /// Unless the last outcome is that of the name, recorded at its home, and has no record yet.
-pub(crate) fn import(history: &mut History, txn: TxnId, bytes: Bytes, level: u8) {
+pub(crate) fn import(history: &mut History, txn: TxnId, bytes: Bytes) {
     let last = history.outcomes.len().checked_sub(1).and_then(|position| history.outcomes.at(position));
     let (_, outcome) = last.filter(|(id, row)| *id == txn && !row.is_pinned).expect("a record follows its outcome");
-    let record = (level >= SECOND).then(|| from_slice::<Record>(&bytes).ok()).flatten();
+    let record = from_slice::<Record>(&bytes).ok();
     push(history, txn, &outcome, &bytes, record.as_ref().map(facets).as_ref());
 }
 

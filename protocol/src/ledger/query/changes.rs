@@ -299,8 +299,8 @@ fn page(
     let (next, queue) = if is_last { (None, 0) } else { (Some((reading.next, place.0, number)), place.1.0) };
     let position = cursor(&Position { bookmark: reading.bookmark, next, queue });
     let trimmed = planted!(Bug::TrimNotPassedOn => None, else trimmed);
-    // Cursors rest on this timestamp, so its row must survive moves and restores. But 0.2.0 reports any row, such as a rejection outside
-    // all ranges, and the proof of a cursor that rests on one must find it.
+    // Cursors rest on this timestamp, so its row must survive moves and restores. But an old cursor may rest on
+    // any row, such as a rejection outside all ranges, and its proof must find that.
     let is_proof = *filter == ChangeFilter::NONE && wanted.end == wanted.start.next();
     let examined = if is_proof { budget.examined.0 } else { budget.examined.1 };
     Ok(RowsPage { rows, position, is_last, trimmed, examined, lost: lost.unwrap_or_default() })

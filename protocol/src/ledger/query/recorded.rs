@@ -139,7 +139,7 @@ fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> V
         transaction = posted.transaction;
     }
     told.reverse();
-    // At level 1, so may its own transaction.
+    // In rows of an old backup, so may its own transaction.
     let has_content = |it: &&Recorded| it.transfer.is_some_and(|transfer| transfer.digest() == row.digest);
     if row.within.is_some()
         && told.len() > 1

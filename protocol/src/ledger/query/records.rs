@@ -2,7 +2,7 @@
 //!
 //! Positions say little about timestamps, because a move appends old records behind new ones (hazard R1). So the search goes through
 //! *windows* of timestamps, each of which covers the next few runs of rows. Within a window it goes by position, which is the same
-//! on all replicas. Records with tags are found by the index of their log; those of format level 1 by scanning the outcomes.
+//! on all replicas. Records are found by the index of their log.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -18,7 +18,7 @@ use crate::message::changes::{ListedRecord, PAGE_BYTES, RecordsPage, RecordsQues
 use crate::message::client::Why;
 use crate::model::{Grant, Outcome, Record, RecordFilter, Tag, UserRole};
 use crate::planted::{Bug, planted};
-use crate::time::{Date, Dated, Timestamp};
+use crate::time::{Date, Timestamp};
 use crate::wire::codec::{from_slice, wire_struct};
 
 /// Work is counted in *steps*: the time to pass over a row. A row of the change stream takes this many.
@@ -31,9 +31,8 @@ const BYTES_PER_STEP: usize = 256;
 const ENTRIES_PER_STEP: usize = 16;
 /// Up to this many rows of a run are read without looking up further tags.
 const FEW_ROWS: usize = 8;
-/// The runs that the first window adds to those that it cannot avoid. Scanned runs are always taken at this pace.
+/// The runs that the first window adds to those that it cannot avoid.
 const FIRST_RUNS: u32 = 2;
-const ALL_DATES: RangeInclusive<Date> = Date(0)..=Date(u64::MAX);
 
 /// The content of a reader's position: a window, and how much of it is left.
 #[derive(Clone, Copy)]
@@ -44,10 +43,8 @@ struct Window {
     runs: u32,
     /// The rows of the log of records that are left are those before this position.
     tagged: u64,
-    /// The same for the log of outcomes.
-    untagged: u64,
 }
-wire_struct!(Window { since, until, runs, tagged, untagged });
+wire_struct!(Window { since, until, runs, tagged });
 
 /// What a page may still take.
 struct Room {
@@ -109,19 +106,17 @@ pub(super) fn page(
     let steps = rows.saturating_mul(STEPS_PER_ROW);
     let room = Room { steps, bytes: PAGE_BYTES, rows: (limit as usize).max(1), foreign: 0 };
     let mut search = Search::new(history, filter, by, room);
-    let untagged = records::untagged(history);
-    let mut window = position.unwrap_or_else(|| search.window(until, FIRST_RUNS, untagged));
-    (window.until, window.untagged) = (window.until.min(until), window.untagged.min(untagged));
+    let mut window = position.unwrap_or_else(|| search.window(until, FIRST_RUNS));
+    window.until = window.until.min(until);
     window.tagged = window.tagged.min(history.records().len());
     let mut is_begun_here = position.is_none();
     while window.until > since && !search.room.is_spent() {
         let wanted = window.since.max(since)..window.until;
         search.tagged(&wanted, &mut window.tagged);
-        search.untagged(&wanted, &mut window.untagged);
-        if window.tagged == 0 && window.untagged == 0 {
+        if window.tagged == 0 {
             // A reader that stops loses the work on its last window, so none should take much more than a page.
             let runs = if is_begun_here { window.runs.saturating_mul(2) } else { (window.runs / 2).max(1) };
-            (window, is_begun_here) = (search.window(wanted.start.min(window.until), runs, untagged), true);
+            (window, is_begun_here) = (search.window(wanted.start.min(window.until), runs), true);
             search.room.spend((1 + history.records().index().run_count() / ENTRIES_PER_STEP).min(steps.div_ceil(4)));
         }
     }
@@ -142,7 +137,7 @@ impl<'a> Search<'a> {
             by,
             ledgers,
             tags: filter.tags.iter().copied().chain(rejected).collect(),
-            dates: filter.since.unwrap_or_default()..=filter.until.unwrap_or(*ALL_DATES.end()),
+            dates: filter.since.unwrap_or_default()..=filter.until.unwrap_or(Date(u64::MAX)),
             fragments: Scan::new(history.records().stored()),
             outcomes: Scan::new(history.outcomes().stored()),
             room,
@@ -151,12 +146,11 @@ impl<'a> Search<'a> {
     }
 
     /// The window that ends at a timestamp. It is never empty, unless that is 0.
-    fn window(&self, until: Timestamp, runs: u32, untagged: u64) -> Window {
-        let (records, outcomes) = (self.history.records(), self.history.outcomes());
-        let of_tagged = records.index().newest_below(until, records.len(), (&self.dates, self.filter.dated));
-        let of_untagged = outcomes.index().newest_below(until, untagged, (&ALL_DATES, Dated::Posted));
-        let since = start(of_tagged, until, runs).max(start(of_untagged, until, FIRST_RUNS));
-        Window { since, until, runs, tagged: records.len(), untagged }
+    fn window(&self, until: Timestamp, runs: u32) -> Window {
+        let records = self.history.records();
+        let newest = records.index().newest_below(until, records.len(), (&self.dates, self.filter.dated));
+        let since = start(newest, until, runs);
+        Window { since, until, runs, tagged: records.len() }
     }
 
     /// Searches the log of records before a position, and lowers that.
@@ -177,7 +171,7 @@ impl<'a> Search<'a> {
                         return;
                     }
                     if wanted.contains(&at.timestamp) && self.filter.has_dates(at.date, effective_at) {
-                        self.examine(outcome, true);
+                        self.examine(outcome);
                     }
                 }
                 if self.room.is_spent() {
@@ -214,38 +208,14 @@ impl<'a> Search<'a> {
         rows
     }
 
-    /// Scans the log of outcomes before a position for records without tags, and lowers that.
-    fn untagged(&mut self, wanted: &Range<Timestamp>, end: &mut u64) {
-        let index = self.history.outcomes().index();
-        while *end > 0 && !self.room.is_spent() {
-            let (first, may_have) = index.may_have(*end - 1, wanted, (&ALL_DATES, Dated::Posted));
-            *end = if may_have { *end } else { first };
-            while *end > first && !self.room.is_spent() {
-                *end -= 1;
-                let before = self.bytes_read();
-                let row = self.outcomes.once(*end);
-                self.room.spend(1 + (self.bytes_read() - before) / BYTES_PER_STEP);
-                self.room.foreign += 1;
-                let is_wanted = |(txn, row): Named| {
-                    txn.first.is_name_home()
-                        && wanted.contains(&row.at.timestamp)
-                        && (self.filter.dated == Dated::Effective || self.filter.has_dates(row.at.date, None))
-                };
-                if row.is_some_and(is_wanted) {
-                    self.examine(*end, false);
-                }
-            }
-        }
-    }
-
     fn bytes_read(&self) -> usize {
         (self.fragments.bytes + self.outcomes.bytes) as usize
     }
 
     /// Adds the record of the outcome at a position, if it is wanted. The work does not tell whether a hidden one matches.
-    fn examine(&mut self, position: u64, is_tagged: bool) {
+    fn examine(&mut self, position: u64) {
         let before = self.bytes_read();
-        let found = self.record(position, is_tagged);
+        let found = self.record(position);
         let bytes = self.bytes_read() - before + found.as_ref().map_or(0, |(_, _, record)| record.len());
         let steps = STEPS_PER_RECORD + bytes / BYTES_PER_STEP;
         self.room.spend(steps);
@@ -261,15 +231,15 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The encoded record of the outcome at a position, if it counts in this group, and has tags or not as given.
-    fn record(&mut self, position: u64, is_tagged: bool) -> Option<(Timestamp, TxnId, Vec<u8>)> {
+    /// The encoded record of the outcome at a position, if it counts in this group.
+    fn record(&mut self, position: u64) -> Option<(Timestamp, TxnId, Vec<u8>)> {
         let (txn, row) = (position < self.outcomes.len()).then(|| self.outcomes.once(position)).flatten()?;
         self.history.residents().shard_of(txn.first, row.origin(position)).filter(|_| !row.is_pinned)?;
         if self.filter.is_committed.is_some_and(|it| it != (row.outcome == Outcome::Committed)) {
             return None;
         }
         let len = self.fragments.len();
-        let fragment = |at| self.fragments.once(at).filter(|it| it.is_tagged() == is_tagged);
+        let fragment = |at| self.fragments.once(at);
         Some((row.at.timestamp, txn, records::gather((position, &row), len, fragment)?))
     }
 }

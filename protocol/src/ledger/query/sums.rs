@@ -138,7 +138,7 @@ impl Summing {
             CodeTotals { code: *code, accounts, debits: sum.debits, credits: sum.credits }
         };
         let codes = self.codes.iter().map(row).filter(|it| it.accounts > 0 || it.debits.max(it.credits) > Total::ZERO);
-        TrialBalance { cut: self.cut, codes: codes.collect(), overflowed: false }
+        TrialBalance { cut: self.cut, codes: codes.collect() }
     }
 }
 

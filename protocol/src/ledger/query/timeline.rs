@@ -4,7 +4,6 @@ use std::ops::Range;
 
 use super::changes::{self, Budget, Reading};
 use super::cursor::cursor;
-use crate::format::SECOND;
 use crate::ids::{GroupId, ShardId};
 use crate::ledger::Ledger;
 use crate::ledger::access::Access;
@@ -88,7 +87,7 @@ impl<'a> Timeline<'a> {
         if found == Lookup::Remote {
             return Err(Why::Moved);
         }
-        Access::whole(state, by).reading().subject(UserRole::Reader, Subject::Account(account))?;
+        Access::whole(state, by).subject(UserRole::Reader, Subject::Account(account))?;
         let is_in_doubt = match found {
             Lookup::Local(place) => {
                 let touches = |held: &Participation| held.needs.effects.as_slice().iter().any(|it| it.place == place);
@@ -111,10 +110,7 @@ impl<'a> Timeline<'a> {
     /// # Errors
     /// If the group cannot take the fence.
     pub fn is_fenced(self, fence: Fence) -> Result<bool, Unfenced> {
-        let LedgerState { clock, admission, moves, .. } = self.state;
-        if clock.level() < SECOND {
-            return Err(Unfenced::Level);
-        }
+        let LedgerState { admission, moves, .. } = self.state;
         if !admission.fences.has_room_for(&[fence]) {
             return Err(Unfenced::Full);
         }
@@ -141,7 +137,7 @@ impl<'a> Timeline<'a> {
 /// The recent changes of keys that a shard keeps of one user.
 #[derive(Clone, Copy)]
 pub struct KeyQueue<'a> {
-    /// The user; `None` for the changes without one, and those of format level 1.
+    /// The user; `None` for the changes without one.
     pub user: Option<&'a UserName>,
     state: &'a LedgerState,
     queue: &'a ChangeQueue,

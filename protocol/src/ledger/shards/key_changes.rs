@@ -6,10 +6,10 @@
 //! A queue remembers the greatest timestamp that it has dropped: it is complete above that, and a reader can tell a gap
 //! (hazard B9).
 //!
-//! From format level 2 on, each user has its own queue in a shard, and the user whose changes take the most room loses its oldest. So
+//! Each user has its own queue in a shard, and the user whose changes take the most room loses its oldest. So
 //! a user cannot push out the changes of another that has less. Such a queue also remembers the parts of the keys whose changes it
 //! has dropped, so the gap concerns no other reader. The *common* queue, that of [`UserNumber::NONE`], has the changes without a
-//! user and those of level 1. Its gap may concern any key of its shard.
+//! user. Its gap may concern any key of its shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,7 +18,6 @@ use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 use super::{Shard, Shards};
 use crate::collections::fifo::Fifo;
-use crate::format::SECOND;
 use crate::ids::ShardId;
 use crate::ledger::digest::{DigestSum, RowHasher};
 use crate::ledger::section::{Fault, Rows};
@@ -364,9 +363,9 @@ fn update<R>(
     result
 }
 
-/// Records a change of a key in its shard, at a format level.
-pub(super) fn record(shards: &mut Shards, id: ShardId, change: KeyChange, level: u8) {
-    let user = if level >= SECOND { change.stamp.by } else { UserNumber::NONE };
+/// Records a change of a key in its shard.
+pub(super) fn record(shards: &mut Shards, id: ShardId, change: KeyChange) {
+    let user = change.stamp.by;
     update(shards, (id, user), |queue, _| queue.push(change));
 }
 

@@ -87,15 +87,15 @@ impl Shards {
         keys_beside(self, key)?.get(key)
     }
 
-    /// Sets or removes a key, in the entry at `slot` and of this format level, and records the change.
+    /// Sets or removes a key, in the entry at `slot`, and records the change.
     ///
     /// # Panics
     /// If another group owns it.
-    pub(crate) fn set_key(&mut self, key: &Key, value: Option<Value>, (slot, level): (Slot, u8), stamp: Stamp) {
+    pub(crate) fn set_key(&mut self, key: &Key, value: Option<Value>, slot: Slot, stamp: Stamp) {
         let (id, value) = (self.map.shard_of_key(key), value.as_ref().map(Value::detached));
         self.versions.touch_key(key, slot);
         self.put_key(id, key, value.clone());
-        key_changes::record(self, id, KeyChange { stamp, key: key.detached(), value }, level);
+        key_changes::record(self, id, KeyChange { stamp, key: key.detached(), value });
     }
 
     fn put_key(&mut self, id: ShardId, key: &Key, value: Option<Value>) {

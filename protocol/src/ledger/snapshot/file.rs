@@ -8,14 +8,14 @@
 //! | 12..14 | version of the format |
 //! | 16..32 | cluster |
 //! | 32..34, 34..42 | group, and slot: the number of entries applied in the state |
-//! | 42..46 | edition, if the file has a [twin](super::twins); else 0 |
+//! | 42..46 | [edition](super::twins) |
 //!
 //! | bytes of a chunk | field |
 //! |---|---|
 //! | 0..4 | checksum of the rest |
 //! | 4..8 | length of the data after the head; 0 for the end |
 //! | 8..12 | length before compression; 0 for the end |
-//! | 12..16 | the header's checksum, if the file has a twin; else the number of the chunk, from 0 |
+//! | 12..16 | the header's checksum |
 //! | 16..24 | offset of the chunk in the file |
 //! | 24.. | a chunk of [`crate::ledger::snapshot`], compressed with LZ4 (block format) |
 //!
@@ -32,7 +32,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::twins::{self, Header, Side, Source};
-use crate::format::SECOND;
 use crate::ids::{ClusterId, GroupId, Slot};
 use crate::ledger::snapshot::{
     CHUNK_LIMIT, KnownRows, LinkedRows, Log, RowAt, Snapshot, SnapshotDecodeError, SnapshotDecoder, SnapshotEncoder,
@@ -47,11 +46,11 @@ pub trait SnapshotDevice {
     /// The reason for a failure.
     type Error;
 
-    /// Begins a snapshot, and removes any unfinished one of the same group. With a twin, it is written to two files.
+    /// Begins a snapshot, and removes any unfinished one of the same group. It is written to two files.
     ///
     /// # Errors
     /// If there is no space.
-    fn begin_snapshot(&mut self, group: GroupId, has_twin: bool) -> Result<(), Self::Error>;
+    fn begin_snapshot(&mut self, group: GroupId) -> Result<(), Self::Error>;
 
     /// Links a file of the history to the unfinished snapshot, which will have this `slot`. The file is then durable,
     /// and exists as long as the snapshot does. A previous snapshot of the same slot may have linked it already.
@@ -157,12 +156,14 @@ pub struct SnapshotWriter {
     header: Option<Vec<u8>>,
     snapshot: Option<SnapshotEncoder>,
     offset: u64,
-    count: u32,
-    stamp: Option<u32>,
+    stamp: u32,
     is_abandoned: bool,
 }
 
 impl SnapshotWriter {
+    /// The number of files to which each piece is written.
+    pub const COPIES: u64 = 2;
+
     /// A writer for the first snapshot of its slot.
     pub fn new(cluster: ClusterId, group: GroupId, snapshot: Snapshot) -> SnapshotWriter {
         SnapshotWriter::after(0, (cluster, group), snapshot)
@@ -179,17 +180,12 @@ impl SnapshotWriter {
     ) -> Result<SnapshotWriter, D::Error> {
         let replaced = sources(device, Some(cluster), group, snapshot.slot())?.map_or(0, |all| all[0].header.edition);
         let writer = SnapshotWriter::after(replaced, (cluster, group), snapshot);
-        device.begin_snapshot(group, writer.stamp.is_some())?;
+        device.begin_snapshot(group)?;
         Ok(writer)
     }
 
-    /// The number of files to which each piece is written.
-    pub fn copies(&self) -> u64 {
-        1 + u64::from(self.stamp.is_some())
-    }
-
     fn after(replaced: u32, (cluster, group): (ClusterId, GroupId), snapshot: Snapshot) -> SnapshotWriter {
-        let edition = if snapshot.level() >= SECOND { replaced.saturating_add(1) } else { 0 };
+        let edition = replaced.saturating_add(1);
         let header = Header { name: SnapshotName { cluster, group, slot: snapshot.slot() }, edition };
         let files = snapshot.files().cloned().collect::<Vec<_>>().into_iter();
         SnapshotWriter {
@@ -198,7 +194,6 @@ impl SnapshotWriter {
             stamp: header.stamp(),
             snapshot: Some(snapshot.encoder()),
             offset: HEADER,
-            count: 0,
             is_abandoned: false,
         }
     }
@@ -219,7 +214,7 @@ impl SnapshotWriter {
             return Some(header);
         }
         let encoder = self.snapshot.as_mut()?;
-        let mark = self.stamp.unwrap_or(self.count);
+        let mark = self.stamp;
         let Ok(chunk) = readable(|| encoder.next_chunk()) else {
             (self.snapshot, self.is_abandoned) = (None, true);
             return None;
@@ -232,7 +227,6 @@ impl SnapshotWriter {
             }
         };
         self.offset += piece.len() as u64;
-        self.count += 1;
         Some(piece)
     }
 }
@@ -256,7 +250,7 @@ pub fn write<D: SnapshotDevice>(
     }
     while let Some(piece) = writer.next_piece() {
         device.append_snapshot(group, &piece)?;
-        bytes += writer.copies() * piece.len() as u64;
+        bytes += SnapshotWriter::COPIES * piece.len() as u64;
     }
     if writer.is_abandoned() {
         return Ok(None);

@@ -1,6 +1,6 @@
 //! Reads a snapshot from its two files, and compares them.
 //!
-//! From level 2 on, each snapshot has a twin with the same bytes, so a damaged chunk is taken from the same offset of the other file.
+//! Each snapshot has a twin with the same bytes, so a damaged chunk is taken from the same offset of the other file.
 //! But a snapshot may replace one of the same slot, and a crash between the two renames leaves two *editions*, whose chunks do not fit
 //! (hazard D29). So the header numbers the edition, and each chunk has the header's checksum as its *stamp*.
 
@@ -12,15 +12,12 @@ use crate::ids::{ClusterId, GroupId, Slot};
 use crate::wire;
 
 const MAGIC: [u8; 8] = *b"DRACHSNP";
-/// The version of the format at level 1, which has no twins, editions or stamps.
-const SINGLE: u16 = 1;
-/// The version from level 2 on.
-const TWINNED: u16 = 2;
+const VERSION: u16 = 2;
 
 /// One of the two files of a snapshot.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Side {
-    /// The file that every snapshot has.
+    /// The first file.
     First,
     /// Its copy in another directory.
     Twin,
@@ -38,7 +35,7 @@ pub type ReadAt<'a, E> = &'a mut dyn FnMut(Side, u64, &mut [u8]) -> Result<usize
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Header {
     pub(super) name: SnapshotName,
-    /// Counts the snapshots of this slot from 1; 0 for a snapshot without a twin.
+    /// Counts the snapshots of this slot from 1.
     pub(super) edition: u32,
 }
 
@@ -48,7 +45,7 @@ impl Header {
         let mut out = Vec::with_capacity(HEADER as usize);
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&[0; 4]);
-        out.extend_from_slice(&if self.edition == 0 { SINGLE } else { TWINNED }.to_be_bytes());
+        out.extend_from_slice(&VERSION.to_be_bytes());
         out.extend_from_slice(&[0; 2]);
         out.extend_from_slice(&self.name.cluster.0.to_be_bytes());
         out.extend_from_slice(&self.name.group.0.to_be_bytes());
@@ -63,7 +60,7 @@ impl Header {
     fn decode(bytes: &[u8; HEADER as usize], group: GroupId, slot: Slot) -> Result<Header, SnapshotError> {
         let version = u16::from_be_bytes([bytes[12], bytes[13]]);
         let is_intact = bytes.starts_with(&MAGIC) && field(bytes, 8) == Some(wire::checksum(&bytes[12..]));
-        if is_intact && ![SINGLE, TWINNED].contains(&version) {
+        if is_intact && version != VERSION {
             return Err(SnapshotError::Version(version));
         }
         let cluster = ClusterId(u128::from_be_bytes(bytes.as_chunks().0[1]));
@@ -72,8 +69,8 @@ impl Header {
     }
 
     /// What each chunk of this edition has in its head.
-    pub(super) fn stamp(&self) -> Option<u32> {
-        field(&self.encode(), 8).filter(|_| self.edition > 0)
+    pub(super) fn stamp(&self) -> u32 {
+        wire::checksum(&self.encode()[12..])
     }
 }
 
@@ -113,8 +110,7 @@ impl Source {
             return Ok(Some((chunk, false)));
         }
         let other = if self.side == Side::First { Side::Twin } else { Side::First };
-        let chunk = if self.header.edition > 0 { self.chunk_of(read, other, offset)? } else { None };
-        Ok(chunk.map(|chunk| (chunk, true)))
+        Ok(self.chunk_of(read, other, offset)?.map(|chunk| (chunk, true)))
     }
 
     fn chunk_of<E>(&self, read: ReadAt<'_, E>, side: Side, offset: u64) -> Result<Option<Bytes>, E> {
@@ -122,7 +118,7 @@ impl Source {
         if read(side, offset, &mut bytes)? < HEAD {
             return Ok(None);
         }
-        let fits = self.header.stamp().is_none_or(|stamp| field(&bytes, 12) == Some(stamp));
+        let fits = field(&bytes, 12) == Some(self.header.stamp());
         let Some(length) = claimed(&bytes).filter(|_| fits) else { return Ok(None) };
         bytes.resize(length, 0);
         let count = read(side, offset + HEAD as u64, &mut bytes[HEAD..])?;
@@ -173,12 +169,11 @@ impl Checker {
     /// If `read` fails.
     pub fn step<E>(&mut self, read: ReadAt<'_, E>) -> Result<Option<Verdict>, E> {
         let Some(source) = self.source else { return self.begin(read) };
-        let has_twin = source.header.edition > 0;
         let first = source.chunk_of(read, Side::First, self.offset)?;
-        let twin = if has_twin { source.chunk_of(read, Side::Twin, self.offset)? } else { first.clone() };
+        let twin = source.chunk_of(read, Side::Twin, self.offset)?;
         self.verdict.is_bad[0] |= first.is_none();
         // Of two intact chunks that differ, the wrong one is unknown.
-        self.verdict.is_bad[1] |= has_twin && (twin.is_none() || first.is_some() && first != twin);
+        self.verdict.is_bad[1] |= twin.is_none() || first.is_some() && first != twin;
         let Some(chunk) = first.or(twin) else { return Ok(Some(Verdict { is_lost: true, ..self.verdict })) };
         self.offset += chunk.len() as u64;
         Ok((chunk.len() == HEAD).then_some(self.verdict))
@@ -200,14 +195,11 @@ impl Checker {
         let sources = match sources(read, Some(self.name.cluster), (self.name.group, self.name.slot))? {
             Ok(sources) => sources,
             Err(SnapshotError::Version(_)) => return Ok(Some(Verdict::default())),
-            Err(_) => {
-                let has_twin = read(Side::Twin, 0, &mut [0])? > 0;
-                return Ok(Some(Verdict { is_bad: [true, has_twin], is_lost: true }));
-            }
+            Err(_) => return Ok(Some(Verdict { is_bad: [true; 2], is_lost: true })),
         };
         let header = sources[0].header;
         let lacks = |side| !sources.contains(&Source { header, side });
-        self.verdict.is_bad = [lacks(Side::First), header.edition > 0 && lacks(Side::Twin)];
+        self.verdict.is_bad = Side::BOTH.map(lacks);
         self.source = Some(sources[0]);
         Ok(None)
     }

@@ -4,7 +4,7 @@ use super::keys::{Over, key_of, of, pair, pay, put, voted};
 use super::moving::{Moving, progress, reloaded};
 use super::phases::{pend, post, void};
 use super::*;
-use crate::format::FIRST;
+use crate::format::NEXT;
 use crate::ids::ShardId;
 use crate::ledger::{holds_status, limit_backlog};
 use crate::message::memory::HoldsStatus;
@@ -101,7 +101,7 @@ fn d18_a_full_group_rejects_new_holds_and_ends_old_ones() {
         assert_eq!(result(&mut world, &passes), COMMITTED, "{passes:?}");
     }
     assert_eq!(result(&mut world, &pend(11, 1, 9, 1, None)), HOLDS_LIMIT);
-    world.one(Command::Capacity(with_holds(2)));
+    world.lead_with(4, with_holds(2));
     assert_eq!([11, 12].map(|id| result(&mut world, &pend(id, 1, 9, 1, None))), [HOLDS_LIMIT, COMMITTED]);
 }
 
@@ -125,11 +125,10 @@ fn d17_a_hold_counts_from_its_vote_on_whatever_memory_a_replica_has() {
 }
 
 #[test]
-fn holds_have_no_limit_at_level_1() {
-    let mut world = World::at_level(FIRST, G1, Limits::default());
-    world.one(Command::Capacity(with_holds(1)));
-    assert_eq!([1, 2].map(|id| result(&mut world, &pend(id, 1, 2, 1, None))), [COMMITTED; 2]);
-    assert_eq!(world.ledger.view().capacity(), Capacity::default());
+fn the_test_level_has_another_reason_for_too_many_holds() {
+    let mut world = World::at_level(NEXT, G1, Limits::default());
+    world.lead_with(2, with_holds(1));
+    assert_eq!([1, 2].map(|id| result(&mut world, &pend(id, 1, 2, 1, None))), [COMMITTED, rejected(Reason::Other)]);
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use super::keys::{all_done, at_once, command, key_of, of, pay, put};
 use super::names::named;
 use super::*;
-use crate::format::{FIRST, SECOND};
 use crate::ledger::admission::budget::STEPS_PER_USER;
 use crate::ledger::decode_ahead;
 use crate::lsm::{MemoryDevice, StorageTask};
@@ -25,8 +24,9 @@ fn with_body(command: Command, change: impl FnOnce(&[u8]) -> Vec<u8>) -> Command
     Command::client(ClientCommand { body: change(&command.body).into(), ..command }, by)
 }
 
-fn encoded(format: u8, date: u64, commands: Vec<Command>) -> Bytes {
-    to_vec(&Entry { format, time: LogTime(date), date: Date(date), content: Content::Commands(commands) }).into()
+fn encoded(date: u64, commands: Vec<Command>) -> Bytes {
+    to_vec(&Entry { format: FORMAT, time: LogTime(date), date: Date(date), content: Content::Commands(commands) })
+        .into()
 }
 
 /// Commands that end in every way.
@@ -70,51 +70,51 @@ fn apply(ledger: &mut Ledger, entry: &Bytes, task: Option<(usize, &StorageTask)>
     (outputs, ledger.view().totals(), steps.unwrap())
 }
 
-fn founded(level: u8) -> Ledger {
-    let mut world = World::found(level, Ledger::with_parts(3, &genesis(G1, Limits::default()), 1));
+fn founded() -> Ledger {
+    let mut world = World::found(FORMAT, Ledger::with_parts(3, &genesis(G1, Limits::default()), 1));
     world.time = 50;
-    world.entry_at(level, Content::Commands(Vec::new()));
+    world.entry_at(FORMAT, Content::Commands(Vec::new()));
     world.ledger
 }
 
 #[test]
 fn results_do_not_depend_on_which_thread_decodes_an_entry() {
-    // The records that are prepared for an entry with an old date, or for another level, must not be used.
-    for (level, format, date) in [(FIRST, FIRST, 60), (SECOND, SECOND, 60), (SECOND, SECOND, 40), (SECOND, FIRST, 60)] {
-        let (start, entry) = (founded(level), encoded(format, date, mixed()));
+    // The records that are prepared for an entry with an old date must not be used.
+    for date in [60, 40] {
+        let (start, entry) = (founded(), encoded(date, mixed()));
         let expected = apply(&mut start.clone(), &entry, None);
         let is_malformed = |output: &&Output| matches!(output, Output::Client(it) if it.result == CommandResult::Refused(Why::Malformed));
-        assert_eq!(expected.0.iter().filter(is_malformed).count(), if level == FIRST { 5 } else { 4 });
-        assert_eq!(expected.1.posted, if level == FIRST { 82 } else { 84 });
+        assert_eq!(expected.0.iter().filter(is_malformed).count(), 4);
+        assert_eq!(expected.1.posted, 84);
         // In time, amid decoding and running each of the first batches, and never.
         for at in (0..30).step_by(3).chain([60, 90, usize::MAX]) {
             let mut ledger = start.clone();
             let task = task_for(&mut ledger, &entry);
             let results = apply(&mut ledger, &entry, Some((at, &task)));
-            assert_eq!(results, expected, "level {level}, date {date}, at step {at}");
+            assert_eq!(results, expected, "date {date}, at step {at}");
         }
         let mut ledger = start.clone();
         let task = task_for(&mut ledger, &entry);
         std::thread::scope(|scope| {
             scope.spawn(|| carry_out(&task));
-            assert_eq!(apply(&mut ledger, &entry, None), expected, "level {level}, date {date}, side by side");
+            assert_eq!(apply(&mut ledger, &entry, None), expected, "date {date}, side by side");
         });
     }
 }
 
 #[test]
 fn applying_uses_what_is_decoded_in_time_and_the_task_skips_what_applying_has_taken() {
-    let entry = encoded(SECOND, 60, vec![at_once(&payments(0..60)), command(&payments(60..61)[0])]);
-    let mut ledger = founded(SECOND);
+    let entry = encoded(60, vec![at_once(&payments(0..60)), command(&payments(60..61)[0])]);
+    let mut ledger = founded();
     carry_out(&task_for(&mut ledger, &entry));
     let (outputs, ..) = apply(&mut ledger, &entry, None);
     let (found, is_taken) = ledger.lookahead.found();
     assert_eq!((found.len(), is_taken), (61, false));
     let decision = all_done(&outputs)[0].done.decision.unwrap();
-    assert!(found.iter().all(|it| it.record.as_ref().is_some_and(|record| record.is_for(decision, SECOND))));
+    assert!(found.iter().all(|it| it.record.as_ref().is_some_and(|record| record.is_for(decision))));
     assert!(decode_ahead(&mut ledger, 0, |_| None).is_some() && ledger.lookahead.found().0.is_empty(), "it is freed");
 
-    let mut ledger = founded(SECOND);
+    let mut ledger = founded();
     let task = task_for(&mut ledger, &entry);
     apply(&mut ledger, &entry, Some((5, &task)));
     let (found, is_taken) = ledger.lookahead.found();
@@ -123,11 +123,10 @@ fn applying_uses_what_is_decoded_in_time_and_the_task_skips_what_applying_has_ta
 
 #[test]
 fn what_was_decoded_for_another_entry_of_the_slot_is_not_used() {
-    let [accepted, chosen] =
-        [2, 3].map(|amount| encoded(SECOND, 60, vec![command(&payment(0, &[], &[pay(1, 2, amount)]))]));
-    let mut ledger = founded(SECOND);
+    let [accepted, chosen] = [2, 3].map(|amount| encoded(60, vec![command(&payment(0, &[], &[pay(1, 2, amount)]))]));
+    let mut ledger = founded();
     carry_out(&task_for(&mut ledger, &accepted));
-    assert_eq!(apply(&mut ledger, &chosen, None), apply(&mut founded(SECOND), &chosen, None));
+    assert_eq!(apply(&mut ledger, &chosen, None), apply(&mut founded(), &chosen, None));
 }
 
 #[test]
@@ -138,25 +137,25 @@ fn decoding_ahead_takes_limited_memory_and_leaves_the_limit_of_steps_alone() {
         let count = STEPS_PER_USER / 256 + 8;
         let batch = Vec::from_iter((1..=count).map(|id| of(id as u128, &vec![operation.clone(); 1024])));
         // Applying never gets to the malformed end.
-        let entry = encoded(SECOND, 60, vec![with_body(at_once(&batch), |body| [body, &[0]].concat())]);
-        let mut ledger = founded(SECOND);
+        let entry = encoded(60, vec![with_body(at_once(&batch), |body| [body, &[0]].concat())]);
+        let mut ledger = founded();
         carry_out(&task_for(&mut ledger, &entry));
         let ahead = ledger.lookahead.found().0.len();
         assert!(ahead > 0 && (ahead == count) == is_all_ahead, "{ahead} of {count}");
         let results = apply(&mut ledger, &entry, None);
         assert_eq!(all_done(&results.0).last().map(|item| item.done.result), Some(TransferResult::Retry));
-        assert_eq!(results, apply(&mut founded(SECOND), &entry, None));
+        assert_eq!(results, apply(&mut founded(), &entry, None));
     }
 }
 
 #[test]
 fn only_a_few_large_entries_with_transactions_are_decoded_ahead() {
     let tasks = |least, entry: Bytes| {
-        let mut ledger = founded(SECOND);
+        let mut ledger = founded();
         std::iter::from_fn(|| decode_ahead(&mut ledger, least, |slot| (slot < Slot(100)).then_some(&entry))).count()
     };
-    let small = encoded(SECOND, 60, vec![at_once(&payments(0..2))]);
+    let small = encoded(60, vec![at_once(&payments(0..2))]);
     assert_eq!([small.len(), small.len() + 1].map(|least| tasks(least, small.clone())), [16, 0]);
-    assert_eq!(tasks(0, encoded(SECOND, 60, vec![transfers(&[move_money(1, 1, 2, 1)])])), 0);
-    assert_eq!(tasks(0, encoded(SECOND, 60, vec![with_body(at_once(&payments(0..1)), |_| vec![0; 600_000])])), 2);
+    assert_eq!(tasks(0, encoded(60, vec![transfers(&[move_money(1, 1, 2, 1)])])), 0);
+    assert_eq!(tasks(0, encoded(60, vec![with_body(at_once(&payments(0..1)), |_| vec![0; 600_000])])), 2);
 }

@@ -3,7 +3,6 @@
 use super::keys::{Over, key_of, of, put};
 use super::moving::{Moving, S0, move_shard, reloaded};
 use super::*;
-use crate::format::FIRST;
 use crate::ledger::{next_erasure, retained_since};
 use crate::model::{Key, Operation, Transaction};
 
@@ -95,14 +94,10 @@ fn unfinished_transactions_and_moves_count_as_retained() {
 }
 
 #[test]
-fn nothing_is_dropped_by_age_at_level_1_or_without_the_setting() {
-    let mut first = World::at_level(FIRST, G1, Limits::default());
-    let start = LeaderStart { ballot: Ballot { round: 2, replica: ReplicaId(1) }, members: None, capacity: CAPACITY };
-    first.entry_at(FIRST, Content::LeaderStart(start));
-    for mut world in [first, World::new(G1)] {
-        let transaction = write(1, &key_of(G1, 0));
-        world.committed(&transaction);
-        wait_until(&mut world, 1_000_000 * SECOND);
-        assert_eq!((kept(&mut world, &transaction), next_erasure(world.ledger.view())), ((true, true), None));
-    }
+fn nothing_is_dropped_by_age_without_the_setting() {
+    let mut world = World::new(G1);
+    let transaction = write(1, &key_of(G1, 0));
+    world.committed(&transaction);
+    wait_until(&mut world, 1_000_000 * SECOND);
+    assert_eq!((kept(&mut world, &transaction), next_erasure(world.ledger.view())), ((true, true), None));
 }

@@ -5,7 +5,6 @@ use super::keys::of;
 use super::moving::{Moving, move_shard, reloaded};
 use super::phases::{post, void};
 use super::*;
-use crate::format::FIRST;
 use crate::ids::ShardId;
 use crate::message::cut::Unfenced;
 use crate::message::moves::{CopyState, MoveCommand};
@@ -50,7 +49,7 @@ fn a_fence_rejects_only_earlier_effective_dates_of_its_ledger_also_after_a_snaps
 }
 
 #[test]
-fn a_fence_only_rises_and_needs_its_date_its_level_and_room() {
+fn a_fence_only_rises_and_needs_its_date_and_room() {
     let mut world = november(G1);
     world.run([50, 40, 101].map(|date| Command::Fence(Fence { ledger: 1, before: Date(date) })));
     assert_eq!(world.ledger.timeline().fence(1), Date(50));
@@ -65,12 +64,6 @@ fn a_fence_only_rises_and_needs_its_date_its_level_and_room() {
     let mut moving = Moving::start(ShardId(1), &mut source, &mut world);
     moving.freeze(&mut source, 1);
     assert_eq!(moving.round(&mut source, &mut world), CopyState::NoRoom);
-
-    let mut old = World::at_level(FIRST, G1, Limits::default());
-    old.time = 100;
-    old.one(Command::Fence(OCTOBER));
-    let timeline = old.ledger.timeline();
-    assert_eq!((timeline.fence(1), timeline.is_fenced(OCTOBER)), (Date(0), Err(Unfenced::Level)));
 }
 
 #[test]

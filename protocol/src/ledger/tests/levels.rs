@@ -1,7 +1,7 @@
 //! The format level of entries and snapshots. Each change of a level is tested with its feature.
 
 use super::{G1, World, genesis};
-use crate::format::{FIRST, NEXT, SECOND};
+use crate::format::{FORMAT, NEXT};
 use crate::ids::{AccountId, Incarnation, NodeId, ReplicaId};
 use crate::ledger::snapshot::{SnapshotDecodeError, SnapshotDecoder};
 use crate::ledger::{Ledger, Limits};
@@ -20,25 +20,24 @@ fn load(world: &mut World, known: u8) -> Result<Ledger, SnapshotDecodeError> {
 #[test]
 fn a_snapshot_has_the_level_of_its_group_and_the_rows_of_all_levels() {
     let account = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, ..NewAccount::default() };
-    let mut world = World::at_level(FIRST, G1, Limits::default());
+    let mut world = World::at_level(FORMAT, G1, Limits::default());
     world.create(&[account(101)]);
-    assert_eq!(load(&mut world, FIRST).map(|ledger| ledger.level()), Ok(FIRST));
-    for level in SECOND..=NEXT {
-        world.entry(Content::Members(Members { level, ..Members::default() }));
-        let session = world.register(u128::from(level) + 7);
-        world.one(super::create(session, 1, &[account(100 + u128::from(level))]));
-        assert_eq!(load(&mut world, level - 1).map(|ledger| ledger.level()), Err(SnapshotDecodeError::Level(level)));
-        let loaded = load(&mut world, level).unwrap();
-        assert_eq!(loaded.view().totals(), world.ledger.view().totals());
-        assert!((0..level).all(|position| loaded.history.transitions().at(position.into()).is_some()));
-    }
+    assert_eq!(load(&mut world, FORMAT).map(|ledger| ledger.level()), Ok(FORMAT));
+    let level = NEXT;
+    world.entry(Content::Members(Members { level, ..Members::default() }));
+    let session = world.register(u128::from(level) + 7);
+    world.one(super::create(session, 1, &[account(100 + u128::from(level))]));
+    assert_eq!(load(&mut world, level - 1).map(|ledger| ledger.level()), Err(SnapshotDecodeError::Level(level)));
+    let loaded = load(&mut world, level).unwrap();
+    assert_eq!(loaded.view().totals(), world.ledger.view().totals());
+    assert!((0..2).all(|position| loaded.history.transitions().at(position).is_some()));
 }
 
 #[test]
 fn an_entry_begins_with_its_level_and_a_raise_has_the_new_one() {
     let entry = |format, content| Entry { format, time: LogTime(3), date: Date(4), content };
     let voter = Member { replica: ReplicaId(1), node: NodeId(1), incarnation: Incarnation(1) };
-    for level in SECOND..=NEXT {
+    for level in FORMAT..=NEXT {
         let empty = entry(level, Content::Commands(Vec::new()));
         assert_eq!(to_vec(&empty), [0x94, level, 3, 4, 0x92, 2, 0x90]);
         assert_eq!(from_slice(&to_vec(&empty)), Ok(empty));

@@ -1,11 +1,11 @@
-//! Tests clients that take derived ids, or ask for dates beyond the calendar. Level 1 accepts both.
+//! Tests clients that take derived ids, or ask for dates beyond the calendar. The test level accepts both.
 
 use super::bundles::{bundle, id};
 use super::keys::{Over, of, pay};
 use super::lists::{ALL, listed};
 use super::phases::{pend, post};
 use super::*;
-use crate::format::{FIRST, SECOND};
+use crate::format::NEXT;
 use crate::message::txn::Refusal;
 use crate::model::{List, ListOf, ListedRows, Members, Operation, Pend, PostPending, Transaction, VoidPending};
 use crate::time::Dated;
@@ -20,13 +20,14 @@ pub(super) fn twins(id: u128, credit: u128, (other_credit, amount): (u128, u128)
     of(id, &[pay(1, credit, 1), Operation::Transfer(move_money(derived(id), 1, other_credit, amount))])
 }
 
-/// Two groups at level 1.
-pub(super) fn old_pair() -> (World, World) {
-    [G1, G2].map(|group| World::at_level(FIRST, group, Limits::default())).into()
+/// Two groups that accept misleading requests.
+pub(super) fn lenient_pair() -> (World, World) {
+    [G1, G2].map(|group| World::at_level(NEXT, group, Limits::default())).into()
 }
 
-fn raise(world: &mut World) {
-    world.entry(Content::Members(Members { level: SECOND, ..Members::default() }));
+/// Gives a group the usual rules while it keeps its rows, as the restore of an old backup does.
+fn make_strict(world: &mut World) {
+    world.entry(Content::Members(Members { level: FORMAT, ..Members::default() }));
 }
 
 /// The result of a transaction, and whether it is replayed.
@@ -47,13 +48,14 @@ fn void(id: u128, pending: u128) -> Operation {
 }
 
 #[test]
-fn b28_from_level_2_on_no_operation_has_an_id_that_its_transaction_derives() {
-    let (mut g1, mut g2) = old_pair();
+fn b28_no_operation_has_an_id_that_its_transaction_derives() {
+    let (mut g1, mut g2) = lenient_pair();
     g1.committed(&pend(9, 1, 2, 1, None));
     let old = twins(1, 2, (3, 2));
     g1.committed(&old);
     assert_eq!(amounts(&g1, derived(1)), [Some(2)], "the id's outcome is that of the operation that has it");
-    [&mut g1, &mut g2].into_iter().for_each(raise);
+    make_strict(&mut g1);
+    make_strict(&mut g2);
     assert_eq!(result(&mut g1, &old), (COMMITTED, true));
 
     let taken = move_money(derived(2), 1, 2, 1);
@@ -88,8 +90,8 @@ fn b28_another_transaction_under_a_derived_id_keeps_no_payment_out() {
 }
 
 #[test]
-fn b29_from_level_2_on_dates_end_with_9998() {
-    let (mut g1, mut g2) = old_pair();
+fn b29_dates_end_with_9998() {
+    let (mut g1, mut g2) = lenient_pair();
     let dated = |id, credit, date| Transfer { effective_at: Date(date), ..move_money(id, 1, credit, 1) };
     let (late, endless) = (Date::LAST.0 + 1, pend(1, 1, 2, 1, Span(u64::MAX)));
     g1.committed(&endless);
@@ -98,7 +100,8 @@ fn b29_from_level_2_on_dates_end_with_9998() {
     let ListedRows::Entries(entries) = listed(&g1, list).unwrap().rows else { panic!("a statement has entries") };
     assert_eq!(Vec::from_iter(entries.iter().map(|it| it.debits_posted)), [1], "even the last date is in the balance");
 
-    [&mut g1, &mut g2].into_iter().for_each(raise);
+    make_strict(&mut g1);
+    make_strict(&mut g2);
     assert_eq!(result(&mut g1, &endless), (COMMITTED, true));
     assert_eq!(g1.transfer(dated(2, 2, u64::MAX)), Some(COMMITTED));
     g1.committed(&post(3, (1, 1, 2), None));

@@ -2,15 +2,13 @@
 
 use super::keys::{Over, all_done, at_least, at_once, command, done, key_of, of, pair, pay, put, when};
 use super::*;
-use crate::format::{FIRST, SECOND};
 use crate::ids::ShardId;
 use crate::ledger::QueryState;
 use crate::message::client::{TransactionDone, Why};
 use crate::model::UserRole::{self, Importer, Manager, Operator, Poster, Reader};
 use crate::model::{
     AccountName, Balance, BalanceIs, Blame, Condition, CreateResult, Decision, Flags, HeldIs, Label, LedgerDefinition,
-    Members, Naming, Operation, Pend, RECORD_LIMIT, Record, RecordReply, Rejection, Reply, Transaction, TxnName,
-    VoidPending,
+    Naming, Operation, Pend, RECORD_LIMIT, Record, RecordReply, Rejection, Reply, Transaction, TxnName, VoidPending,
 };
 use crate::wire::codec::{Nothing, from_slice};
 
@@ -373,19 +371,13 @@ fn h21_a_name_and_a_number_get_one_definition_which_nobody_changes() {
 }
 
 #[test]
-fn conditions_on_pending_debits_ignore_the_rule_and_are_malformed_at_level_1() {
-    let mut world = World::at_level(FIRST, G1, Limits::default());
+fn conditions_on_pending_debits_ignore_the_rule() {
+    let mut world = World::new(G1);
     let (account, flags) = (AccountId(101), Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
     world.create(&[NewAccount { id: account, ledger: 1, code: 1, flags, ..NewAccount::default() }]);
     let hold = of(7, &[Operation::Pend(Pend { transfer: move_money(7, 101, 2, 4), timeout: None })]);
     assert_eq!(run(&mut world, &hold).result, COMMITTED);
     let held = |amount| HeldIs { account, amount };
-    let exact = when(9, &[Condition::PendingDebitsAtMost(held(4))], &[]);
-
-    for command in [command(&exact), at_once(std::slice::from_ref(&exact))] {
-        assert!(matches!(result(&mut world, &Grant::UNRESTRICTED, command), CommandResult::Refused(Why::Malformed)));
-    }
-    world.entry(Content::Members(Members { level: SECOND, ..Members::default() }));
     for (condition, expected) in [
         (Condition::HeldAtMost(held(0)), COMMITTED),
         (Condition::PendingDebitsAtMost(held(4)), COMMITTED),

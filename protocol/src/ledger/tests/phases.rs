@@ -182,8 +182,8 @@ fn a_pending_transfer_ends_once_and_every_wrong_end_has_its_reason() {
 
 #[test]
 fn a_pending_transfer_that_expires_after_no_time_does_so_at_the_next_entry() {
-    // Later levels refuse the long one.
-    let mut world = World::at_level(crate::format::FIRST, G1, Limits::default());
+    // Only the test level accepts the long one.
+    let mut world = World::at_level(crate::format::NEXT, G1, Limits::default());
     world.time = 100;
     assert_eq!(world.result(&pend(1, 1, 2, 4, Span(0))), COMMITTED);
     assert_eq!(world.ledger.view().next_due(), Some(Date(100)), "an entry is due at once");

@@ -6,16 +6,15 @@ use super::keys::{key_of, pay, put};
 use super::moving::{S0, move_quickly};
 use super::names::{named, run, user};
 use super::*;
-use crate::format::{FIRST, SECOND};
 use crate::message::changes::{ChangesAnswer, ChangesCall, RecordsPage, RecordsQuestion};
 use crate::message::client::Why;
-use crate::model::{Changed, Cursor, Members, Naming, Operation, Record, RecordFilter, Tag, TxnName, UserRole};
+use crate::model::{Changed, Cursor, Naming, Operation, Record, RecordFilter, Tag, TxnName, UserRole};
 use crate::time::{Dated, Timestamp};
 
 const ALL: &Grant = &Grant::UNRESTRICTED;
 
-fn small(level: u8, group: GroupId) -> World {
-    World::found(level, Ledger::with_parts(3, &genesis(group, Limits::default()), 1))
+fn small(group: GroupId) -> World {
+    World::found(FORMAT, Ledger::with_parts(3, &genesis(group, Limits::default()), 1))
 }
 
 fn at_home(name: &str, account: u128) -> TxnName {
@@ -101,29 +100,24 @@ fn check(worlds: [&World; 2]) -> usize {
 }
 
 #[test]
-fn r1_records_come_by_timestamp_before_and_after_a_raise_and_a_move() {
-    let (mut g1, mut g2) = (small(FIRST, G1), small(FIRST, G2));
+fn r1_records_come_by_timestamp_before_and_after_a_move() {
+    let (mut g1, mut g2) = (small(G1), small(G2));
     write(&mut g1, 1, 40);
     write(&mut g2, 11, 41);
     run(&mut g1, &named(&at_home("poor", 1), &[], &[pay(1, 2, 99)]));
     assert_eq!(check([&g1, &g2]), 82);
-    let is_tagged =
-        |world: &World| Vec::from_iter(world.ledger.history.records().rows(0..999).map(|it| it.1.is_tagged()));
-    assert_eq!(is_tagged(&g1), [false; 41], "level 1 writes the rows of 0.2.0");
     for (world, first) in [(&mut g1, 1), (&mut g2, 11)] {
-        world.entry(Content::Members(Members { level: SECOND, ..Members::default() }));
         write(world, first, 30);
     }
     assert_eq!(check([&g1, &g2]), 142);
     move_quickly(S0, &mut g1, &mut g2);
     write(&mut g2, 11, 2);
-    assert_eq!(is_tagged(&g2)[41..], [true; 103], "a move tags what it brings");
     assert_eq!((check([&g1, &g2]), search(&g1, &RecordFilter::default(), ALL).0), (144, 0));
 }
 
 #[test]
 fn a_tag_saves_the_scan_and_a_record_may_have_more_tags_than_a_row() {
-    let mut world = small(SECOND, G1);
+    let mut world = small(G1);
     write(&mut world, 1, 3);
     // Its rows are in two runs.
     let ledgers = Vec::from_iter(1..150);
@@ -141,7 +135,7 @@ fn a_tag_saves_the_scan_and_a_record_may_have_more_tags_than_a_row() {
 
 #[test]
 fn r3_r29_a_tenant_neither_gets_nor_examines_the_records_of_others() {
-    let mut world = small(SECOND, G1);
+    let mut world = small(G1);
     write(&mut world, 1, 60);
     let keys = [put(&key_of(G1, 0), "x")];
     for (name, ledgers) in [("own:1", vec![2]), ("own:both", vec![1, 2]), ("own:key", vec![]), ("other:key", vec![])] {
@@ -159,13 +153,13 @@ fn r3_r29_a_tenant_neither_gets_nor_examines_the_records_of_others() {
 
 #[test]
 fn a_made_up_question_is_refused_or_ends() {
-    let mut world = small(SECOND, G1);
+    let mut world = small(G1);
     write(&mut world, 1, 5);
     let plain = question(&world, &tagged(&[]));
     let refusal = |question: RecordsQuestion| ask(&world, &question, ALL).err();
     let at = |bytes: &[u8]| RecordsQuestion { position: Cursor::new(bytes), ..plain.clone() };
     assert_eq!(refusal(question(&world, &tagged(&[Tag(1); RecordFilter::TAGS_LIMIT + 1]))), Some(Why::Malformed));
     assert_eq!(refusal(at(&[1])), Some(Why::Malformed));
-    assert_eq!(refusal(at(&to_vec(&vec![u64::MAX, u64::MAX, 0, u64::MAX, u64::MAX]))), None);
+    assert_eq!(refusal(at(&to_vec(&vec![u64::MAX, u64::MAX, 0, u64::MAX]))), None);
     assert_eq!(refusal(RecordsQuestion { until: plain.until.next(), ..plain.clone() }), Some(Why::Lagging));
 }

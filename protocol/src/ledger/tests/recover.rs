@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::account_moves::move_accounts;
 use super::bundles::{bundle, id};
 use super::keys::{Over, key_of, of, pair, pay, put};
-use super::misleading::{derived, old_pair, twins};
+use super::misleading::{derived, lenient_pair, twins};
 use super::moving::{Moving, S0, move_shard};
 use super::names::{name_in, named};
 use super::phases::{pend, post, void};
@@ -418,7 +418,7 @@ fn no_forged_byte_panics_a_merge() {
 
 #[test]
 fn b28_postings_with_one_id_are_told_from_copies() {
-    let (mut g1, mut g2) = old_pair();
+    let (mut g1, mut g2) = lenient_pair();
     commit_both(&mut g1, &mut g2, twins(1, 11, (11, 1)));
     commit_both(&mut g1, &mut g2, twins(2, 12, (12, 2)));
     g1.committed(&twins(3, 2, (2, 1)));

@@ -412,24 +412,21 @@ fn no_vote_depends_on_the_pending_transfers_of_other_ledgers() {
 }
 
 #[test]
-fn r20_from_level_2_on_rights_to_a_ledger_alone_govern_its_keys() {
-    use crate::format::{FIRST, SECOND};
+fn r20_rights_to_a_ledger_alone_govern_its_keys() {
     let map = genesis(G1, Limits::default()).map;
     let key_of = |ledger| Key::of_ledger(ledger, "chart");
     let ledger = (3..).find(|ledger| map.shard_of_key(&key_of(*ledger)).0 == 0).unwrap();
     let with_all_keys = |role, ledger| Grant::new("a".parse().unwrap(), &[role], Some(vec![ledger]), None).unwrap();
     let users = [user("b", &[Manager], ledger, &[]), with_all_keys(Poster, ledger), with_all_keys(Manager, 2)];
     let put = Operation::Put(Put { key: key_of(ledger), value: Value::from(1) });
-    for (level, may_write) in [(FIRST, [false, true, true]), (SECOND, [true, false, false])] {
-        let mut world = World::at_level(level, G1, Limits::default());
-        world.create(&[account(101, ledger), account(102, 2)]);
-        for (index, by) in users.iter().enumerate() {
-            // Its id belongs to an account of the user.
-            let own = Operation::Read(AccountId(if index < 2 { 101 } else { 102 }));
-            let result = transact(&mut world, by, &transaction(1 + index as u128, &[own, put.clone()]));
-            assert_eq!(result, if may_write[index] { COMMITTED } else { TransferResult::Denied }, "{level} {by:?}");
-            let read = world.ledger.query(&[Operation::Get(key_of(ledger))], by);
-            assert_eq!(matches!(read, QueryState::Denied), index == 2);
-        }
+    let mut world = World::new(G1);
+    world.create(&[account(101, ledger), account(102, 2)]);
+    for (index, by) in users.iter().enumerate() {
+        // Its id belongs to an account of the user.
+        let own = Operation::Read(AccountId(if index < 2 { 101 } else { 102 }));
+        let result = transact(&mut world, by, &transaction(1 + index as u128, &[own, put.clone()]));
+        assert_eq!(result, if index == 0 { COMMITTED } else { TransferResult::Denied }, "{by:?}");
+        let read = world.ledger.query(&[Operation::Get(key_of(ledger))], by);
+        assert_eq!(matches!(read, QueryState::Denied), index == 2);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::account_moves::move_accounts;
 use super::keys::{Over, key_of, of, pair, pay, put};
-use super::misleading::{old_pair, twins};
+use super::misleading::{lenient_pair, twins};
 use super::moving::{S0, move_shard, reloaded};
 use super::names::{name, named, run};
 use super::phases::{pend, post};
@@ -315,8 +315,13 @@ fn b32_a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_th
     let history = [row(1, 1, whole), row(2, 2, whole), row(2, 3, half), row(2, 4, whole), row(3, 5, whole)];
     let layout = names::map().layout;
     let (epoch, holdings, last) = (Epoch(1), all_holdings(&layout), Timestamp(3));
-    let mark =
-        ReplicaMark { level: 1, epoch, holdings, mark: Moment { timestamp: last.next(), ..Moment::default() }, last };
+    let mark = ReplicaMark {
+        level: FORMAT,
+        epoch,
+        holdings,
+        mark: Moment { timestamp: last.next(), ..Moment::default() },
+        last,
+    };
     let answer = |(_, question)| match question {
         Question::Replica(ChangesCall::Rows(it)) => {
             let rows = history.iter().filter(|row| (it.since..it.until).contains(&row.at.timestamp)).cloned().collect();
@@ -390,7 +395,7 @@ fn b9_a_window_reports_the_changes_of_keys_that_are_dropped() {
 
 #[test]
 fn b28_postings_with_one_id_find_their_own_sides_wherever_the_accounts_are() {
-    let (mut g1, mut g2) = old_pair();
+    let (mut g1, mut g2) = lenient_pair();
     for (id, other) in [(1, (2, 1)), (2, (2, 2)), (3, (3, 1))] {
         g1.committed(&twins(id, 2, other));
     }

@@ -4,7 +4,6 @@ use super::keys::{Over, command, of, put};
 use super::moving::{move_shard, reloaded};
 use super::names::{map, send};
 use super::*;
-use crate::format::{FIRST, SECOND};
 use crate::ids::BundleId;
 use crate::message::changes::{ChangesAnswer, ChangesCall, RowsQuestion};
 use crate::message::command::{Bundle, BundleGrants};
@@ -14,10 +13,6 @@ use crate::model::{
     Pend, Put, Swap, Transaction, UserRole, Value, VoidPending,
 };
 use crate::time::{Dated, Timestamp};
-
-fn at_level(level: u8, group: GroupId) -> World {
-    World::at_level(level, group, Limits::default())
-}
 
 /// A manager of ledger 1, and of the keys with the same part as this one.
 fn tenant(name: &str, key: &Key) -> Grant {
@@ -59,8 +54,8 @@ fn read_keys(ledger: &Ledger, by: &Grant, prefix: &[u8]) -> (Vec<Key>, Option<Ke
 }
 
 /// A group in which `good` has changed a key, and then `evil` has set a large value and repeated an operation.
-fn flooded(level: u8, good: &Key, flood: &Operation) -> World {
-    let (mut world, evil) = (at_level(level, G1), key("evil", 0, "a"));
+fn flooded(good: &Key, flood: &Operation) -> World {
+    let (mut world, evil) = (World::new(G1), key("evil", 0, "a"));
     world.lead_with(2, Capacity { key_change_bytes: 10_000, ..Capacity::default() });
     assert_eq!(send(&mut world, &tenant("good", good), &of(1, &[put(good, "paid")])).result, COMMITTED);
     for (id, operation) in (2..).zip([put(&evil, &"x".repeat(2_000))].iter().chain([flood; 60])) {
@@ -78,7 +73,7 @@ fn a_flood_of_key_changes_drops_only_those_of_its_user() {
     let (good, evil, other) = (key("good", 0, "a"), key("evil", 0, "a"), key("evil", 0, "b"));
     let swap = Operation::Swap(Swap { left: evil.clone(), right: other.clone() });
     for flood in [append(&evil, "x"), put(&evil, &"y".repeat(2_000)), swap, Operation::Delete(other)] {
-        let (mut g1, mut g2) = (flooded(SECOND, &good, &flood), at_level(SECOND, G2));
+        let (mut g1, mut g2) = (flooded(&good, &flood), World::new(G2));
         let check = |ledger: &Ledger| {
             assert_eq!(read_keys(ledger, &tenant("good", &good), b""), (vec![good.clone()], None), "{flood:?}");
             assert_eq!(read_keys(ledger, &Grant::UNRESTRICTED, b"good"), (vec![good.clone()], None));
@@ -93,9 +88,15 @@ fn a_flood_of_key_changes_drops_only_those_of_its_user() {
 }
 
 #[test]
-fn at_level_1_the_oldest_key_changes_go_but_a_gap_only_concerns_its_shard() {
-    let (good, idle) = (key("good", 0, "a"), key("idle", 2, "a"));
-    let world = flooded(FIRST, &good, &append(&key("evil", 0, "a"), ""));
+fn a_gap_in_the_changes_without_a_user_only_concerns_its_shard() {
+    let good = key("good", 0, "a");
+    let idle = key("idle", 2, "a");
+    let mut world = World::new(G1);
+    world.lead_with(2, Capacity { key_change_bytes: 10_000, ..Capacity::default() });
+    world.committed(&of(1, &[put(&good, "paid")]));
+    for id in 2..20 {
+        world.committed(&of(id, &[put(&key("evil", 0, "a"), &"x".repeat(2_000))]));
+    }
     assert_eq!(read_keys(&world.ledger, &tenant("good", &good), b""), (Vec::new(), Some(KeyParts::default())));
     assert_eq!(read_keys(&world.ledger, &tenant("idle", &idle), b""), (Vec::new(), None));
     assert_eq!(read_keys(&world.ledger, &Grant::UNRESTRICTED, idle.as_bytes()), (Vec::new(), None));
@@ -104,35 +105,32 @@ fn at_level_1_the_oldest_key_changes_go_but_a_gap_only_concerns_its_shard() {
 #[test]
 fn appending_nothing_changes_only_a_key_that_is_missing() {
     let (good, evil, new) = (key("good", 0, "a"), key("evil", 0, "a"), key("evil", 0, "new"));
-    let mut world = flooded(SECOND, &good, &append(&evil, ""));
+    let mut world = flooded(&good, &append(&evil, ""));
     send(&mut world, &tenant("evil", &evil), &of(99, &[append(&new, "")]));
     assert_eq!(read_keys(&world.ledger, &Grant::UNRESTRICTED, b""), (vec![good, evil, new], None));
 }
 
 #[test]
-fn from_level_2_on_a_user_leaves_half_of_the_queue_of_waiting_operations() {
-    for (level, expected) in [(FIRST, [8, 0]), (SECOND, [4, 2])] {
-        let mut world = World::at_level(level, G1, Limits { waiting: 8, ..Limits::default() });
-        assert_eq!(world.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
-        let waiting = [("evil", 100), ("good", 200)].map(|(user, first)| {
-            let by = tenant(user, &key(user, 0, "a"));
-            let mut waits = |command| {
-                let outputs = world.one(sent_by(&by, command));
-                keys::done(&outputs).is_none()
-                    && outputs.iter().filter_map(transfers_done).all(|(_, waiting)| waiting > 0)
-            };
-            // A transfer, its repeat, and a transaction each take a place.
-            let transfer = |id| transfers(&[move_money(id, 1, 2, 12)]);
-            let commands = (first..first + 4)
-                .flat_map(|id| [transfer(id), transfer(id), command(&of(id + 50, &[keys::pay(1, 2, 12)]))]);
-            commands.filter(|it| waits(it.clone())).count()
-        });
-        assert_eq!(waiting, expected, "level {level}");
-    }
+fn a_user_leaves_half_of_the_queue_of_waiting_operations() {
+    let mut world = World::at_level(FORMAT, G1, Limits { waiting: 8, ..Limits::default() });
+    assert_eq!(world.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
+    let waiting = [("evil", 100), ("good", 200)].map(|(user, first)| {
+        let by = tenant(user, &key(user, 0, "a"));
+        let mut waits = |command| {
+            let outputs = world.one(sent_by(&by, command));
+            keys::done(&outputs).is_none() && outputs.iter().filter_map(transfers_done).all(|(_, waiting)| waiting > 0)
+        };
+        // A transfer, its repeat, and a transaction each take a place.
+        let transfer = |id| transfers(&[move_money(id, 1, 2, 12)]);
+        let commands = (first..first + 4)
+            .flat_map(|id| [transfer(id), transfer(id), command(&of(id + 50, &[keys::pay(1, 2, 12)]))]);
+        commands.filter(|it| waits(it.clone())).count()
+    });
+    assert_eq!(waiting, [4, 2]);
 }
 
 /// Two states of a group that differ in whether ledger 2 has an account with a name, and a name itself. Returns the two numbers, too.
-fn twins(level: u8, group: GroupId) -> ([World; 2], [AccountId; 2]) {
+fn twins(group: GroupId) -> ([World; 2], [AccountId; 2]) {
     let is_here = |account: AccountId| map().owner_of(account) == Some(group);
     let mut names = (0..).map(|n| format!("alice{n}").parse::<AccountName>().unwrap());
     let name = names.find(|name| is_here(name.account(2))).unwrap();
@@ -142,7 +140,7 @@ fn twins(level: u8, group: GroupId) -> ([World; 2], [AccountId; 2]) {
         (0..).map(|n| LedgerDefinition { name: format!("L{n}").parse().unwrap(), number: 2 + n, scale: 0 });
     let definition =
         definitions.find(|it| is_here(it.name.account()) && is_here(AccountId::of_ledger(it.number))).unwrap();
-    let (mut with, mut without) = (at_level(level, group), at_level(level, group));
+    let (mut with, mut without) = (World::new(group), World::new(group));
     let creation = vec![Operation::Create(NewAccount::new(account, 2))];
     with.committed(&Transaction { labels, ..Transaction::new(TransferId(1), Vec::new(), creation) });
     with.committed(&Transaction::define(TransferId(2), definition.clone()));
@@ -157,39 +155,36 @@ fn twins(level: u8, group: GroupId) -> ([World; 2], [AccountId; 2]) {
 fn no_read_tells_whether_a_name_exists_in_another_ledger() {
     let by = tenant("evil", &key("evil", 0, "a"));
     let list = |of| Operation::List(List { of, newest: false, since: None, until: None, from: None, limit: 1 });
-    for level in [FIRST, SECOND] {
-        let ([with, without], secrets) = twins(level, G1);
-        for first in secrets {
-            let txn = TxnId { id: TransferId(1), first };
-            let lists = [
-                ListOf::Account(first),
-                ListOf::Open(first),
-                ListOf::Balances(first),
-                ListOf::Entries((first, Dated::Posted)),
-            ];
-            let rows = [Operation::Hold(txn), Operation::Outcome(txn), Operation::Record(txn)];
-            for read in [Operation::Read(first), Operation::Label(first)].into_iter().chain(rows).chain(lists.map(list))
-            {
-                let ask = |world: &World, by| world.ledger.query(std::slice::from_ref(&read), by);
-                assert_eq!(ask(&with, &by), ask(&without, &by), "{read:?}");
-            }
-            let sees = |world: &World| world.ledger.query(&[Operation::Read(first)], &Grant::UNRESTRICTED);
-            assert_ne!(sees(&with), sees(&without));
-            let ask = |world: &World| {
-                let complete =
-                    world.ledger.timeline().is_complete(CompleteQuestion { account: first, until: Date(0) }, &by);
-                (complete, world.ledger.outcome_for(txn, None, &by))
-            };
-            assert_eq!(ask(&with), ask(&without));
+    let ([with, without], secrets) = twins(G1);
+    for first in secrets {
+        let txn = TxnId { id: TransferId(1), first };
+        let lists = [
+            ListOf::Account(first),
+            ListOf::Open(first),
+            ListOf::Balances(first),
+            ListOf::Entries((first, Dated::Posted)),
+        ];
+        let rows = [Operation::Hold(txn), Operation::Outcome(txn), Operation::Record(txn)];
+        for read in [Operation::Read(first), Operation::Label(first)].into_iter().chain(rows).chain(lists.map(list)) {
+            let ask = |world: &World, by| world.ledger.query(std::slice::from_ref(&read), by);
+            assert_eq!(ask(&with, &by), ask(&without, &by), "{read:?}");
         }
+        let sees = |world: &World| world.ledger.query(&[Operation::Read(first)], &Grant::UNRESTRICTED);
+        assert_ne!(sees(&with), sees(&without));
+        let ask = |world: &World| {
+            let complete =
+                world.ledger.timeline().is_complete(CompleteQuestion { account: first, until: Date(0) }, &by);
+            (complete, world.ledger.outcome_for(txn, None, &by))
+        };
+        assert_eq!(ask(&with), ask(&without));
     }
 }
 
 #[test]
-fn from_level_2_on_no_entry_tells_whether_a_name_exists_in_another_ledger() {
+fn no_entry_tells_whether_a_name_exists_in_another_ledger() {
     let by = tenant("evil", &key("evil", 0, "a"));
-    for (level, group) in [(FIRST, G1), (SECOND, G1), (SECOND, G2)] {
-        let (worlds, secrets) = twins(level, group);
+    for group in [G1, G2] {
+        let (worlds, secrets) = twins(group);
         for secret in secrets {
             let (to, from) = (move_money(9, 1, secret.0, 1), move_money(9, secret.0, 1, 1));
             let void =
@@ -226,7 +221,7 @@ fn from_level_2_on_no_entry_tells_whether_a_name_exists_in_another_ledger() {
                 with != without
             };
             let telling = Vec::from_iter(commands.into_iter().filter(tells));
-            assert_eq!(telling.is_empty(), level == SECOND, "{telling:?}");
+            assert!(telling.is_empty(), "{telling:?}");
         }
     }
 }

@@ -2,20 +2,18 @@
 
 use super::account_moves::move_accounts;
 use super::bundles::{bundle, end, id, refusals};
-use super::keys::{Over, command, done, of, pair, pay};
+use super::keys::{Over, done, of, pair, pay};
 use super::lists::{ALL, listed};
-use super::misleading::old_pair;
 use super::moving::{Moving, S0, reloaded};
-use super::names::{name, named, record, send, user};
+use super::names::{name, send, user};
 use super::phases::{pend, post, void};
 use super::*;
 use crate::ids::ShardId;
 use crate::ledger::QueryState;
-use crate::message::client::{Response, TransactionDone, Why};
 use crate::model::UserRole::{self, Forcer, Importer, Manager, Operator, Poster, Reader};
 use crate::model::{
-    Account, Fence, Flags, Freeze, LedgerDefinition, List, ListOf, ListedRows, Operation, RecordReply, Reply, Terms,
-    Transaction, Update, UpdatedAt,
+    Fence, Flags, Freeze, LedgerDefinition, List, ListOf, ListedRows, Operation, Reply, Terms, Transaction, Update,
+    UpdatedAt,
 };
 
 const FROZEN: TransferResult = rejected(Reason::Frozen);
@@ -311,25 +309,6 @@ fn a_closing_date_only_rises_and_never_passes_the_fence() {
 }
 
 #[test]
-fn g48_an_update_is_malformed_at_the_first_level() {
-    let outputs = old_pair().0.one(command(&of(1, &[limit(1, 5)])));
-    let [Output::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
-    assert!(matches!(output.result, CommandResult::Refused(Why::Malformed)), "{outputs:?}");
-}
-
-#[test]
-fn r19_a_client_of_the_first_version_gets_no_terms_and_no_updates() {
-    let mut world = World::new(G1);
-    let plain = world.account(1);
-    assert_eq!(to_vec(&plain)[0], 0x90 + 11, "an account without terms has the fields that it always had");
-    world.committed(&named(&name(0), &[], &[limit(1, 5), pay(2, 3, 1)]));
-    let replies = vec![Reply::Account(world.account(1)), Reply::Record(record(&world, &name(0), &Grant::UNRESTRICTED))];
-    let response = Response::Transaction(TransactionDone { replies: Some(replies), ..FROZEN.into() });
-    let Some(Response::Transaction(old)) = response.in_first_version() else { panic!("it is translated") };
-    assert_eq!(old.result, rejected(Reason::Closed));
-    let Some([Reply::Account(account), Reply::Record(RecordReply::Found(found, _))]) = old.replies.as_deref() else {
-        panic!("{old:?}")
-    };
-    assert_eq!(*account, Account { flags: Flags::NONE, ..plain });
-    assert_eq!(found.operations, [(1, pay(2, 3, 1))]);
+fn r19_an_account_without_terms_keeps_the_fields_that_old_backups_have() {
+    assert_eq!(to_vec(&World::new(G1).account(1))[0], 0x90 + 11);
 }

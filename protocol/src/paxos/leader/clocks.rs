@@ -274,7 +274,7 @@ mod tests {
             leader_timeout: Span::from_millis(250),
             restart_wait: Span(0),
             promise: Ballot::default(),
-            capacity: Capacity::default().into(),
+            capacity: Capacity::default(),
             seed: 1,
             known_level: FORMAT,
             first_level: FORMAT,

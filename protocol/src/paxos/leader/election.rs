@@ -218,7 +218,7 @@ mod tests {
             leader_timeout: Span::from_millis(300),
             restart_wait: Span(0),
             promise,
-            capacity: Capacity::default().into(),
+            capacity: Capacity::default(),
             seed: 1,
             known_level: FORMAT,
             first_level: FORMAT,

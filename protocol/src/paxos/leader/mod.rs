@@ -21,8 +21,8 @@ mod watchers;
 use crate::ids::{Ballot, GroupId, Incarnation, NodeId, Origin};
 use crate::message::address::Address;
 use crate::message::client::{Call, Request, Response};
+use crate::message::command::Capacity;
 use crate::message::local::{HeartbeatSeen, MembersApplied};
-use crate::message::memory::Capacities;
 use crate::message::operator::{OperatorAnswer, OperatorCall};
 use crate::message::paxos::{Promise, Refused};
 use crate::message::{LocalMessage, Message, PaxosMessage};
@@ -63,7 +63,7 @@ pub struct LeaderConfig {
     /// The recovered promise of this node's replica.
     pub promise: Ballot,
     /// Memory limits of the group while this node leads it.
-    pub capacity: Capacities,
+    pub capacity: Capacity,
     /// The highest [format level](crate::format) that the node knows.
     pub known_level: u8,
     /// The level at which the group begins, if this node proposes its first entry.
@@ -402,7 +402,6 @@ impl Leader {
         if let Call::Leader(call) = request.call {
             return self.watchers.on_call(origin, call, &by, &mut Context { common: &mut self.common, effects });
         }
-        let by = by.at_level(self.common.membership.level().unwrap_or(self.common.config.first_level));
         match ClientCall::new(origin, request.call, by, self.common.now) {
             Ok(call) => match self.parts(effects) {
                 (LeaderState::Leading(leading), mut cx) => leading.on_client(origin, call, &mut cx),

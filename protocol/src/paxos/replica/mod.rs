@@ -38,7 +38,6 @@ mod streams;
 mod summary;
 mod witness;
 
-use crate::format::SECOND;
 use crate::ids::{Ballot, GroupId, Incarnation, NodeId, Origin, Slot};
 use crate::ledger::{Genesis, Ledger};
 use crate::message::address::{Address, RoleKind};
@@ -267,9 +266,7 @@ impl Replica {
     fn on_heartbeat(&mut self, node: NodeId, heartbeat: Heartbeat, effects: &mut Effects) {
         let own_kept = holes::kept(self);
         let Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept } = heartbeat;
-        // A replica without a state has applied no level, but its node's map has it.
-        let has_hole =
-            (self.common.may_extend_ack(node) || self.report.level() >= SECOND) && operator::needs_peer(self);
+        let has_hole = operator::needs_peer(self);
         let (ledger, acceptor) = (&mut self.executor.ledger, &mut self.acceptor);
         let (led, cx) = (ledger.view().leader(), &mut self.common.with(effects));
         let is_deposed = planted!(Bug::HeartbeatBelowPromise => false, else ballot < acceptor.promise());
@@ -294,7 +291,7 @@ impl Replica {
             room: cx.common.space.disk.room(),
             known_level: cx.common.config.known_level,
             stored_level: self.transfer.stored_level(cx.common),
-            is_memory_full: cx.common.space.is_memory_full && cx.common.may_extend_ack(node),
+            is_memory_full: cx.common.space.is_memory_full,
             has_hole,
         };
         cx.send_leader(node, PaxosMessage::HeartbeatAck(ack));

@@ -1,6 +1,5 @@
 //! Responds to operators from applied state.
 
-use crate::format::FIRST;
 use crate::ids::Origin;
 use crate::ledger::retained_since;
 use crate::lsm::readable;
@@ -123,8 +122,8 @@ impl Replica {
                 .view()
                 .members()
                 .is_some_and(|members| members.read_only.contains(&self.common.config.node)),
-            capacity: ledger.view().capacity().at(FIRST).into(),
-            used: ledger.view().used().at(FIRST).into(),
+            capacity: ledger.view().capacity().into(),
+            used: ledger.view().used().into(),
             holds: crate::ledger::holds_status(ledger.view()).into(),
             announced: self.common.announced,
             went_back: self.memory.neighbours.went_back(),

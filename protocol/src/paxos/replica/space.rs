@@ -3,8 +3,6 @@
 //! No replica fetches a snapshot that the disk cannot hold. One that does not vote also leaves the node's reserve alone: it takes
 //! no entries until there is room again. A voter takes entries until the disk is full, because its group may need it.
 
-use crate::format::SECOND;
-use crate::ids::NodeId;
 use crate::ledger::{compress_history, history_rows, limit_backlog};
 use crate::message::PaxosMessage;
 use crate::role::MemoryState;
@@ -37,11 +35,6 @@ pub(super) fn finish_start(replica: &mut Replica) -> bool {
 }
 
 impl Common {
-    /// Whether the leader on a node can decode the trailing fields of a response to its heartbeat.
-    pub(super) fn may_extend_ack(&self, leader: NodeId) -> bool {
-        leader == self.config.node || self.membership.level() >= Some(SECOND)
-    }
-
     /// Whether the group can do without this replica. A retired voter must still learn that it is released.
     fn is_spare(&self) -> bool {
         let is_retired = self.membership.known().is_some_and(|members| members.retired.contains(&self.config.node));

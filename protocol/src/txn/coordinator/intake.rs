@@ -3,7 +3,6 @@
 use super::large::{Holder, has_memory};
 use super::requests::RequestItem;
 use super::serving::Serving;
-use crate::format::{FIRST, SECOND};
 use crate::ids::{Origin, TransferId, TxnId};
 use crate::message::client::{DEADLINE_LIMIT, LOCKING_DEADLINE_LIMIT, Refused, Response, Why};
 use crate::message::command::{ClientCommand, CommandKind};
@@ -58,12 +57,7 @@ pub(super) fn on_command(
     by: Grant,
     cx: &mut Context<'_>,
 ) {
-    // A group at an earlier format level could not decode its part.
-    let is_known = |asked: &Asked| match asked {
-        Asked::Transactions(all) => all.iter().all(|it| cx.shared.leaders.all_have(it.level())),
-        Asked::Transfers(_) => true,
-    };
-    let Some(asked) = Asked::of(command).filter(is_known) else {
+    let Some(asked) = Asked::of(command) else {
         return cx.effects.reply(origin, Response::refused(Why::Malformed));
     };
     let free = cx.shared.limits.in_progress.saturating_sub(serving.requests.waiting().max(serving.txns.len()));
@@ -85,8 +79,7 @@ pub(super) fn on_command(
     // Reserve a quarter of the deadline for the abort and the response.
     let deadline = command.deadline.min(limit);
     let (give_up, review) = (cx.now + Span(deadline.0 - deadline.0 / 4), cx.now + cx.shared.inquire_after);
-    let level = if by.max_amount().is_some() && !cx.shared.leaders.all_have(SECOND) { FIRST } else { SECOND };
-    let items = serving.requests.open(origin, by.clone().at_level(level), (give_up, review), command);
+    let items = serving.requests.open(origin, by.clone(), (give_up, review), command);
     match asked {
         Asked::Transactions(all) => items.zip(all).for_each(|(item, it)| admit(serving, item, (it, memory), &by, cx)),
         Asked::Transfers(all) => items.zip(all).for_each(|(item, it)| admit_transfer(serving, item, it, &by, cx)),

@@ -5,7 +5,6 @@
 
 use std::collections::VecDeque;
 
-use crate::format::{FIRST, SECOND};
 use crate::ids::GroupId;
 use crate::message::address::RoleKind;
 use crate::message::moves::{
@@ -322,9 +321,7 @@ impl Stream {
         if self.probe.as_mut().is_some_and(|probe| probe.is_due(patience, cx.now)) {
             cx.effects.timer(Timer::MoverResend);
             self.is_probed = true;
-            // A target at level 1 must be able to answer that the levels differ.
-            let size = if cx.shared.leaders.all_have(SECOND) { record.size } else { record.size.at(FIRST) };
-            let offer = Offer { stream: self.id, size };
+            let offer = Offer { stream: self.id, size: record.size };
             cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Offer(offer)));
         }
         let probe = self.probe.map(|probe| probe.at);

@@ -1,7 +1,7 @@
 //! Tests the roles of a group that lacks memory, or has a limit that others do not know.
 
 use super::*;
-use crate::format::{FIRST, SECOND};
+use crate::format::{FORMAT, NEXT};
 use crate::message::client::{Response, Why};
 use crate::model::{Action, Pend, Transfer, TransferResult, VoidPending};
 use crate::placement::cluster::GroupFact;
@@ -98,15 +98,15 @@ fn d18_a_coordinator_without_memory_begins_only_the_releases_of_a_batch() {
 
 #[test]
 fn a_vote_has_a_new_reason_only_once_all_groups_know_it() {
-    for (level, reason) in [(FIRST, Reason::Other), (SECOND, Reason::HoldsLimit)] {
+    for (level, reason) in [(FORMAT, Reason::HoldsLimit), (NEXT, Reason::Other)] {
         let mut role = Serving::new("participant");
         let fact = |group: u16| GroupFact {
-            level: if group == 1 { level } else { SECOND },
+            level: if group == 1 { level } else { NEXT },
             ..GroupFact::founding(GroupId(group), (3 * group - 2..=3 * group).map(NodeId).collect(), Vec::new())
         };
         role.step(Input::Groups((1..=3).map(fact).collect()));
         role.0.run(true, "prepare n1 1:1->101:1 5#1");
-        let voted = role.parse("voted 1@1 5#1 holds_limit");
+        let voted = role.parse("voted 1@1 5#1 other");
         assert_eq!(vote(&role.step(voted)), Some(VoteKind::No(reason.into())));
     }
 }

@@ -336,7 +336,7 @@ prop_compose! {
         node in node(), process in u32s(), uptime in u64s(), actors in vec(actor_status(), 0..4),
         counters in vec((text(), u64s()).prop_map(|(name, value)| Counter { name, value }), 0..4),
     ) -> NodeStatus {
-        NodeStatus { node, process, uptime, actors, counters, version: uptime.to_string(), known_level: process as u8, memory: Box::new(drachma_protocol::message::memory::MemoryStatus { budget: uptime, resident: process.into(), is_full: uptime % 2 == 1, derived: vec![("holds".to_owned(), uptime)] }), erasure: (process % 2 == 1).then(|| Box::new(drachma_protocol::message::erasure::ErasureStatus { before: Date(uptime), is_late: uptime % 2 == 1, cause: uptime.to_string() })) }
+        NodeStatus { node, process, uptime, actors, counters, version: uptime.to_string(), known_level: process as u8, memory: Box::new(drachma_protocol::message::memory::MemoryStatus { budget: uptime, resident: process.into(), is_full: uptime % 2 == 1 }), erasure: (process % 2 == 1).then(|| Box::new(drachma_protocol::message::erasure::ErasureStatus { before: Date(uptime), is_late: uptime % 2 == 1, cause: uptime.to_string() })) }
     }
 }
 

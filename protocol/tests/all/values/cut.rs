@@ -49,9 +49,8 @@ pub(crate) fn answer() -> impl Strategy<Value = CutAnswer> {
             shards,
             bookmark
         })),
-        (timestamp(), vec(row, 0..4), any::<bool>())
-            .prop_map(|(cut, codes, overflowed)| CutAnswer::Sums(TrialBalance { cut, codes, overflowed })),
-        prop_oneof![Just(Unfenced::Level), Just(Unfenced::Full)].prop_map(CutAnswer::Unfenced),
+        (timestamp(), vec(row, 0..4)).prop_map(|(cut, codes)| CutAnswer::Sums(TrialBalance { cut, codes })),
+        Just(Unfenced::Full).prop_map(CutAnswer::Unfenced),
         any::<bool>().prop_map(CutAnswer::Complete),
         any::<bool>().prop_map(CutAnswer::AwaitsRestore),
         (

@@ -77,7 +77,6 @@ fn command() -> BoxedStrategy<Command> {
         moves::command().prop_map(Command::Move).boxed(),
         placer::command(),
         cut::timestamp().prop_map(Command::Advance).boxed(),
-        capacity().prop_map(Command::Capacity).boxed(),
         cut::fence().prop_map(Command::Fence).boxed(),
         (account_id(), span()).prop_map(|(account, deadline)| Command::Read(ReadCommand { account, deadline })),
         (txn(), grant(), option::of(txn_name())).prop_map(|(txn, by, name)| Command::Cancel(Cancel { txn, by, name })),

@@ -1,12 +1,10 @@
 //! The plan for changes of members, and the cancellation of one.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::members::{MembersCall, MembersDone, MembersResult};
-use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::event::MembersGoal;
@@ -87,11 +85,6 @@ impl Plan {
             // New nodes are checked below, with a better message.
             let call = members_order(&goal, &members, |node| up.contains(&node) || !old.contains(&node));
             let call = call.map_err(|why| refusal(group, &members, why))?;
-            if let Some(call) = call.as_ref().filter(|_| members.level < SECOND)
-                && has_hole(admin, group, dependants(call, &members, &up)).await
-            {
-                return Err(refusal(group, &members, GoalRefusal::Members(MembersResult::HasHole)));
-            }
             let added = call.iter().flat_map(|call| [&call.add, &call.add_witnesses, &call.add_read_only]).flatten();
             new.extend(added.map(|node| (*node, members.level)));
             roles.sort_by_key(|(node, _)| *node);
@@ -123,29 +116,6 @@ impl Plan {
         let goals = Vec::from_iter(self.steps.iter().map(|step| Goal::Members(step.goal.clone())));
         (!goals.is_empty()).then(|| event::request(self.kind, self.subject.clone(), goals))
     }
-}
-
-/// The full voters that may need a replica that the order removes: one that is `up`, and leaves before a successor has caught up.
-fn dependants(call: &MembersCall, members: &Members, up: &BTreeSet<NodeId>) -> Vec<NodeId> {
-    let leaves_at_once = |node: NodeId| call.add.is_empty() || members.voter(node).is_none();
-    if !call.remove.iter().any(|node| up.contains(node) && leaves_at_once(*node)) {
-        return Vec::new();
-    }
-    let voters = members.voters.iter().map(|member| member.node);
-    voters.filter(|node| up.contains(node) && !members.is_witness(*node) && !call.remove.contains(node)).collect()
-}
-
-/// Whether one of these replicas needs a peer for a repair (hazard D16). At level 1, followers cannot tell their leader.
-async fn has_hole(admin: &Admin, group: GroupId, nodes: Vec<NodeId>) -> bool {
-    for node in nodes {
-        let answer = admin.ask(node, group, OperatorCall::ReplicaStatus(NoArguments {})).await;
-        if let Ok(OperatorAnswer::ReplicaStatus(status)) = answer
-            && (status.is_restoring || status.damage.holes.iter().any(|hole| !hole.is_covered))
-        {
-            return true;
-        }
-    }
-    false
 }
 
 /// The error for an order that a group with these members refuses.
@@ -193,29 +163,5 @@ pub async fn cancel(admin: &Admin, group: GroupId) -> Result<Option<Members>, Er
             return Err(error);
         }
         sleep(PAUSE).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use drachma_protocol::ids::{Incarnation, ReplicaId};
-    use drachma_protocol::model::Member;
-
-    use super::*;
-
-    #[test]
-    fn d16_the_full_voters_are_asked_if_a_running_replica_leaves_without_a_successor() {
-        let voter =
-            |node| Member { replica: ReplicaId(1), node: NodeId(node), incarnation: Incarnation::new(1, node == 4) };
-        let members = Members { read_only: vec![NodeId(6)], ..Members::first(Vec::from_iter((1..=5).map(voter))) };
-        let up = BTreeSet::from([1, 2, 3, 4, 6].map(NodeId));
-        let asked = |remove, add: Option<NodeId>| {
-            let call = MembersCall { remove: vec![NodeId(remove)], add: Vec::from_iter(add), ..MembersCall::default() };
-            dependants(&call, &members, &up)
-        };
-        assert_eq!(asked(3, None), [1, 2].map(NodeId));
-        assert_eq!(asked(6, Some(NodeId(7))), [1, 2, 3].map(NodeId), "a read-only member leaves at once");
-        assert!(asked(3, Some(NodeId(7))).is_empty(), "the successor gets every row first");
-        assert!(asked(5, None).is_empty(), "a node that is down repairs nothing");
     }
 }

@@ -111,7 +111,7 @@ fn command_line(rig: &Rig) -> impl Fn(String) + Send + use<> {
     }
 }
 
-/// The rounds of today's Rust client, with raw transfers. Like a command, it connects for each one.
+/// The rounds of the Rust client, with raw transfers. Like a command, it connects for each one.
 fn rust_client(rig: &Rig, debit: u128, credit: u128) -> impl FnMut(u64) -> u64 + Send + use<> {
     let options = rig.cluster.client_options(Some(PATIENCE));
     move |round| {
@@ -169,34 +169,23 @@ impl Load {
         Load { gate: Arc::default(), clients: Vec::new(), mover: None }
     }
 
-    /// Starts the libraries in `drivers/version`. The rig's program stands for the Rust client, with raw and with named payments.
-    pub(super) fn add_clients(&mut self, rig: &Rig, api: &Api, version: &str, drivers: &Path) {
-        for language in ["python", "typescript", "go"] {
-            let (name, driver) = (format!("{version}-{language}"), drivers.join(version).join(language));
+    /// Starts the libraries in `drivers`, the Rust client with raw transfers, and commands with named payments.
+    pub(super) fn add_clients(&mut self, rig: &Rig, api: &Api, drivers: &Path) {
+        for name in ["python", "typescript", "go"] {
+            let driver = drivers.join(name);
             if driver.exists() {
-                open(api, &name);
-                self.clients.push(Worker::start(&name, &self.gate, library(rig, &driver, &name)));
+                open(api, name);
+                self.clients.push(Worker::start(name, &self.gate, library(rig, &driver, name)));
             } else {
                 skip(&format!("there is no driver for {name}"));
             }
         }
-        let is_old = version == "old";
-        let name = format!("{version}-raw");
-        let [from, to] = open(api, &name);
-        self.clients.push(if is_old {
-            let run = command_line(rig);
-            Worker::start(&name, &self.gate, move |round| {
-                run(format!("transfer {from} {to} 1 --ledger {LEDGER_NUMBER} --id {}", round + 1));
-                1
-            })
-        } else {
-            Worker::start(&name, &self.gate, rust_client(rig, from.parse().unwrap(), to.parse().unwrap()))
-        });
-        let (name, run) = (format!("{version}-named"), command_line(rig));
-        open(api, &name);
-        let command = if is_old { "transfer" } else { "pay" };
-        let start = format!("{command} {} {name} 1 --ledger {LEDGER} --name {name}", payer(&name));
-        self.clients.push(Worker::start(&name, &self.gate, move |round| {
+        let [from, to] = open(api, "raw").map(|number| number.parse().unwrap());
+        self.clients.push(Worker::start("raw", &self.gate, rust_client(rig, from, to)));
+        let run = command_line(rig);
+        open(api, "named");
+        let start = format!("pay {} named 1 --ledger {LEDGER} --name named", payer("named"));
+        self.clients.push(Worker::start("named", &self.gate, move |round| {
             run(format!("{start}:{round}"));
             1
         }));

@@ -1,27 +1,30 @@
-//! Upgrades nine nodes of the previous release to this build, while the clients of that release pay.
+//! Upgrades nine nodes to the test level, while all clients pay.
 //!
-//! `./check.sh upgrade` builds what it needs, and runs it. `DRACHMA_PREVIOUS` is the directory with the previous `drachma`, and
-//! `DRACHMA_DRIVERS` the one in which `clients/tests/drivers/build.sh` has filled `old` and `new`.
+//! `./check.sh upgrade` builds what it needs, and runs it. `DRACHMA_DRIVERS` is the directory that
+//! `clients/tests/drivers/build.sh` has filled.
 
 mod features;
 mod load;
 mod stored;
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use drachma::local::ports;
+use drachma_protocol::format::{FORMAT, NEXT};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use super::restore;
 use crate::http::api::{Api, assert_has};
-use crate::support::{BINARY, Rig, Running, Scratch, command_as, configuration, text, until};
+use crate::support::{BINARY, Rig, Running, configuration, until};
 use load::Load;
 use stored::Answers;
 
-/// The release whose stored requests fill the cluster.
-const PREVIOUS: &str = "0.2.0";
+/// The folder of `tests/old-backups` whose stored requests fill the cluster.
+const REQUESTS: &str = "upgraded";
 const NODES: u16 = 9;
 const BACKUP: &str = "vault";
 
@@ -76,12 +79,12 @@ fn cursor_of_now(api: &Api) -> String {
     page["cursor"].as_str().unwrap().to_owned()
 }
 
-/// Asserts how many nodes run this build, and the level of all groups.
+/// Asserts how many nodes know the test level, and the level of all groups.
 #[track_caller]
 fn assert_versions(rig: &Rig, upgraded: usize, level: u8) {
     let status = rows(rig, "cluster upgrade status");
-    let nodes_with = |version: &str| status.iter().filter(|row| row["version"] == version).count();
-    assert_eq!([nodes_with(super::VERSION), nodes_with(PREVIOUS)], [upgraded, usize::from(NODES) - upgraded]);
+    let nodes_with = |known: u8| status.iter().filter(|row| row["node"].is_string() && row["level"] == known).count();
+    assert_eq!([nodes_with(NEXT), nodes_with(FORMAT)], [upgraded, usize::from(NODES) - upgraded]);
     let levels: Vec<&Value> = status.iter().filter(|row| row["group"].is_string()).map(|row| &row["level"]).collect();
     assert_eq!(json!(levels), json!(vec![level; 4]), "three groups, and the placement group");
 }
@@ -167,61 +170,44 @@ fn check(rig: &Rig, api: &Api, answers: &Answers, load: &Load, backup: &mut Back
     load.await_progress();
 }
 
-/// Restores the backup into a cluster of another shape, which must have the same books.
+/// Restores the backup into a cluster of another shape, which must have the same books. The old program does
+/// that, as on the way back after `cluster upgrade finish`.
 fn check_restore(backup: &str, answers: &Answers, is_wanted: fn(&str) -> bool, paid: &load::Paid) {
-    let scratch = Scratch::new("shape");
-    let shape = scratch.file("shape.toml", &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
-    let prepared = scratch.run(&["--config", &shape, "backup", "restore", backup, "--prepare", "new.toml"]);
-    assert!(prepared.status.success(), "{prepared:?}");
-    let rig = Rig::with_http("restored", &fs::read_to_string(scratch.path("new.toml")).unwrap());
-    rig.says(0, &format!("backup restore {backup}"));
+    let rig = restore(backup, &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
     let api = Api::new(&rig);
     answers.check(&rig, &api, is_wanted);
     paid.check(&api);
     rig.says(0, "cluster audit");
 }
 
-/// The only way back after `cluster upgrade finish`: the old program restores the backup as far as it has the old level.
-fn check_way_back(old: &Path, backup: &str, answers: &Answers) {
-    let scratch = Scratch::new("shape");
-    let shape = scratch.file("shape.toml", &with_nodes(CLUSTER));
-    let prepare = || command_as(old, &scratch.0, &["--config", &shape, "restore", backup, "--prepare", "new.toml"]);
-    let refusal = text(&prepare().output().unwrap().stderr);
-    let cursor = refusal.split_whitespace().skip_while(|word| *word != "--cursor").nth(1).expect(&refusal);
-    let prepared = prepare().args(["--cursor", cursor]).output().unwrap();
-    assert!(prepared.status.success(), "{prepared:?}");
-    let rig = Rig::up_as(old, "way_back", &fs::read_to_string(scratch.path("new.toml")).unwrap());
-    rig.says(0, &format!("backup restore {backup}"));
-    answers.check(&rig, &Api::new(&rig), |_| true);
-    rig.says(0, "cluster audit");
-}
-
 #[test]
-#[ignore = "it needs the programs of the previous release; run `./check.sh upgrade`"]
-fn the_previous_release_is_upgraded_under_load_and_its_data_gets_the_new_features() {
-    let (old, new) = (directory_in("DRACHMA_PREVIOUS").join("drachma"), Path::new(BINARY));
+#[ignore = "it needs the drivers of the clients; run `./check.sh upgrade`"]
+fn a_cluster_is_upgraded_under_load_and_all_features_work_on_its_old_data() {
     let drivers = directory_in("DRACHMA_DRIVERS");
-    let mut rig = Rig::up_as(&old, "upgrade", &with_nodes(CLUSTER));
+    let mut rig = Rig::up("upgrade", &with_nodes(CLUSTER));
+    let script = rig.scratch.file("new", &format!("#!/bin/sh\nDRACHMA_NEXT_LEVEL=1 exec '{BINARY}' \"$@\"\n"));
+    let new = Path::new(&script);
+    fs::set_permissions(new, fs::Permissions::from_mode(0o755)).unwrap();
     let api = Api::new(&rig);
     let answers = stored::fill(&rig, &api);
     let mut load = Load::new(&api);
-    load.add_clients(&rig, &api, "old", &drivers);
+    load.add_clients(&rig, &api, &drivers);
     stored::force_snapshots(&rig);
     load.keep_moving(&rig);
     let (mut backup, mut reader) = (Backup::follow(&rig), Reader::new());
-    assert_versions(&rig, 0, 1);
+    assert_versions(&rig, 0, FORMAT);
     check(&rig, &api, &answers, &load, &mut backup, &mut reader);
 
     // The first step leaves most of g1 new, and most of the other groups old.
     for (step, nodes, program, upgraded) in [
         ("upgrade some nodes", " n1 n2 n4 n7", new, 4),
         ("upgrade the others", " n3 n5 n6 n8 n9", new, 9),
-        ("go back", "", old.as_path(), 0),
+        ("go back", "", Path::new(BINARY), 0),
         ("upgrade again", "", new, 9),
     ] {
         println!("== {step}");
         rig.says(0, &format!("cluster rolling-restart{nodes} --wait 2m --binary {}", program.display()));
-        assert_versions(&rig, upgraded, 1);
+        assert_versions(&rig, upgraded, FORMAT);
         check(&rig, &api, &answers, &load, &mut backup, &mut reader);
     }
 
@@ -234,16 +220,12 @@ fn the_previous_release_is_upgraded_under_load_and_its_data_gets_the_new_feature
     // It waits for snapshots. With small tables, each move has left them thousands of files to sync.
     let finished = rig.command(&["cluster", "upgrade", "finish", "--timeout", "5m"]).output().unwrap();
     assert!(finished.status.success(), "{finished:?}");
-    assert_versions(&rig, 9, 2);
-    println!("== the new clients join");
-    load.add_clients(&rig, &api, "new", &drivers);
+    assert_versions(&rig, 9, NEXT);
     check(&rig, &api, &answers, &load, &mut backup, &mut reader);
 
-    // Of the old commands, only the readers of the change stream stop.
-    rig.program.clone_from(&old);
-    let is_command = |request: &str| request.starts_with("drachma") && !request.starts_with("drachma changes");
-    load.paused(|| answers.check(&rig, &api, is_command));
-    rig.expect(1, "changes --ledger EUR", "upgrade this program");
+    // The old commands keep working, because the test level leaves the change stream as it is.
+    rig.program = BINARY.into();
+    load.paused(|| answers.check(&rig, &api, |request| request.starts_with("drachma")));
     rig.program = new.into();
 
     println!("== compare the books, and restore the backup");
@@ -256,7 +238,7 @@ fn the_previous_release_is_upgraded_under_load_and_its_data_gets_the_new_feature
     rig.expect(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
     check_restore(&rig.scratch.path(BACKUP), &answers, |_| true, &paid);
 
-    println!("== use the new features");
+    println!("== use all features");
     features::use_all(&rig, &api);
     // Freezes and closings do not change the outcome of an old name.
     let is_retry = |request: &str| request.starts_with("POST");
@@ -268,5 +250,4 @@ fn the_previous_release_is_upgraded_under_load_and_its_data_gets_the_new_feature
 
     println!("== recover from a damaged survivor, and go back by a restore");
     check_restore(&features::recover(&rig), &answers, is_retry, &paid);
-    check_way_back(&old, &rig.scratch.path(BACKUP), &answers);
 }

@@ -1,11 +1,11 @@
-//! Fills a cluster of the previous release with each kind of data that it can store, and keeps its answers.
+//! Fills a cluster with each kind of data that it can store, and keeps its answers.
 
 use std::fs;
 
 use drachma_protocol::ids::NodeId;
 use serde_json::{Value, json};
 
-use super::{PREVIOUS, cursor_of_now};
+use super::{REQUESTS, cursor_of_now};
 use crate::http::api::Api;
 use crate::releases::step::Step;
 use crate::releases::{ANSWERS, Release, await_expiry};
@@ -15,7 +15,7 @@ use crate::support::{Rig, until};
 /// The first request of the second round, from which the last request reads the change stream.
 const SECOND_ROUND: &str = "drachma account create 32 ";
 
-/// Retries, conflicts and reads, each with the answer of the previous release.
+/// Retries, conflicts and reads, each with the answer from before the upgrade.
 pub(super) struct Answers(Vec<(String, Step)>);
 
 impl Answers {
@@ -27,14 +27,14 @@ impl Answers {
     }
 }
 
-/// Sends the requests that were recorded with the release. Their answers there have the dates and cursors of another cluster.
+/// Sends the requests that are stored with an old backup. Their answers there have the dates and cursors of another cluster.
 pub(super) fn fill(rig: &Rig, api: &Api) -> Answers {
     for (ledger, number, scale) in [("EUR", 978, 2), ("PTS", 2, 0)] {
         api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).is(201);
         api.put(&format!("/v1/ledgers/{ledger}/accounts/bank"), json!({"rule": "none"})).is(201);
     }
     let (mut steps, mut cursor) = (Vec::new(), None);
-    for line in fs::read_to_string(Release::of(PREVIOUS).0.join(ANSWERS)).unwrap().lines() {
+    for line in fs::read_to_string(Release::old_backup(REQUESTS).0.join(ANSWERS)).unwrap().lines() {
         let mut fields: Value = serde_json::from_str(line).unwrap();
         let mut request = fields["request"].as_str().unwrap().to_owned();
         if request.starts_with(SECOND_ROUND) {

@@ -1,7 +1,7 @@
 //! Real ledgers without the roles around them. Each request runs to its end before the next begins.
 
 use bytes::Bytes;
-use drachma_protocol::format::FORMAT;
+use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{
     Age, Attempt, Ballot, ClusterId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, Term, TxnId,
 };
@@ -104,8 +104,8 @@ impl Cluster {
     }
 
     pub(super) fn raise(&mut self) {
-        self.level = FORMAT;
-        self.everywhere(&Content::Members(Members { level: FORMAT, ..Members::first(voters()) }));
+        self.level = NEXT;
+        self.everywhere(&Content::Members(Members { level: NEXT, ..Members::first(voters()) }));
     }
 
     /// Lets time pass, and ends the holds that expire.

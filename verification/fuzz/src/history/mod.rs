@@ -5,7 +5,7 @@ mod readers;
 
 use std::collections::VecDeque;
 
-use drachma_protocol::format::{FIRST, FORMAT};
+use drachma_protocol::format::{FORMAT, NEXT};
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::model::{Action, Operation, Outcome, Reason};
 use drachma_protocol::placement::layout::{HashLayout, Layout};
@@ -31,12 +31,12 @@ fn map_of(groups: u16) -> ShardMap {
 
 /// A [hostile client](hostile) writes a history into the ledgers of up to three groups, at either format level. Whatever they accept,
 /// the real readers cope: the change stream and statements have every posting, the backup is verified and restored into other
-/// groups, and a recovery from any loss gives such a backup, too. The ledger rejects no honest payment for its ids, and from level 2
-/// on it accepts no [excess](hostile::excess).
+/// groups, and a recovery from any loss gives such a backup, too. The ledger rejects no honest payment for its ids, and below the
+/// test level it accepts no [excess](hostile::excess).
 pub fn history(data: &[u8]) -> Checked {
     let mut draw = Draw::new(data);
     let (map, other) = (map_of(draw.pick(&[2, 3, 1])), map_of(draw.pick(&[1, 2, 3])));
-    let mut cluster = Cluster::found(&map, draw.pick(&[FIRST, FIRST, FORMAT]), Vec::new());
+    let mut cluster = Cluster::found(&map, draw.pick(&[NEXT, NEXT, FORMAT]), Vec::new());
     let turns = usize::from(draw.byte()) % TURNS;
     let mut below = |bound| u64::from(draw.byte()) % bound;
     let mut hostile = Hostile::new(&map, 1, &mut below);
@@ -90,7 +90,7 @@ fn send(cluster: &mut Cluster, request: Request, forgets: bool) -> Vec<Operation
     if outcome != Outcome::Committed {
         return Vec::new();
     }
-    let excess = hostile::excess(action.txn(&cluster.map), &operations).filter(|_| cluster.level > FIRST);
+    let excess = hostile::excess(action.txn(&cluster.map), &operations).filter(|_| cluster.level < NEXT);
     assert_eq!(excess, None, "the ledger has accepted {action:?}");
     operations
 }

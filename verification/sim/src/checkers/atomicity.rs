@@ -121,7 +121,6 @@ impl Atomicity {
             | Command::BundleEnd(_)
             | Command::Move(_)
             | Command::Catalog(_)
-            | Command::Capacity(_)
             | Command::Fence(_)
             | Command::Advance(_) => {}
         }

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::{AccountId, Origin, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall, Found, Request, Response, TransactionDone};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
@@ -31,8 +30,6 @@ const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 pub struct Grants {
     /// `None` in a run without users.
     owners: Option<Owners>,
-    /// Whether `max_amount` counts from the start. It does not before format level 2.
-    bounds_amounts: bool,
     ledgers: BTreeMap<AccountId, u32>,
     /// The arrivals of each request. There are several if the network has duplicated it.
     arrivals: BTreeMap<Origin, Vec<Arrival>>,
@@ -160,8 +157,7 @@ impl Grants {
             || !transaction.ledgers().all(|ledger| has_ledger(rights, Reader, Some(ledger)))
             || transaction.updates().any(|it| it.forced && !has_ledger(rights, Forcer, Some(it.ledger)))
             || (defines && rights.ledger.is_some())
-            || (self.bounds_amounts
-                && rights.max_amount.is_some_and(|most| operations.iter().any(|it| moved(it) > most)))
+            || rights.max_amount.is_some_and(|most| operations.iter().any(|it| moved(it) > most))
         {
             return Allowed::Nothing;
         }
@@ -255,7 +251,6 @@ impl Checker for Grants {
 
     fn on_begin(&mut self, swarm: &Swarm) {
         self.owners = swarm.rights.map(|_| Owners::new(&swarm.shape.map));
-        self.bounds_amounts = swarm.shape.level >= SECOND;
     }
 
     fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {

@@ -1,12 +1,12 @@
 //! Property 19: a [hostile client](drachma_workload::hostile) harms no payment. Even if a derived id is taken, each request posts exactly
-//! its own transfers, or none, as its answers say. An honest payment never gets a conflict. From level 2 on, no request with an
+//! its own transfers, or none, as its answers say. An honest payment never gets a conflict. Below the test level, no request with an
 //! [excess](hostile::excess) commits.
 //!
 //! That the readers cope with these rows is part of [`cut`](super::cut) and [`rows`](super::rows).
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::format::SECOND;
+use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{TransferId, TxnId};
 use drachma_protocol::model::{Operation, Outcome, Posted, Reason, Transfer, TransferResult};
 use drachma_protocol::wire::codec::to_vec;
@@ -18,8 +18,8 @@ use crate::history::HostileRecord;
 /// See the module.
 #[derive(Default)]
 pub struct Hostile {
-    /// Whether any group has applied an entry at level 1.
-    has_first_level: bool,
+    /// Whether any group has applied an entry at the test level.
+    has_test_level: bool,
 }
 
 /// What tells a posting from all others. That is its id, except where hostile clients take derived ids.
@@ -64,7 +64,7 @@ impl Hostile {
         holds: &BTreeMap<TxnId, Transfer>,
     ) -> Verdict {
         let has_committed = |record: &HostileRecord| match hostile::excess(txn, &record.operations) {
-            Some(excess) if !self.has_first_level => Err(format!("the ledger has accepted {excess}")),
+            Some(excess) if !self.has_test_level => Err(format!("the ledger has accepted {excess}")),
             _ => Ok(()),
         };
         for record in contents {
@@ -93,7 +93,7 @@ impl Checker for Hostile {
     }
 
     fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
-        self.has_first_level |= chosen.entry.format < SECOND;
+        self.has_test_level |= chosen.entry.format == NEXT;
         Ok(())
     }
 
@@ -126,11 +126,11 @@ mod tests {
         let (txn, holds) = (TxnId { id: TransferId(7), first: AccountId(1) }, BTreeMap::new());
         let leg = Transfer { debit: AccountId(1), credit: AccountId(2), amount: 3, ..Transfer::default() };
         let twin = Transfer { id: txn.posting(0), ..leg };
-        let passes = |has_first_level, legs: &[Transfer], answer, postings: usize| {
+        let passes = |has_test_level, legs: &[Transfer], answer, postings: usize| {
             let operations = legs.iter().copied().map(Operation::Transfer).collect();
             let record = HostileRecord { operations, is_honest: legs.len() == 1, answers: vec![answer] };
             let posted = sorted([(twin, true), (twin, false)].repeat(postings));
-            Hostile { has_first_level }.judge((txn, &[record]), &posted, &holds).is_ok()
+            Hostile { has_test_level }.judge((txn, &[record]), &posted, &holds).is_ok()
         };
         let (committed, conflict) = (Outcome::Committed, Outcome::Rejected(Reason::IdConflict));
         assert!(passes(true, &[leg, twin], committed, 2) && passes(false, &[leg, twin], conflict, 0));

@@ -57,7 +57,7 @@ struct Name {
     /// Its contents, each with when it was first sent.
     contents: Vec<(Transaction, u64)>,
     is_cancel_sent: bool,
-    /// Its only content has an [excess](hostile::excess). It may then get a conflict with itself, and at level 1 a node cancels it.
+    /// Its only content has an [excess](hostile::excess). It may then get a conflict with itself.
     is_excessive: bool,
     /// Its outcome, with when that was first told.
     outcome: Option<(Outcome, u64)>,
@@ -77,8 +77,7 @@ impl Name {
         if self.outcome.get_or_insert((outcome, now)).0 != outcome {
             return Err(format!("its outcome is now {outcome:?}"));
         }
-        let may_be_cancelled = self.is_cancel_sent || self.is_excessive;
-        if outcome == CANCELLED && !may_be_cancelled { Err("nobody has cancelled it".to_owned()) } else { Ok(()) }
+        if outcome == CANCELLED && !self.is_cancel_sent { Err("nobody has cancelled it".to_owned()) } else { Ok(()) }
     }
 
     fn decide(&mut self, decision: Decision, now: u64) -> Verdict {

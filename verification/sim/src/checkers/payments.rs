@@ -272,8 +272,6 @@ impl<'a> Books<'a> {
                 let was_known = wanted.and_then(|it| self.0.get(&it.id())).is_some_and(|it| it.known < call.invoked);
                 let is_right = match refusal.code {
                     Code::NoSuchTransaction => has_users || !was_known,
-                    // The shop's transport only passes this on while a group may lack format level 2.
-                    Code::Invalid => refusal.detail.contains("format level 2"),
                     code => has_users && code == Code::Denied,
                 };
                 (is_right, "it is refused without a reason")

@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::model::{
     Account, Operation, Outcome, Pend, PendingState, PendingTransfer, Posted, Reason, Sides, Transaction, Transfer,
@@ -29,17 +28,17 @@ pub fn is_pending_account(transfer: &Transfer) -> bool {
     [CHAINED, CODE, names::CODE, shop::CODE].contains(&transfer.code) || transfer.ledger == hostile::LEDGER
 }
 
-/// Whether the limit of holds may reject a transaction (hazard D18). While some groups have format level 1, the reason is `other`.
+/// Whether the limit of holds may reject a transaction (hazard D18). At the test level, the reason is `other`.
 pub fn begins_holds(transaction: &Transaction) -> bool {
     transaction.operations.iter().any(|operation| matches!(operation, Operation::Pend(_)))
 }
 
-/// Checks that a group that has always had a limit of holds has kept it. Leaders draw up to three times the shape's, and moves
+/// Checks that a group with a limit of holds has kept it. Leaders draw up to three times the shape's, and moves
 /// that found room before the group filled up may bring as much again.
 fn is_within_limit(end: &End<'_>, group: GroupId, pending: &[PendingTransfer]) -> Verdict {
     let open = pending.iter().filter(|row| row.state == PendingState::Open);
     let holds = open.map(|row| if row.sides == Sides::Both { 2 } else { 1 }).sum::<u64>() / 2;
-    let has_limit = end.shape.holds > 0 && end.shape.level >= SECOND;
+    let has_limit = end.shape.holds > 0;
     if has_limit && holds > 6 * end.shape.holds { Err(format!("{group} has {holds} open holds")) } else { Ok(()) }
 }
 

@@ -693,12 +693,11 @@ impl device::Device for Device {
 impl SnapshotDevice for Device {
     type Error = DeviceError;
 
-    fn begin_snapshot(&mut self, group: GroupId, has_twin: bool) -> Result<(), DeviceError> {
+    fn begin_snapshot(&mut self, group: GroupId) -> Result<(), DeviceError> {
         if self.trouble == Some(Trouble::Full) {
             return Err(self.fail(DeviceError::Full));
         }
-        let mut files = vec![(Side::First, File::Unfinished(group))];
-        files.extend(has_twin.then_some((Side::Twin, File::UnfinishedTwin(group))));
+        let files = vec![(Side::First, File::Unfinished(group)), (Side::Twin, File::UnfinishedTwin(group))];
         files.iter().for_each(|&(_, file)| self.note_beside(group, Op::Create { file, size: 0 }));
         self.writing.insert(group, files);
         Ok(())

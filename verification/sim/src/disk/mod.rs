@@ -110,7 +110,7 @@ enum State {
 pub struct Disk {
     /// The node's cluster map, as it was last written or read.
     pub map: ClusterMap,
-    /// The counter of its file; 0 before the files of level 2.
+    /// The counter of its file; 0 before twins and a summary.
     map_counter: u64,
     /// The highest format level that the process on it knows. Without a node, entries are opaque.
     pub known_level: u8,
@@ -220,7 +220,7 @@ impl Disk {
     pub fn start_sync(&mut self, snapshot_every: u64) -> Result<Option<GroupId>, Refusal> {
         let State::Up(store) = &mut self.state else { return Ok(None) };
         let queued = std::mem::take(&mut self.queued);
-        let is_second = needs_new_files(&self.map, self.owner.node, self.known_level);
+        let is_second = needs_new_files(&self.map);
         let mut commit = || {
             if is_second {
                 store.raise_format()?;

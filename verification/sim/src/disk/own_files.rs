@@ -1,8 +1,7 @@
-//! The files that only their node has: its cluster map and its identity, from level 2 on with their twins.
+//! The files that only their node has: its cluster map and its identity, with their twins.
 //!
 //! The map has the format of real nodes. The identity has only the directory's id, in the same envelope.
 
-use drachma_protocol::format::SECOND;
 use drachma_protocol::twin::{self, Flaw, Format, needs_new_files};
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
@@ -12,15 +11,15 @@ use super::{Disk, Refusal};
 const IDENTITY: Format = Format { title: b"identity\n", version: 1, single_version: None };
 
 impl Disk {
-    /// Whether the node writes the files of level 2.
+    /// Whether the node writes twins and a summary.
     pub fn has_new_files(&self) -> bool {
         self.map_counter > 0
     }
 
-    /// Writes the first copy of [`map`](Disk::map), which may begin the files of level 2. The node acts on it after
+    /// Writes the first copy of [`map`](Disk::map), which may begin twins and a summary. The node acts on it after
     /// [`save_twin_of_map`](Disk::save_twin_of_map).
     pub fn save_map(&mut self) {
-        let begins = !self.has_new_files() && needs_new_files(&self.map, self.owner.node, self.known_level);
+        let begins = !self.has_new_files() && needs_new_files(&self.map);
         if begins {
             self.write_own(File::Identity(1));
         }
@@ -58,13 +57,10 @@ impl Disk {
     pub(super) fn open_own_files(&mut self) -> Result<(), Refusal> {
         self.read_own(IDENTITY, File::Identity)?;
         let (counter, contents) = self.read_own(twin::MAP, File::Map)?;
-        if counter > 0 && self.known_level < SECOND {
-            return Err(Refusal::Newer(SECOND));
-        }
         self.map = from_slice(&contents).map_err(|error| Refusal::Broken(format!("its map is malformed: {error}")))?;
         self.map_counter = counter;
         self.damaged_own_files().into_iter().for_each(|file| self.write_own(file));
-        if !self.has_new_files() && needs_new_files(&self.map, self.owner.node, self.known_level) {
+        if !self.has_new_files() && needs_new_files(&self.map) {
             self.save_map();
             self.save_twin_of_map();
         }

@@ -102,7 +102,7 @@ impl Log {
     /// Makes the file of a snapshot.
     pub(super) fn snapshot(&mut self, group: GroupId, slot: Slot) {
         let device = self.0.device_mut();
-        device.begin_snapshot(group, false).and_then(|()| device.finish_snapshot(group, slot)).expect(WORKS);
+        device.begin_snapshot(group).and_then(|()| device.finish_snapshot(group, slot)).expect(WORKS);
         device.settle_snapshot(group);
     }
 

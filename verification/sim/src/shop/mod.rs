@@ -255,7 +255,6 @@ impl Shop {
             (Got::Transacted(outcome, done), _) => {
                 Ok(Answer::Transacted { status: outcome.into(), replayed: done.replayed, decision: done.decision })
             }
-            (Got::TooEarly, _) => Ok(Answer::TooEarly),
             (Got::Failed(status), _) => Err(status.into()),
             (Got::Replies(_), None) => unreachable!("a cancel reads nothing"),
             (Got::Replies(replies), Some(question)) => {

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use drachma_protocol::format::{FIRST, SECOND};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TxnId};
 use drachma_protocol::message::client::{
     Call, CancelCall, MapCall, QueryCall, ReadCall, Refused, Request, Response, TransactionDone, Why,
@@ -48,8 +47,6 @@ pub(super) enum Got {
     Replies(Vec<Reply>),
     Settled(Outcome),
     Failed(Status),
-    /// The transaction needs a later format level.
-    TooEarly,
 }
 
 /// A call, and the place of a request among those of its question.
@@ -77,8 +74,6 @@ struct Router {
 pub(super) struct Transport {
     options: ClientOptions,
     nodes: Vec<NodeId>,
-    /// Whether any group may lack format level 2.
-    has_first_level: bool,
     rng: Rng,
     routers: Vec<Router>,
     exchanges: Vec<Exchange>,
@@ -109,8 +104,8 @@ impl Transport {
             Router { map: Whereabouts::new(&swarm.shape.map), routes: listed.routes(), listed }
         };
         let (routers, nodes) = ((0..swarm.client_count).map(router).collect(), swarm.shape.nodes());
-        let (options, has_first_level) = (swarm.clients.clone(), swarm.shape.level < SECOND);
-        Transport { options, nodes, has_first_level, rng, routers, exchanges: Vec::new(), actions: Vec::new() }
+        let options = swarm.clients.clone();
+        Transport { options, nodes, rng, routers, exchanges: Vec::new(), actions: Vec::new() }
     }
 
     /// Sends a request until it has a final response; only once if it is no part of a call.
@@ -235,8 +230,7 @@ impl Transport {
             _ => routes.confirm(group, from),
         }
         let request = (exchange.client.into(), correlation);
-        let too_early = exchange.too_early(response).filter(|_| self.has_first_level);
-        if let Some(got) = too_early.or_else(|| exchange.judge(now, response, request, history)) {
+        if let Some(got) = exchange.judge(now, response, request, history) {
             return Some((self.exchanges[number].part.take()?, got));
         }
         if says_moved(response) {
@@ -263,14 +257,6 @@ fn settle_raw(txn: TxnId, outcome: Outcome, history: &mut History) {
 }
 
 impl Exchange {
-    /// What a response says if it refuses an update as malformed. Another copy may have met a group that was raised.
-    fn too_early(&self, response: &Response) -> Option<Got> {
-        let is_new = matches!(&self.wanted, Wanted::Transact(_, transaction) if transaction.level() > FIRST);
-        let is_refused = matches!(response, Response::Refused(Refused { why: Why::Malformed, .. }));
-        let got = if self.copies.len() > 1 { Got::Failed(Status::Unknown) } else { Got::TooEarly };
-        (is_new && is_refused).then_some(got)
-    }
-
     /// Records a response; returns what it says, unless the request must be repeated.
     fn judge(&self, now: u64, response: &Response, request: (u64, u64), history: &mut History) -> Option<Got> {
         // Another copy may have taken effect with other rights (hazard H26).

@@ -1,5 +1,5 @@
 //! Damage that may cost a node its votes or its disk, and how much of it a group can tolerate. [`decay`] does the damage that nodes
-//! repair by themselves. At format level 1 that excludes the log.
+//! repair by themselves.
 //!
 //! # Which damage is done
 //!

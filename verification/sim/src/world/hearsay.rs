@@ -2,6 +2,7 @@
 //!
 //! No lie may have any effect. The checkers of members and of agreement notice if one deletes a replica or enters a log.
 
+use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{NodeId, ReplicaId, Slot};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::{Content, Entry};
@@ -62,8 +63,7 @@ impl World<'_> {
 
     fn forge_entry(&mut self, node: usize, from: Address) {
         let start = Slot(self.chosen.get(&from.group).map_or(0, Vec::len) as u64);
-        let format = self.swarm.shape.level;
-        let entry = Entry { format, time: LogTime(0), date: Date(0), content: Content::Commands(Vec::new()) };
+        let entry = Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: Content::Commands(Vec::new()) };
         let entries = ChosenEntries { start, entries: vec![to_vec(&entry).into()], chosen: start.next() };
         let (to, message) = (Address { node: self.nodes[node].id, ..from }, PaxosMessage::ChosenEntries(entries));
         self.count(Kind::Growth, "entry forged");

@@ -1,7 +1,7 @@
 //! Upgrades and downgrades nodes, raises format levels, and checks that no node meets a level too early.
 //!
-//! The old version knows the level at which the cluster is founded, and the new one also the next: this build's level, or the
-//! test level. The operator is more careless than `drachma cluster upgrade finish`:
+//! The old version is this build, and the new one also knows the test level.
+//! The operator is more careless than `drachma cluster upgrade finish`:
 //! it orders raises group by group, whatever the nodes run, so only the leaders protect them. It also goes back too late. Such a
 //! node must abstain or refuse to start, and catch up once it is upgraded again.
 
@@ -9,20 +9,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use drachma_protocol::format::FIRST;
+use drachma_protocol::format::{FORMAT, NEXT};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Call, Request};
-use drachma_protocol::message::command::{Command, Content, Entry};
+use drachma_protocol::message::command::Entry;
 use drachma_protocol::message::members::RaiseCall;
 use drachma_protocol::message::moves::MoveMessage;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::message::txn::{Vote, VoteKind};
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage};
-use drachma_protocol::model::Members;
+use drachma_protocol::model::{Members, Rejection};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{self, Trace};
-use drachma_protocol::wire::codec::from_slice;
 
 use super::World;
 use super::census::Group;
@@ -76,21 +75,12 @@ impl Upgrade {
     }
 }
 
-fn old_level(world: &World<'_>) -> u8 {
-    world.swarm.shape.level
-}
-
-fn new_level(world: &World<'_>) -> u8 {
-    old_level(world) + 1
-}
-
 /// Gives some nodes the new version before they first start.
 pub(super) fn begin(world: &mut World<'_>) {
     let Some(mean) = world.swarm.upgrade else { return };
-    let (old, new) = (old_level(world), new_level(world));
     let rng = &mut world.newest.upgrade.rng;
     let share = pick(rng, &[0, 50, 90]);
-    world.nodes.iter_mut().for_each(|node| node.known_level = if rng.chance(share) { new } else { old });
+    world.nodes.iter_mut().for_each(|node| node.known_level = if rng.chance(share) { NEXT } else { FORMAT });
     world.at(world.now + mean, Event::Upgrade);
 }
 
@@ -102,7 +92,7 @@ pub(super) fn on_turn(world: &mut World<'_>) {
     }
     let groups: Vec<GroupId> = unraised(world).map(Group::id).collect();
     let (old, new): (Vec<usize>, Vec<usize>) =
-        (0..world.nodes.len()).partition(|node| world.nodes[*node].known_level < new_level(world));
+        (0..world.nodes.len()).partition(|node| world.nodes[*node].known_level < NEXT);
     let Upgrade { rng, finish_at, .. } = &mut world.newest.upgrade;
     let is_finishing = finish_at.is_some_and(|at| world.now >= at);
     let pause = 1 + exponential(rng, mean);
@@ -111,10 +101,10 @@ pub(super) fn on_turn(world: &mut World<'_>) {
         order(world, group);
     } else if !new.is_empty() && rng.chance(if is_finishing { 5 } else { 20 }) {
         let node = pick(rng, &new);
-        install(world, node, old_level(world));
+        install(world, node, FORMAT);
     } else if !old.is_empty() {
         let node = pick(rng, &old);
-        install(world, node, new_level(world));
+        install(world, node, NEXT);
     }
     world.at(world.now + pause, Event::Upgrade);
 }
@@ -133,14 +123,14 @@ fn finish(world: &mut World<'_>) {
 /// Upgrades the remaining nodes when the faults end, if the upgrade is to be finished.
 pub(super) fn heal(world: &mut World<'_>) {
     if world.newest.upgrade.finish_at.is_some() {
-        (0..world.nodes.len()).for_each(|node| install(world, node, new_level(world)));
+        (0..world.nodes.len()).for_each(|node| install(world, node, NEXT));
     }
 }
 
 /// Downgrades a node at the worst moment.
 pub(super) fn go_back(world: &mut World<'_>, node: usize) {
     if !world.healed {
-        install(world, node, old_level(world));
+        install(world, node, FORMAT);
     }
 }
 
@@ -152,7 +142,7 @@ fn install(world: &mut World<'_>, node: usize, level: u8) {
     }
     world.crash(node, Crash::Kill, RESTART);
     world.nodes[node].known_level = level;
-    let is_old = level == old_level(world);
+    let is_old = level == FORMAT;
     if is_old {
         world.newest.upgrade.went_back.insert(id, world.now);
     }
@@ -162,16 +152,16 @@ fn install(world: &mut World<'_>, node: usize, level: u8) {
 
 fn order(world: &mut World<'_>, group: GroupId) {
     let Some(node) = world.leaders.get(&group).copied() else { return };
-    let (level, upgrade) = (new_level(world), &mut world.newest.upgrade);
+    let upgrade = &mut world.newest.upgrade;
     upgrade.ordered.entry(group).or_insert(world.now);
     upgrade.asked += 1;
-    let (correlation, call) = (upgrade.asked, Call::Operator(OperatorCall::Raise(RaiseCall { level })));
+    let (correlation, call) = (upgrade.asked, Call::Operator(OperatorCall::Raise(RaiseCall { level: NEXT })));
     world.ask(world.swarm.client_count + CLIENT, node, correlation, &Request { group, call });
 }
 
 /// The open groups that have begun, and lack the new level.
 fn unraised<'a>(world: &'a World<'_>) -> impl Iterator<Item = &'a Group> {
-    world.census.open().filter(|group| group.members.as_ref().is_some_and(|members| members.level < new_level(world)))
+    world.census.open().filter(|group| group.members.as_ref().is_some_and(|members| members.level < NEXT))
 }
 
 /// Whether all replicas of a group were healed. A voter that has lost its disk counts as missing if a retired one stays in its
@@ -219,19 +209,13 @@ fn demand_next(world: &mut World<'_>, group: GroupId, what: impl FnOnce() -> Str
 pub(super) fn on_sent(world: &mut World<'_>, from: Address, to: Address, message: &Message) {
     let level = match message {
         Message::Paxos(PaxosMessage::Accept(accept)) => Entry::level(&accept.entry),
-        Message::Txn(TxnMessage::Vote(Vote { vote: VoteKind::No(it), .. })) => Some(it.reason.level()),
+        Message::Txn(TxnMessage::Vote(Vote { vote: VoteKind::No(rejection), .. })) => {
+            (*rejection == Rejection::OF_TEST_LEVEL).then_some(NEXT)
+        }
         Message::Txn(TxnMessage::Move(MoveMessage::Piece(piece))) => Some(piece.stream.level),
         _ => None,
     };
-    if let Message::Paxos(PaxosMessage::Accept(accept)) = message
-        && level == Some(FIRST)
-        && world.swarm.rights.is_some()
-        && let Ok(Entry { content: Content::Commands(commands), .. }) = from_slice(&accept.entry)
-        && commands.iter().flat_map(Command::grants).any(|it| it.max_amount().is_some())
-    {
-        world.fail("formats", Class::Safety, format!("{} logs a max_amount, which level 1 lacks", from.group));
-    }
-    if level.is_none_or(|level| level < new_level(world)) {
+    if level.is_none_or(|level| level < NEXT) {
         return;
     }
     if let Message::Paxos(PaxosMessage::Accept(accept)) = message {
@@ -242,9 +226,9 @@ pub(super) fn on_sent(world: &mut World<'_>, from: Address, to: Address, message
 
 /// Checks an entry of the new level, if it is a raise: it was ordered, and every replica has run the new version since.
 fn judge_raise(world: &mut World<'_>, Address { node: leader, group, .. }: Address, entry: &Bytes) {
-    let is_below = world.census.members(group).is_some_and(|members| members.level < new_level(world));
+    let is_below = world.census.members(group).is_some_and(|members| members.level < NEXT);
     let is_below = is_below && Entry::leader(entry).is_none(); // A first entry lists members, too.
-    let Some(members) = Entry::members(entry).filter(|members| is_below && members.level == new_level(world)) else {
+    let Some(members) = Entry::members(entry).filter(|members| is_below && members.level == NEXT) else {
         return;
     };
     let Some(ordered) = world.newest.upgrade.ordered.get(&group).copied() else {
@@ -253,7 +237,7 @@ fn judge_raise(world: &mut World<'_>, Address { node: leader, group, .. }: Addre
     let replicas: Vec<usize> = members.nodes().filter_map(|node| world.index_of(node)).collect();
     let was_new = |id: NodeId| world.newest.upgrade.went_back.get(&id).is_some_and(|at| *at >= ordered);
     let mut nodes = replicas.iter().map(|node| &world.nodes[*node]);
-    if let Some(old) = nodes.find(|node| node.known_level < new_level(world) && !was_new(node.id)).map(|node| node.id) {
+    if let Some(old) = nodes.find(|node| node.known_level < NEXT && !was_new(node.id)).map(|node| node.id) {
         return world.fail("formats", Class::Safety, format!("{leader} raises {group}, but {old} has the old version"));
     }
     // Some replicas, perhaps a majority, go back after their reports and before the entry arrives.
@@ -276,9 +260,9 @@ pub(super) fn on_trace(world: &mut World<'_>, from: Address, told: &Trace) {
 /// A node does not start, because its disk has a level that it does not know. The operator installs the new version again.
 pub(super) fn on_refused(world: &mut World<'_>, node: usize) {
     let id = world.nodes[node].id;
-    if world.newest.upgrade.raised.is_empty() || world.nodes[node].known_level == new_level(world) {
+    if world.newest.upgrade.raised.is_empty() || world.nodes[node].known_level == NEXT {
         world.fail("formats", Class::Safety, format!("{id} cannot read its own disk"));
     }
     world.count(Kind::Growth, "downgraded too late");
-    install(world, node, new_level(world));
+    install(world, node, NEXT);
 }

@@ -35,7 +35,7 @@ fn every_seed_keeps_every_promise() {
         assert!(count < 12 || 2 * seeds > count, "only {seeds} of {count} seeds have committed a {kind}");
     }
     for kind in ["freeze", "limit", "forced posting"] {
-        // They need both a shop and format level 2, which about two of three seeds have.
+        // They need a shop with controls, which not every seed has.
         let seeds = summary.coverage.count(Kind::PaymentSeeds, kind);
         assert!(count < 12 || 3 * seeds > count, "only {seeds} of {count} seeds have committed a {kind}");
     }
@@ -83,8 +83,7 @@ fn the_change_stream_is_followed_backed_up_and_restored() {
 #[test]
 fn the_access_list_changes_with_and_without_users() {
     for rights in [0, 300_000] {
-        let with =
-            format!("rights={rights},placement=1,format=2,upgrade=0,moves=1000000,kinds=none,operations=5,safety=5s");
+        let with = format!("rights={rights},placement=1,upgrade=0,moves=1000000,kinds=none,operations=5,safety=5s");
         let outcome =
             REAL.run_plan(&Plan { seed: 2, with: with.parse().expect("it is allowed") }, Keep::NOTHING, u64::MAX);
         assert!(outcome.ending.has_passed(), "{}", outcome.ending);

@@ -183,7 +183,7 @@ def _transfer(it: Leg, field: str) -> api.NewTransfer:
         transfer["sweep"] = True
     else:
         raise _invalid("a Leg has either an amount, or sweep=True", it, field)
-    # Nodes of version 0.2.0 refuse the member. Any node refuses a value such as "false", which is true in Python.
+    # The node refuses a value such as "false", which is true in Python.
     if it.force is not False:
         transfer["force"] = it.force
     return transfer

@@ -92,19 +92,12 @@ fn d19_only_a_full_voter_of_the_placement_group_is_believed_about_the_list() {
 }
 
 #[test]
-fn d19_hearsay_proves_no_adoption_and_is_ignored_at_level_1() {
+fn d19_hearsay_proves_no_list() {
     let (mut node, forged) = (Node::start(None, None), list(G0, 99));
-    for (from, is_adopted) in [(4, false), (6, false), (2, true)] {
+    for (from, is_known) in [(4, false), (6, false), (2, true)] {
         node.hear_of(from, &forged);
-        assert_eq!(node.0.access().is_adopted(node.0.draft()), is_adopted, "n{from}");
+        assert_eq!(node.0.access().knows_of_list(node.0.draft()), is_known, "n{from}");
     }
-
-    let mut old = map();
-    old.groups[1].level = crate::format::FIRST;
-    let facts = ClusterMap { access: Some(forged.version), ..ClusterMap::default() };
-    let mut keeper = AccessKeeper::new(NodeId(5));
-    assert!(keeper.on_facts(&old, NodeId(6), &facts, false).is_empty() && keeper.lag(&old).is_none());
-    assert_eq!(keeper.on_facts(&old, NodeId(2), &facts, false), [NodeId(2)], "a voter is always heard");
 }
 
 #[test]
@@ -200,15 +193,7 @@ fn a_start_waits_for_a_majority_of_the_voters_and_for_their_list() {
 }
 
 #[test]
-fn an_older_peer_gets_nothing_about_the_list_and_none_gets_one_beyond_the_limit() {
-    let framed = |message: MapMessage| {
-        let mut out = Vec::new();
-        message.encode_frame(&mut out, frame::FIRST);
-        out
-    };
-    let with = ClusterMap { access: Some(list(G0, 1).version), ..map() };
-    assert_eq!(framed(MapMessage::Map(with.into())), framed(MapMessage::Map(map().into())));
-    assert!(framed(MapMessage::AccessWanted(None)).is_empty());
+fn no_peer_takes_a_list_beyond_the_limit() {
     let is_read = |bytes| {
         let list = AccessList { version: list(G0, 1).version, text: "#".repeat(bytes) };
         MapMessage::decode(frame::Kind::AccessList, &to_vec(&list)).is_ok()

@@ -75,7 +75,7 @@ impl RowDevice for Disk {
 impl SnapshotDevice for Disk {
     type Error = Infallible;
 
-    fn begin_snapshot(&mut self, _: GroupId, _: bool) -> Result<(), Infallible> {
+    fn begin_snapshot(&mut self, _: GroupId) -> Result<(), Infallible> {
         self.unfinished.clear();
         Ok(())
     }

@@ -9,7 +9,7 @@ use crate::message::address::RoleKind;
 use crate::message::client::{
     CreatedDone, OutcomeDone, Refused, Response, TransactionDone, TransactionItem, TransactionsDone, TransfersDone, Why,
 };
-use crate::message::command::{COMMAND_LIMIT, Capacity, Command};
+use crate::message::command::Command;
 use crate::message::level::{Level, WriteDone, WriteResult};
 use crate::message::local::LARGE_ENTRY;
 use crate::message::output::{ClientOutput, CommandResult};
@@ -17,12 +17,11 @@ use crate::model::ItemResult;
 use crate::paxos::leader::common::Context;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Event};
-use crate::time::{Date, Span, Time};
+use crate::time::{Span, Time};
 use crate::wire::codec::{Encode, Nothing};
 
 use super::acks::{AckLevel, PendingAcks};
 use super::batch::{Batch, ClientWork, Pending};
-use super::door::Door;
 use super::gathering::{ENOUGH_BYTES, Gathering};
 use super::relief::{self, Passing, Thinned};
 use super::shares::Shares;
@@ -35,23 +34,16 @@ const REFUSED_SLICE: usize = 256;
 /// The refusal of a command for which there is no room: about a second's work is waiting, or memory is full.
 const OVERLOADED: Refused = Refused { why: Why::Overloaded, leader: None, after: Span::from_millis(50) };
 
-/// Stands for the slot of held commands, which is not known yet.
-const HELD: Slot = Slot(u64::MAX);
-
 /// The commands that are not applied yet, and the clients that wait for their results.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Commands {
     batch: Batch,
-    // The next entries, if the door's cancels did not fit: the rest of those, and last the commands that they are for.
-    held: VecDeque<Vec<Command>>,
     // The clients of the proposed commands.
     waiting: BTreeMap<CommandRef, Waiting>,
     // Commands acknowledged when their entry is on the own disk, in the order of the log.
     unwritten: VecDeque<CommandRef>,
     // Whether the last entry had no room for any of the waiting clients' commands.
     clients_first: bool,
-    // The limits that this leader has last proposed.
-    capacity: Capacity,
     is_memory_full: bool,
     // Of the own node.
     pub(super) is_memory_low: bool,
@@ -143,21 +135,6 @@ impl Waiting {
 }
 
 impl Commands {
-    /// No commands, after a first entry with this capacity.
-    pub(super) fn new(capacity: Capacity) -> Commands {
-        Commands { capacity, ..Commands::default() }
-    }
-
-    /// Proposes the limits of the group's format level, if that has risen since the first entry.
-    pub(super) fn follow_level(&mut self, cx: &Context<'_>) {
-        let Some(capacity) = cx.common.membership.level().map(|level| cx.common.config.capacity.at(level)) else {
-            return;
-        };
-        if std::mem::replace(&mut self.capacity, capacity) != capacity {
-            self.batch.push_internal(Command::Capacity(capacity));
-        }
-    }
-
     /// Begins or ends refusing what takes memory, here and in the roles that other groups send to.
     pub(super) fn set_memory_full(&mut self, is_full: bool, effects: &mut Effects) {
         if std::mem::replace(&mut self.is_memory_full, is_full) != is_full {
@@ -182,7 +159,7 @@ impl Commands {
 
     /// The number of commands that are not proposed yet.
     pub(super) fn len(&self) -> usize {
-        self.batch.len() + self.held.iter().map(Vec::len).sum::<usize>()
+        self.batch.len()
     }
 
     /// Adds commands of this node's roles, which are never refused for lack of room (hazard L8). One that fits no frame can
@@ -273,53 +250,6 @@ impl Commands {
         if commands.is_empty() { None } else { Some(commands) }
     }
 
-    /// Puts the cancels of the [`Door`] before the commands that [`next_entry`](Self::next_entry) has just returned for `slot`.
-    /// If they do not fit, they get entries of their own, and [`next_held`](Self::next_held) returns all but the first (hazard R20).
-    pub(super) fn guard(&mut self, slot: Slot, commands: &mut Vec<Command>, today: Date) {
-        let Some(door) = self.open.map().map(|map| Door { map, today }) else { return };
-        let cancels = Vec::from_iter(commands.iter().flat_map(|command| door.cancels(command)).map(Command::Cancel));
-        if cancels.is_empty() {
-            return;
-        }
-        if commands.encoded_len() + cancels.encoded_len() <= COMMAND_LIMIT {
-            self.relocate(slot, slot, cancels.len() as u32);
-            commands.splice(..0, cancels);
-            return;
-        }
-        let mut room = 0;
-        for cancel in cancels {
-            let bytes = cancel.encoded_len();
-            match self.held.back_mut().filter(|_| bytes <= room) {
-                Some(entry) => entry.push(cancel),
-                None => {
-                    self.held.push_back(vec![cancel]);
-                    room = ENTRY_BYTES;
-                }
-            }
-            room = room.saturating_sub(bytes);
-        }
-        self.relocate(slot, HELD, 0);
-        self.held.push_back(std::mem::take(commands));
-        *commands = self.held.pop_front().expect("there are cancels");
-    }
-
-    /// The entry at `slot`, if [`guard`](Self::guard) has held one back. It must come before any other commands.
-    pub(super) fn next_held(&mut self, slot: Slot) -> Option<Vec<Command>> {
-        let entry = self.held.pop_front()?;
-        if self.held.is_empty() {
-            self.relocate(HELD, slot, 0);
-        }
-        Some(entry)
-    }
-
-    /// Notes that the commands of the last entry have another slot, and come after `shift` others.
-    fn relocate(&mut self, from: Slot, to: Slot, shift: u32) {
-        let moved = |place: CommandRef| CommandRef { slot: to, index: place.index + shift };
-        let waiting = self.waiting.split_off(&CommandRef { slot: from, index: 0 });
-        self.waiting.extend(waiting.into_iter().map(|(place, client)| (moved(place), client)));
-        self.unwritten.iter_mut().filter(|place| place.slot == from).for_each(|place| *place = moved(*place));
-    }
-
     /// Acknowledges the commands that only had to reach the own disk, whose log has this length.
     pub(super) fn on_written(&mut self, length: Slot, effects: &mut Effects) {
         while let Some(place) = self.unwritten.pop_front_if(|place| place.slot < length) {
@@ -397,67 +327,6 @@ mod tests {
             matches!(commands.next_entry(Slot(slot), Time(0), &mut effects).unwrap()[0], Command::Cancel(_))
         });
         assert_eq!(has_client, [false, true, false, true]);
-    }
-
-    #[test]
-    fn b29_the_door_cancels_misleading_requests_first_and_their_clients_keep_their_places() {
-        use crate::model::{Operation, Pend, Transaction};
-        let (debit, credit) = (AccountId(1), AccountId(2));
-        let plain = |id| Transfer { id: TransferId(id), debit, credit, amount: 1, ..Transfer::default() };
-        let late = |id| Transfer { effective_at: Date(u64::MAX), ..plain(id) };
-        let hold =
-            |id, span| Transaction::of_chain(vec![Operation::Pend(Pend { transfer: plain(id), timeout: Some(span) })]);
-        let taken = plain(TxnId::from(&plain(6)).posting(0).0);
-        let twins = Transaction::new(TransferId(6), Vec::new(), [plain(0), taken].map(Operation::Transfer).to_vec());
-        let (mut commands, mut effects) = (Commands::default(), effects());
-        commands.open = OpenShards::new(&ShardMap::new(Layout::hash(1), vec![GroupId(1)]), GroupId(1));
-        let (id, body) = (BundleId::default(), to_vec(&vec![late(1), plain(2)]).into());
-        let bundle = Command::Bundle(Bundle { id, count: 2, body, by: BundleGrants::default() });
-        commands.push_internal(vec![bundle], Time(0), &mut effects);
-        for (kind, body) in [
-            (CommandKind::Transfers, to_vec(&vec![plain(3), late(4)])),
-            (CommandKind::Transaction, to_vec(&hold(5, Date::LAST.since(Date(0))))),
-            (CommandKind::TransactionsAtOnce, to_vec(&vec![twins, hold(7, Span(1))])),
-        ] {
-            let (deadline, body, by) = (Span(1), body.into(), Grant::UNRESTRICTED);
-            let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 2, body };
-            let (origin, wanted, command) = (Origin::default(), AckLevel::Result, ClientWork::Command(command));
-            commands.push(Pending { origin, wanted, arrived: Time(0), deadline, command, by }, &mut effects);
-        }
-        let mut entry = commands.next_entry(Slot(0), Time(0), &mut effects).unwrap();
-        commands.guard(Slot(0), &mut entry, Date(1));
-        let cancelled =
-            entry.iter().map_while(|it| if let Command::Cancel(it) = it { Some(it.txn.id.0) } else { None });
-        assert_eq!(Vec::from_iter(cancelled), [1, 4, 5, 6]);
-        assert_eq!(Vec::from_iter(commands.waiting.keys().map(|place| place.index)), [5, 6, 7]);
-    }
-
-    #[test]
-    fn r20_no_cancel_is_left_out_of_a_full_entry() {
-        use crate::model::{Operation, Put, Transaction, UserRole, Value};
-        // Each cancel repeats the rights, so a thousand fill an entry.
-        let names = Vec::from_iter((0..64).map(|number| format!("n{number:062}")));
-        let by = Grant::new("u".parse().unwrap(), &[UserRole::Poster], None, None).unwrap();
-        let by = by.with_names(Some(names)).unwrap();
-        let put = Operation::Put(Put { key: Key::of_ledger(1, "chart"), value: Value::from(1) });
-        let all = Vec::from_iter((1..=1_200).map(|id| Transaction::new(TransferId(id), Vec::new(), vec![put.clone()])));
-        let (mut commands, mut effects) = (Commands::default(), effects());
-        commands.open = OpenShards::new(&ShardMap::new(Layout::hash(1), vec![GroupId(1)]), GroupId(1));
-        let (kind, deadline, body) = (CommandKind::TransactionsAtOnce, Span(1), to_vec(&all).into());
-        let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1_200, body };
-        let (origin, wanted, command) = (Origin::default(), AckLevel::Result, ClientWork::Command(command));
-        commands.push(Pending { origin, wanted, arrived: Time(0), deadline, command, by }, &mut effects);
-        let mut log = vec![commands.next_entry(Slot(0), Time(0), &mut effects).unwrap()];
-        commands.guard(Slot(0), &mut log[0], Date(1));
-        while let Some(entry) = commands.next_held(Slot(log.len() as u64)) {
-            log.push(entry);
-        }
-        assert!(log.len() > 2 && log.iter().all(|entry| entry.encoded_len() <= COMMAND_LIMIT));
-        assert!(matches!(log.pop().unwrap()[..], [Command::Client(_)]));
-        let cancelled = log.iter().flatten().map(|it| if let Command::Cancel(it) = it { it.txn.id.0 } else { 0 });
-        assert!(cancelled.eq(1..=1_200));
-        let place = CommandRef { slot: Slot(log.len() as u64), index: 0 };
-        assert_eq!((Vec::from_iter(commands.waiting.keys().copied()), commands.len()), (vec![place], 0));
     }
 
     fn effects() -> Effects {

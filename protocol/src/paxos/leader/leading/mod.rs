@@ -2,7 +2,7 @@
 //!
 //! [`Leading`] connects its parts. From the bottom up: [`followers`] has what is known about the other replicas, and
 //! [`replication`] appends entries, synchronises the other logs and counts acknowledgements. [`log_clock`] advances log
-//! time. [`clients`] converts requests, [`batch`] collects commands, [`gathering`] lets small ones wait, [`shares`] paces large ones, [`door`] guards level 1, [`relief`] full memory,
+//! time. [`clients`] converts requests, [`batch`] collects commands, [`gathering`] lets small ones wait, [`shares`] paces large ones, [`relief`] guards full memory,
 //! [`commands`] responds to them, [`reads`] confirms reads, and [`acks`] implements the other consistency levels. [`health`] decides when to step down,
 //! [`leader_transfer`] transfers leadership, [`member_change`] changes the members by [`member_plan`] and [`raise`], and [`digests`] compares the
 //! replicas' states.
@@ -12,7 +12,6 @@ mod batch;
 mod clients;
 mod commands;
 mod digests;
-mod door;
 mod followers;
 mod gathering;
 mod health;
@@ -31,7 +30,6 @@ mod shares;
 
 pub(super) use clients::ClientCall;
 
-use crate::format::FIRST;
 use crate::ids::{Ballot, NodeId, Origin, ReplicaId, Slot};
 use crate::message::address::RoleKind;
 use crate::message::client::{Response, Why};
@@ -97,7 +95,7 @@ impl Leading {
         let log = Window::new(result.start, result.ballot, result.entries);
         let clock = planted!(Bug::ServesUnapplied => LogClock::started(clocks, now), else LogClock::new(clocks));
         let mut replication = Replication::new(result.ballot, log, clock, common);
-        let capacity = common.config.capacity.at(common.membership.level().unwrap_or(common.config.first_level));
+        let capacity = common.config.capacity;
         let start = LeaderStart { ballot: result.ballot, members: result.members, capacity };
         replication.append(Content::LeaderStart(start), cx);
         let log = replication.log();
@@ -111,7 +109,7 @@ impl Leading {
         }
         let mut leading = Leading {
             replication,
-            commands: Commands::new(capacity),
+            commands: Commands::default(),
             rounds: ReadRounds::default(),
             acks: PendingAcks::default(),
             health: Health::new(now, cx.common.config.heartbeat),
@@ -284,17 +282,8 @@ impl Leading {
             if !self.is_serving() || !self.has_room() {
                 return;
             }
-            self.commands.follow_level(cx);
             let (slot, now) = (self.replication.log().length(), cx.common.now);
-            if let Some(commands) = self.commands.next_held(slot) {
-                bytes += self.replication.append(Content::Commands(commands), cx);
-                continue;
-            }
-            let Some(mut commands) = self.commands.next_entry(slot, now, cx.effects) else { return };
-            // In the simulator, a node that only knows level 1 stands in for 0.2.0, which has no door.
-            if cx.common.membership.level() == Some(FIRST) && cx.common.config.known_level > FIRST {
-                self.commands.guard(slot, &mut commands, self.replication.clock.date(now));
-            }
+            let Some(commands) = self.commands.next_entry(slot, now, cx.effects) else { return };
             bytes += self.replication.append(Content::Commands(commands), cx);
         }
         cx.effects.push(Effect::Continue);

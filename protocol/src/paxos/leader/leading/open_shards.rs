@@ -1,7 +1,6 @@
 //! Decides whether a write at level `any` may be acknowledged before it is applied. It may not if it could meet a shard that
 //! is about to leave, or is not here: it would be dropped, although no leader was lost (hazard G29).
 
-use crate::format::FIRST;
 use crate::ids::{GroupId, ShardId};
 use crate::message::command::{ClientCommand, CommandKind};
 use crate::model::{BATCH_LIMIT, Transaction, Transfer};
@@ -18,11 +17,6 @@ impl OpenShards {
         OpenShards(Some((map.clone(), map.plain_shards_of(group))))
     }
 
-    /// The map when the leader began to serve.
-    pub(super) fn map(&self) -> Option<&ShardMap> {
-        self.0.as_ref().map(|(map, _)| map)
-    }
-
     /// These shards, which are sorted.
     pub(super) fn set(&mut self, shards: Vec<ShardId>) {
         if let Some((_, open)) = &mut self.0 {
@@ -31,13 +25,12 @@ impl OpenShards {
     }
 
     /// Whether a command uses only open shards. A costly transaction must also be the first of its entry, because others may
-    /// use up its user's budget there. One that needs a later format level may turn out to be malformed.
+    /// use up its user's budget there.
     pub(super) fn take(&self, command: &ClientCommand, is_first: bool) -> bool {
         let Some((map, open)) = &self.0 else { return false };
         let is_open = |shard: ShardId| open.binary_search(&shard).is_ok();
         if command.kind == CommandKind::Transaction {
-            let takes =
-                |it: Transaction| it.level() == FIRST && (is_first || !it.is_costly()) && it.shards(map).all(is_open);
+            let takes = |it: Transaction| (is_first || !it.is_costly()) && it.shards(map).all(is_open);
             return from_slice(&command.body).is_ok_and(takes);
         }
         let mut reader = Reader::new(&command.body);

@@ -307,7 +307,7 @@ impl State {
             sum.credits += account.credits_posted;
         }
         codes.retain(|_, sum| sum.accounts > 0 || sum.debits.max(sum.credits) > 0.into());
-        if !audit.balance.overflowed && codes.values().eq(&audit.balance.codes) {
+        if codes.values().eq(&audit.balance.codes) {
             return Ok(());
         }
         Err(format!("{audit:?} differs from the sums at its cut: {codes:?}"))

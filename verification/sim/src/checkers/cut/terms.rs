@@ -181,8 +181,7 @@ impl<'a> Lives<'a> {
         let mut met = self.met(id, span);
         match reason {
             Reason::ExceedsCredits => taken > 0 && met.any(|it| is_below_floor(it, used(it) + taken)),
-            // No account of the shop is ever closed, but format level 1 has no other word for a freeze.
-            Reason::Frozen | Reason::Closed => met.any(|it| match it.terms.frozen {
+            Reason::Frozen => met.any(|it| match it.terms.frozen {
                 Freeze::No => false,
                 Freeze::Debits => taken > 0,
                 Freeze::All => moves,

@@ -451,7 +451,7 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
         members,
         capacity: drachma_protocol::message::command::Capacity::default(),
     });
-    let first = Entry { format: 1, time: LogTime(0), date: Date(0), content };
+    let first = Entry { format: FORMAT, time: LogTime(0), date: Date(0), content };
     let slot = Slot(0);
     story.happens(move |checker| {
         if checker.name() != "elections" {
@@ -552,7 +552,7 @@ fn node_of(incarnation: Incarnation) -> NodeId {
 fn founding(incarnations: &[Incarnation]) -> Entry {
     let capacity = drachma_protocol::message::command::Capacity::default();
     let start = LeaderStart { ballot: ballot(1, 1), members: Some(voters(incarnations)), capacity };
-    Entry { format: 1, time: LogTime(0), date: Date(0), content: Content::LeaderStart(start) }
+    Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: Content::LeaderStart(start) }
 }
 
 impl Disks {

@@ -105,7 +105,12 @@ fn address(group: GroupId, node: u16, role: RoleKind) -> Address {
 /// An entry with these commands.
 fn entry(time: u64, commands: Vec<Command>) -> Bytes {
     let content = Content::Commands(commands);
-    Bytes::from(to_vec(&Entry { format: 1, time: LogTime(time), date: Date(time), content }))
+    Bytes::from(to_vec(&Entry {
+        format: drachma_protocol::format::FORMAT,
+        time: LogTime(time),
+        date: Date(time),
+        content,
+    }))
 }
 
 type Check = Box<dyn Fn(&mut dyn Checker) -> Verdict>;

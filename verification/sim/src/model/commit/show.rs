@@ -121,7 +121,6 @@ fn show_command(command: &Command) -> String {
         | Command::Read(_)
         | Command::Cancel(_)
         | Command::Catalog(_)
-        | Command::Capacity(_)
         | Command::Fence(_)
         | Command::Advance(_) => "a client's command".to_owned(),
     }

@@ -121,7 +121,7 @@ impl Node {
             leader_timeout: Span::from_millis(250),
             restart_wait: Span(0), // Waiting only leaves out some orders of messages.
             promise: recovered.promise,
-            capacity: drachma_protocol::message::command::Capacity::default().into(),
+            capacity: drachma_protocol::message::command::Capacity::default(),
             seed,
             known_level: FORMAT,
             first_level: FORMAT,

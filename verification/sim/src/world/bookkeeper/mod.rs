@@ -11,7 +11,6 @@ mod trespass;
 use std::collections::BTreeMap;
 
 use drachma_payments::{EventBatch, Known, Ledgers, ListStep, Lister, Paging, TransactionFilter};
-use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::message::changes::ChangesCall;
 use drachma_protocol::message::client::{Call, Request, Response, Why};
@@ -415,7 +414,6 @@ fn ask(world: &mut World<'_>, rng: &mut Rng, mut job: Job) -> Job {
 /// A response has arrived. After `Moved` the job begins again; after any other refusal, the next turn repeats the call.
 pub(super) fn on_response(world: &mut World<'_>, (from, correlation): (NodeId, u64), response: &Response) {
     trespass::on_response(world, correlation, response);
-    let has_first_level = world.swarm.shape.level < SECOND;
     let Bookkeeper { jobs, rng, .. } = &mut world.newest.bookkeeper;
     let has_asked = |job: &Option<Job>| job.as_ref().is_some_and(|job| job.asked.contains_key(&correlation));
     let Some(place) = jobs.iter().position(has_asked) else { return };
@@ -423,9 +421,7 @@ pub(super) fn on_response(world: &mut World<'_>, (from, correlation): (NodeId, u
     let Some(job) = current else { return };
     let Some(index) = job.asked.remove(&correlation) else { return };
     let (group, call, answer) = &mut job.calls[index];
-    let may_be_early = has_first_level && matches!(call, Call::Command(_));
     match response {
-        Response::Refused(refused) if refused.why == Why::Malformed && may_be_early => *answer = Some(response.clone()),
         Response::Refused(refused) if matches!(refused.why, Why::Denied | Why::Malformed) => {
             let text = format!("{call:?} of {:?} is refused: {:?}", rights(job.user), refused.why);
             return world.fail("grants", Class::Safety, text);

@@ -10,7 +10,6 @@ use drachma_payments::{
     Closer, Code, Error, PeriodAnswer, PeriodMachine, PeriodQuestion, PeriodStep, ReportRequest, Reporting,
     TotalsKeeper,
 };
-use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::{GroupId, TransferId};
 use drachma_protocol::message::client::{Call, QueryCall, ReadCall, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
@@ -320,15 +319,13 @@ impl Period {
                 TransferResult::Done(outcome) => PeriodAnswer::Transacted(outcome.into()),
                 _ => return None,
             },
-            // No other refusal is passed on.
-            (_, Response::Refused(_)) => PeriodAnswer::TooEarly,
             _ => return None,
         })
     }
 
     /// Passes an answer to its machine. An error is left only if nothing explains it.
     fn pass_on(&mut self, world: &World<'_>, answer: PeriodAnswer) -> PeriodStep<Next> {
-        let (closings, is_too_early) = (&world.history.closings, matches!(answer, PeriodAnswer::TooEarly));
+        let closings = &world.history.closings;
         // Tenants overwrite the chart with other values.
         let lacks_chart = |error: &Error| self.chart.is_none() && error.code() == Some(Code::NoSuchChart);
         let result = match &mut self.work {
@@ -340,14 +337,13 @@ impl Period {
                     Some(Code::AlreadyClosed) if closings.iter().any(|it| it.before > closings[*index].before) => {
                         Ok(Next::End)
                     }
-                    Some(Code::Invalid) if world.swarm.shape.level < SECOND => Ok(Next::End),
                     _ => Err(error),
                 },
             },
             Work::Keep(keeper) => match keeper.on_answer(answer) {
                 Continue(question) => return Continue(question),
                 // A greedy client fills the group with keys.
-                Break(Err(error)) if !is_too_early && !lacks_chart(&error) && !world.swarm.is_greedy() => Err(error),
+                Break(Err(error)) if !lacks_chart(&error) && !world.swarm.is_greedy() => Err(error),
                 Break(_) => Ok(Next::End),
             },
             Work::Report(reporting, request) => match reporting.on_answer(answer) {

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::format::SECOND;
 use drachma_protocol::ids::TransferId;
 use drachma_protocol::message::client::{Call, QueryCall, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
@@ -26,8 +25,8 @@ pub(super) fn send(world: &mut World<'_>, rng: &mut Rng) {
     let (user, ledger) = (pick(rng, &[OWNER, TENANT, STRANGER, STRANGER]), pick(rng, &[1, 2]));
     let (key, deadline, epoch) = (Chart::key(ledger), DEADLINE, world.newest.map.epoch);
     let (group, is_own) = (world.newest.map.owner_of_key(&key), rights(user).ledger.is_none_or(|own| own == ledger));
-    // Format level 1 has no charts, and the keys of a restored cluster must stay those of its backup.
-    let has_charts = world.swarm.shape.level >= SECOND && world.newest.restorer.is_none();
+    // The keys of a restored cluster must stay those of its backup.
+    let has_charts = world.newest.restorer.is_none();
     let (call, is_allowed) = match rng.below(if has_charts { 3 } else { 1 }) {
         0 => (Call::Report(ReportCall::Names(ledger)), is_own),
         1 => {

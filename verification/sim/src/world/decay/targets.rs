@@ -101,7 +101,7 @@ fn label_files(host: &Node, group: GroupId, ledger: &Ledger) -> Vec<(u64, Loss)>
     kept
 }
 
-/// The targets of a place on a node. Until it has the files of level 2, only its history and snapshots can heal.
+/// The targets of a place on a node. Until it has twins and a summary, only its history and snapshots can heal.
 pub(super) fn find(host: &Node, group: GroupId, place: Place) -> Vec<Target> {
     if matches!(place, Place::Rows | Place::Indexes) {
         return of_history(host, group, place == Place::Rows);
