@@ -98,14 +98,15 @@ impl MapKeeper {
         self.keeper.borrow().access().held().cloned()
     }
 
-    /// Why that is not the cluster's list.
+    /// Why that is not the list that a node with TLS needs.
     pub(crate) fn access_lag(&self) -> Option<AccessLag> {
-        self.keeper.borrow().access().lag(&self.draft())
+        let missing = self.access_list().is_none().then_some(AccessLag::Missing);
+        missing.or_else(|| self.keeper.borrow().access().lag(&self.draft()))
     }
 
     /// Whether the node knows that the cluster has a list.
-    pub(crate) fn is_access_adopted(&self) -> bool {
-        self.keeper.borrow().access().is_adopted(&self.draft())
+    pub(crate) fn knows_of_access_list(&self) -> bool {
+        self.keeper.borrow().access().knows_of_list(&self.draft())
     }
 
     /// A peer with a later list of a replaced placement group, and that list's version.
@@ -214,13 +215,11 @@ impl MapKeeper {
     pub(crate) fn load_access(&self, StoredAccess { list, denials }: StoredAccess, security: Option<&Security>) {
         let is_usable = |list: &Arc<AccessList>| security.is_none_or(|security| put_in_force(security, list));
         let list = list.filter(is_usable);
-        let is_adopted = list.is_some() || self.draft().access.is_some();
         self.with(|keeper, _| keeper.on_stored_access(list));
         let Some(security) = security else { return };
         security.deny(denials.iter().filter_map(|denial| denial.parse().ok()));
-        if is_adopted && self.access_list().is_none() {
+        if self.access_list().is_none() {
             tracing::warn!(node = %self.node, "admits no users until it has fetched the access list");
-            security.await_list();
         }
     }
 

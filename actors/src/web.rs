@@ -233,7 +233,7 @@ impl Server {
         } else if status == StatusCode::UNAUTHORIZED {
             self.counters.http_unauthorized.bump();
             if let Some(security) = self.security.as_ref().filter(|_| has_token) {
-                security.audit.refused(from, None, "the bearer token is not in access.toml");
+                security.audit.refused(from, None, "the bearer token is not in the access list");
             }
         }
     }

@@ -160,16 +160,28 @@ class Cluster:
 
     def add_users(self, roles: dict[str, str]) -> None:
         """Creates users with a certificate and a token each."""
+        self._await_nodes()
         for user, role in roles.items():
-            self.command("access", "cert", "user", user, "--role", role)
-            self.tokens[user] = self.command("access", "token", "create", user).strip()
+            self.command("access", "cert", "user", user, "--role", role, "--timeout", "30s")
+            self.tokens[user] = self.command("access", "token", "create", user, "--timeout", "30s").strip()
         self._await_role(user, role)
+
+    def edit_users(self, pattern: str, replacement: str) -> None:
+        """Replaces a regular expression in the access list."""
+        self._await_nodes()
+        file = self.tls / "edited.toml"
+        file.touch(0o600)
+        file.write_text(re.sub(pattern, replacement, self.command("access", "export", "--timeout", "30s")))
+        self.command("access", "apply", str(file), "--timeout", "30s")
+
+    def _await_nodes(self) -> None:
+        # A change of users ends with an error while a node is still starting.
+        for node in NODES:
+            self.request("GET", "/whoami", node=node)
 
     def demote(self, user: str) -> None:
         """Makes a poster a reader."""
-        file, new = self.tls / "access.toml", self.tls / "access.new"
-        new.write_text(re.sub(rf'(name = "{user}"\n(?:.+\n)*?roles = )\["poster"\]', r'\1["reader"]', file.read_text()))
-        new.replace(file)
+        self.edit_users(rf'(name = "{user}"\n(?:.+\n)*?roles = )\["poster"\]', r'\1["reader"]')
         self._await_role(user, "reader")
 
     def _await_role(self, user: str, role: str) -> None:

@@ -256,9 +256,7 @@ def test_it_ends_instead_of_passing_the_events_that_its_user_may_not_read(hook: 
     cluster, identity = hook.cluster, ["--identity", str(hook.cluster.tls / "hook.pem")]
 
     def allow(ledger: int) -> None:
-        file, new = cluster.tls / "access.toml", cluster.tls / "access.new"
-        new.write_text(re.sub(r"(?m)^ledgers = \[420[45]\]$", f"ledgers = [{ledger}]", file.read_text()))
-        new.replace(file)
+        cluster.edit_users(r"(?m)^ledgers = \[420[45]\]$", f"ledgers = [{ledger}]")
         for node in NODES:
             whoami = partial(cluster.request, "GET", "/whoami", user="hook", node=node)
             until("the node has the rights", lambda whoami=whoami: whoami()[1].get("ledgers") == [ledger])

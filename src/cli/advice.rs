@@ -13,8 +13,7 @@ use super::exit::Failure;
 use super::{output, tables};
 
 /// The hint after a denial.
-pub(crate) const RIGHTS: &str =
-    "`drachma access whoami` shows your rights; they are set in the access list";
+pub(crate) const RIGHTS: &str = "`drachma access whoami` shows your rights; they are set in the access list";
 
 impl From<books::Error> for Failure {
     fn from(error: books::Error) -> Failure {

@@ -32,7 +32,7 @@ pub(crate) mod survey;
 pub(crate) mod tables;
 pub mod target;
 pub mod text;
-pub(crate) mod users;
+pub mod users;
 pub(crate) mod verdict;
 pub mod version;
 pub(crate) mod watch;

@@ -61,7 +61,7 @@ fn lacking(grant: &Grant, operation: &Operation) -> Option<String> {
         UserRole::Poster => "post",
         UserRole::Forcer => "force transfers",
         UserRole::Importer => "set effective dates",
-        UserRole::Reader | UserRole::Operator | UserRole::Admin => "read",
+        UserRole::Reader | UserRole::Operator | UserRole::Admin | UserRole::Backup => "read",
     };
     if !grant.has(role) {
         return Some(format!("{verb}: it needs the role {role}"));

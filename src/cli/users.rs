@@ -1,13 +1,13 @@
-//! Finds out where a cluster's users are listed, in `access.toml` or in its access list, and changes them there.
+//! Reads and changes a cluster's access list, or the `access.toml` with which the cluster will be created.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use drachma_admin::access::{self, AccessList, AccessVersion, Coverage, Survey};
 use drachma_admin::{Admin, Error};
+use drachma_client::Client;
 use drachma_config::{Settings, TlsMode};
-use drachma_protocol::model::UserRole;
-use drachma_tls::{AccessText, Denial, Directory, FileError, LIST, files};
+use drachma_tls::{AccessText, Denial, Directory, FileError, LIST, Token, files};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -16,17 +16,16 @@ use super::context::present;
 use super::exit::{Exit, Failure, Outcome};
 use super::globals::Globals;
 use super::output::{self, Format};
+use super::startup::READY;
 use super::{Context, configured, data_dir, settings};
-use crate::local::tls;
+use crate::local::{LocalCluster, tls};
 
 /// How long a command that needs no running cluster looks for one.
 const PROBE: Duration = Duration::from_secs(1);
 /// The pause before a change is tried again.
-pub(crate) const PAUSE: Duration = Duration::from_millis(50);
+const PAUSE: Duration = Duration::from_millis(50);
 /// The first line of an exported list, before its version.
 const HEADER: &str = "# Access list ";
-/// The warning after an edit of a file that may not count.
-const UNCERTAIN: &str = "warning: cannot ask the cluster; if it has adopted an access list, this has no effect";
 
 /// The TLS directory that `--dir` names, or else that of the configuration.
 pub(crate) fn directory(dir: Option<PathBuf>, globals: &Globals) -> Result<(Settings, Directory), Failure> {
@@ -46,7 +45,7 @@ pub(crate) async fn connect(directory: &Directory, globals: &Globals) -> Result<
 
 /// The users as this machine last saw them, for warnings.
 pub(crate) fn last_seen(directory: &Directory) -> Option<AccessText> {
-    match directory.read_file(&directory.adopted()) {
+    match directory.read_file(&directory.last_list()) {
         Ok(copy) => AccessText::parse(copy.text().to_owned(), Path::new(LIST), directory.domain()).ok(),
         Err(_) => directory.read_access().ok(),
     }
@@ -63,43 +62,59 @@ pub(crate) fn split_header(text: &str) -> (Option<&str>, &str) {
     parts.map_or((None, text), |(version, rest)| (Some(version.trim()), rest))
 }
 
-/// Lets later commands on this machine know of the list while the cluster is down.
-pub(crate) fn remember(directory: &Directory, list: &AccessList) {
-    // The directory may be missing or read-only. Such a machine has no access.toml that a command could edit by mistake.
-    let _ = files::write(&directory.adopted(), &exported(list));
-}
-
-/// Warns the founder of a new cluster if its `access.toml` is one that an earlier cluster has replaced by a list.
-pub(crate) fn warn_of_earlier_list(directory: &Directory) {
-    let (file, list) = (directory.access(), directory.adopted());
-    if list.exists() && std::fs::read(&file).ok() != std::fs::read(&list).ok() {
+/// Tells the founder of a new cluster if its users are not those of `access.toml`.
+pub(crate) fn remark_on_first_users(settings: &Settings, directory: &Directory) {
+    let file = directory.access();
+    let list = directory.last_list();
+    let is_used = settings.tls_mode() != TlsMode::Off && !settings.is_restored() && list.exists();
+    if is_used && std::fs::read(&file).ok() != std::fs::read(&list).ok() {
         output::remark(format!(
-            "warning: the new cluster takes its users from {}, so the tokens and certificates that an earlier cluster's access \
-             list has revoked may be valid again. Replace that file now with the last `drachma access export`, or with {}, \
-             the list as this machine last saw it. The next command about users deletes that copy",
-            file.display(),
-            list.display()
+            "A new cluster keeps the users of the previous one, from {}. Without that file it would get those of {}",
+            list.display(),
+            file.display()
         ));
     }
 }
 
-/// What the cluster has said about the place of its users.
-#[derive(Clone, Copy, Eq, PartialEq)]
-enum Answer {
-    /// The place is certain.
-    Given,
-    /// Nothing listens at its addresses, as before its first start.
-    Down,
-    /// It seems to run, but no node has said whether it has a list.
-    Withheld,
+/// Changes the access list of a running local cluster, and waits for its nodes.
+///
+/// # Errors
+/// Those of `edit`; or if the change is refused, or the placement group is down.
+pub async fn change_local<T>(
+    cluster: &LocalCluster,
+    mut edit: impl FnMut(&mut AccessText) -> Result<T, FileError>,
+) -> Result<T, Failure> {
+    let client = Client::connect(cluster.client_options(Some(READY))).await?;
+    let admin = Admin::new(client, READY);
+    let directory = cluster.tls();
+    let changed = Users::of(&directory, admin.clone(), Format::Table).change(|users, _| edit(users)).await?;
+    if let Some(version) = changed.version {
+        access::wait_in_force(&admin, version).await;
+    }
+    Ok(changed.result)
+}
+
+/// Creates the owner's token for a running local cluster that serves HTTP and has none, as after a restore.
+///
+/// # Errors
+/// If the list has no owner, or cannot be changed.
+pub async fn complete_owner_token(cluster: &LocalCluster) -> Result<(), Failure> {
+    let directory = cluster.tls();
+    let is_owner = cluster.identity().file() == Some(directory.owner());
+    if !is_owner || cluster.http_urls().is_empty() || directory.owner_token().exists() {
+        return Ok(());
+    }
+    let owner = "owner".parse().map_err(Failure::usage)?;
+    let token = Token::generate().ok_or_else(|| Failure::usage("the system has no random numbers"))?;
+    change_local(cluster, |users| users.add_token(&owner, token.digest())).await?;
+    Ok(files::write(&directory.owner_token(), &format!("{}\n", token.as_str()))?)
 }
 
 /// The place of a cluster's users.
 pub(crate) struct Users<'a> {
     pub(crate) directory: &'a Directory,
-    /// `None` if `access.toml` counts.
+    /// `None` while there is only `access.toml`.
     cluster: Option<Admin>,
-    answer: Answer,
     format: Format,
 }
 
@@ -112,54 +127,41 @@ pub(crate) struct Changed<T> {
 }
 
 impl<'a> Users<'a> {
-    /// Asks the cluster, if it runs.
+    /// The cluster's list, or `access.toml` if nothing shows that there is one yet. Only for additions: if that guess is
+    /// wrong, a revocation would seem to work.
     ///
     /// # Errors
-    /// If it is known to have had a list, and cannot be asked: an edit of the file would seem to work.
+    /// If the cluster seems to exist, and cannot be asked.
     pub(crate) async fn find(directory: &'a Directory, globals: &Globals) -> Result<Users<'a>, Failure> {
-        let (settings, note) = (present(globals, &configured(globals)?), directory.adopted());
-        let users = |cluster, answer| Users { directory, cluster, answer, format: globals.output };
+        let written = configured(globals)?;
+        let settings = present(globals, &written);
+        let has_list = directory.last_list().exists() || written.restored_users().is_some();
         let has_tls = settings.tls_mode() != TlsMode::Off || !globals.endpoints.is_empty();
-        let may_have_list = note.exists() || has_tls && is_listening(&settings, globals).await;
-        if !may_have_list {
-            return Ok(users(None, if has_tls { Answer::Down } else { Answer::Given }));
+        if has_list || has_tls && is_listening(&settings, globals).await {
+            return Users::connect(directory, globals).await;
         }
-        let hint = format!("the cluster has an access list; if this is another cluster, delete {}", note.display());
-        let admin = match connect(directory, globals).await {
-            Ok(context) => context.admin(),
-            Err(failure) if note.exists() => return Err(failure.hint(hint)),
-            Err(_) => return Ok(users(None, Answer::Withheld)),
-        };
-        let survey = Survey::take(&admin, false).await;
-        if survey.is_adopted() {
-            return Ok(users(Some(admin), Answer::Given));
-        }
-        if note.exists() && survey.pages().count() < survey.nodes.len() {
-            return Err(Failure::unavailable("not all nodes respond, and the others know of no access list").hint(hint));
-        }
-        // It is of an earlier cluster, if it exists.
-        let _ = std::fs::remove_file(note);
-        let has_page = survey.pages().next().is_some();
-        // Nodes of 0.2.0 do not know the question, but their format level rules out a list.
-        let is_certain = has_page || admin.cluster_map().await.is_ok_and(|map| !map.allows_access_list());
-        Ok(users(None, if is_certain { Answer::Given } else { Answer::Withheld }))
+        Ok(Users { directory, cluster: None, format: globals.output })
     }
 
-    /// The users of a cluster that has an access list.
+    /// The list of the running cluster.
+    pub(crate) async fn connect(directory: &'a Directory, globals: &Globals) -> Result<Users<'a>, Failure> {
+        let context = connect(directory, globals).await.map_err(|failure| Failure {
+            message: format!("cannot reach the cluster's access list: {}", failure.message),
+            ..failure
+        })?;
+        Ok(Users::of(directory, context.admin(), globals.output))
+    }
+
+    /// The same over an open connection.
     pub(crate) fn of(directory: &'a Directory, admin: Admin, format: Format) -> Users<'a> {
-        Users { directory, cluster: Some(admin), answer: Answer::Given, format }
-    }
-
-    /// Whether the cluster has an access list.
-    pub(crate) fn is_adopted(&self) -> bool {
-        self.cluster.is_some()
+        Users { directory, cluster: Some(admin), format }
     }
 
     /// The present users.
     pub(crate) async fn read(&self) -> Result<AccessText, Failure> {
         let Some(admin) = &self.cluster else { return Ok(self.directory.read_access()?) };
         let list = current(admin).await?;
-        remember(self.directory, &list);
+        self.directory.remember(&list.text);
         self.parse(list)
     }
 
@@ -189,7 +191,7 @@ impl<'a> Users<'a> {
                 }
             };
             if list.text == users.text() {
-                remember(self.directory, &list);
+                self.directory.remember(&list.text);
                 return Ok(Changed { result, users, version: Some(list.version) });
             }
             if Instant::now() >= end {
@@ -205,22 +207,9 @@ impl<'a> Users<'a> {
         }
         if self.format == Format::Table {
             let file = self.directory.access();
-            let copy = "copy that to nodes on other machines. Nodes read it within two seconds";
-            output::remark(format!("{what} {}; {copy}", file.display()));
-        }
-        if self.answer == Answer::Withheld {
-            output::remark(UNCERTAIN);
+            output::remark(format!("{what} {}, from which a new cluster gets its first access list", file.display()));
         }
         Ok(Exit::Done)
-    }
-
-    /// The same for a revocation. It must not look like a success while a running cluster may ignore it.
-    pub(crate) async fn conclude_revocation<T>(&self, what: &str, changed: &Changed<T>) -> Outcome {
-        let exit = self.conclude(what, changed).await?;
-        if self.answer == Answer::Down {
-            output::remark(UNCERTAIN);
-        }
-        Ok(if self.answer == Answer::Withheld { Exit::Unavailable } else { exit })
     }
 }
 
@@ -244,14 +233,15 @@ async fn is_listening(settings: &Settings, globals: &Globals) -> bool {
 pub(crate) async fn survey(admin: &Admin) -> Result<Survey, Failure> {
     let (grant, survey) = tokio::join!(admin.client().grant(admin.timeout()), Survey::take(admin, true));
     match grant? {
-        grant if grant.has(UserRole::Admin) || grant.has(UserRole::Operator) => Ok(survey),
+        grant if grant.reads_access_list() => Ok(survey),
         _ => Err(Error::NotAdmin.into()),
     }
 }
 
 async fn current(admin: &Admin) -> Result<AccessList, Failure> {
-    let orphaned =
-        || Failure::failed("the placement group has no access list").hint("run `drachma access adopt` first");
+    let orphaned = || {
+        Failure::failed("the placement group has no access list").hint("give it one with `drachma access apply FILE`")
+    };
     survey(admin).await?.current().map_err(advised)?.ok_or_else(orphaned)
 }
 
@@ -308,14 +298,8 @@ pub(crate) fn without_header(file: &AccessText) -> String {
 /// Gives a placement group its first list, and says where that is in force.
 pub(crate) async fn seed(admin: &Admin, directory: &Directory, text: String) -> Outcome {
     let end = Instant::now() + 2 * admin.timeout();
-    let first_admin = |error| match error {
-        Error::NotAdmin => {
-            Failure::from(error).hint("before the first list, add \"admin\" to your `roles` in each node's access.toml")
-        }
-        error => advised(error),
-    };
     let list = loop {
-        if let Some(version) = access::submit(admin, 0, &text).await.map_err(first_admin)? {
+        if let Some(version) = access::submit(admin, 0, &text).await.map_err(advised)? {
             break AccessList { version, text };
         }
         match survey(admin).await?.current().map_err(advised)? {
@@ -327,7 +311,7 @@ pub(crate) async fn seed(admin: &Admin, directory: &Directory, text: String) -> 
             }
         }
     };
-    remember(directory, &list);
+    directory.remember(&list.text);
     let coverage = access::wait_in_force(admin, list.version).await;
-    Ok(report(&format!("Adopted access list {}", list.version), &coverage))
+    Ok(report(&format!("Stored access list {}", list.version), &coverage))
 }

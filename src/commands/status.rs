@@ -8,7 +8,6 @@ use drachma_admin::health::{Health, Reports};
 use drachma_admin::placement::Overview;
 use drachma_admin::replicas::{self, Absence, Group, Replica};
 use drachma_admin::{Role, Standing, node};
-use drachma_config::TlsConfig;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderPhase, NodeStatus};
 use drachma_protocol::model::Members;
@@ -70,7 +69,6 @@ async fn show_replicas(context: &Context) -> Outcome {
         for replica in &group.replicas {
             let mut remarks: Vec<String> = reports.of(replica.node, group.id).map(|it| it.text.clone()).collect();
             remarks.extend(member_remarks(group, replica));
-            remarks.extend(tls_remarks(&nodes, replica.node));
             remarks.extend(moves.get(&(replica.node, group.id)).into_iter().flatten().cloned());
             rows.push(replica_row(group.id, replica, replicas::absence(&groups, replica.node), remarks));
         }
@@ -188,17 +186,6 @@ fn member_remarks(group: &Group, replica: &Replica) -> Vec<String> {
     remarks
 }
 
-fn counter(status: &NodeStatus, name: &str) -> Option<u64> {
-    status.counters.iter().find(|it| it.name == name).map(|it| it.value)
-}
-
-/// Shows the hash of a node's `access.toml` if not all have the same.
-fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Option<String> {
-    let hashes: BTreeSet<u64> = nodes.values().filter_map(|status| counter(status, TlsConfig::ACCESS_HASH)).collect();
-    let hash = counter(nodes.get(&node)?, TlsConfig::ACCESS_HASH).filter(|_| hashes.len() > 1)?;
-    Some(format!("access.toml differs between nodes: {hash:08x}"))
-}
-
 fn replica_row(
     group: GroupId,
     Replica { node, standing, status, leader }: &Replica,
@@ -301,16 +288,5 @@ mod tests {
             assert!(line(other).contains("T00:02:00") && line(other).ends_with("on all nodes except n2."));
         }
         assert_eq!(erasure(&[(NodeId(1), Some(&node_status(NodeId(1), Vec::new())))]), None);
-    }
-
-    #[test]
-    fn the_hash_of_access_toml_is_shown_only_if_nodes_differ() {
-        let status = |(node, value)| {
-            let counters = vec![Counter { name: TlsConfig::ACCESS_HASH.to_owned(), value }];
-            (node, node_status(node, counters))
-        };
-        let remarks = |other| tls_remarks(&[(NodeId(1), 0xab), (NodeId(2), other)].map(status).into(), NodeId(1));
-        assert_eq!(remarks(0xab), None);
-        assert_eq!(remarks(0xcd).unwrap(), "access.toml differs between nodes: 000000ab");
     }
 }

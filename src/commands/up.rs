@@ -80,9 +80,7 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
     }
     if !matches!(old, OldData::Kept) {
         cluster.settings().missing_read_only().for_each(|warning| output::remark(format!("warning: {warning}")));
-        if cluster.settings().tls_mode() != TlsMode::Off {
-            users::warn_of_earlier_list(&cluster.tls());
-        }
+        users::remark_on_first_users(cluster.settings(), &cluster.tls());
     }
     if let Some(warning) = cluster.settings().unused_http(true) {
         output::remark(format!("warning: {warning}"));
@@ -109,6 +107,9 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
                 cluster.stop_all()?;
                 return Err(failure);
             }
+        }
+        if let Err(failure) = users::complete_owner_token(&cluster).await {
+            output::remark(format!("warning: cannot create a token for the owner: {}", failure.message));
         }
         let (took, has_demo) = (began.elapsed(), define_demo(&cluster).await);
         announce(&cluster, globals, (old, has_demo), took, args.detach)?;

@@ -24,7 +24,7 @@ impl LocalCluster {
     /// If the cluster has no TLS and so no users, or a port is taken.
     pub fn enable_http(&mut self) -> Result<(), LocalError> {
         if self.settings.tls_mode() == TlsMode::Off {
-            return Err(LocalError::State("it needs the users of access.toml, and so [tls]".to_owned()));
+            return Err(LocalError::State("it needs users, and so [tls]".to_owned()));
         }
         let assigned = self.local_nodes().into_iter().try_for_each(|node| self.assign_http(node));
         assigned.inspect_err(|_| self.http.clear())

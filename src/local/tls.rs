@@ -6,7 +6,7 @@ use std::time::Duration;
 use drachma_client::{Identity, Options};
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::NodeId;
-use drachma_tls::{Directory, Domain};
+use drachma_tls::{AccessText, Directory, Domain, FileError};
 
 use super::{LocalCluster, LocalError};
 
@@ -19,6 +19,27 @@ pub fn directory(settings: &Settings, data: &Path) -> Directory {
 pub fn identity(settings: &Settings, named: Option<&Path>, usual: PathBuf) -> Identity {
     let found = (settings.tls_mode() != TlsMode::Off && usual.exists()).then_some(usual);
     named.map(Path::to_owned).or(found).map_or(Identity::None, Identity::File)
+}
+
+/// The first access list of a new cluster; `None` if it needs none.
+///
+/// # Errors
+/// If the list is missing or unusable.
+pub fn first_users(settings: &Settings, directory: &Directory) -> Result<Option<String>, FileError> {
+    let place = PathBuf::from(format!("[restore] users in {}", settings.origin()));
+    let users = match settings.restored_users() {
+        Some(users) => AccessText::parse(users.text.clone(), &place, directory.domain())?,
+        None if settings.tls_mode() == TlsMode::Off => return Ok(None),
+        None if settings.is_restored() => {
+            let advice = "it is missing: repeat `drachma backup restore --prepare` with [tls] in the configuration";
+            return Err(FileError::new(&place, advice));
+        }
+        // An earlier cluster with the same certificates may have revoked what `access.toml` still has.
+        None if directory.last_list().exists() => directory.read_file(&directory.last_list())?,
+        None => directory.read_access()?,
+    };
+    users.check_as_list()?;
+    Ok(Some(users.text().to_owned()))
 }
 
 impl LocalCluster {
@@ -54,7 +75,7 @@ impl LocalCluster {
     /// Creates the certificates that the cluster lacks, and the owner's token if it serves HTTP.
     pub(super) fn complete_tls(&self) -> Result<(), LocalError> {
         self.complete_tls_of(&self.local_nodes())?;
-        if self.http_urls().is_empty() {
+        if self.http_urls().is_empty() || self.settings.is_restored() {
             return Ok(());
         }
         self.tls().complete_token().map_err(|error| LocalError::Data(error.to_string()))
@@ -65,7 +86,7 @@ impl LocalCluster {
         if self.settings.tls_mode() == TlsMode::Off {
             return Ok(());
         }
-        let level = self.settings.cluster_map().founding_level();
-        self.tls().complete(nodes, level).map(drop).map_err(|error| LocalError::Data(error.to_string()))
+        let users = self.settings.restored_users().map(|users| users.text.as_str());
+        self.tls().complete(nodes, users).map(drop).map_err(|error| LocalError::Data(error.to_string()))
     }
 }

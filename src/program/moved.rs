@@ -10,6 +10,7 @@ const FILE: &str = "FILE";
 
 /// Each former command, and the commands that replace it.
 const MOVED: &[(&str, &[&str])] = &[
+    ("access adopt", &["cluster init", "access apply"]),
     ("account history", &["account statement"]),
     ("add", &["kv add"]),
     ("append", &["kv append"]),

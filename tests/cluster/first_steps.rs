@@ -216,7 +216,7 @@ fn the_usual_mistakes_say_what_to_do() {
 
     desk.says("access token create shop --role poster --ledgers EUR,840 --names shop");
     desk.says("access cert user till --role poster --ledgers Points,EUR --names till");
-    let access = || std::fs::read_to_string(desk.0.path("data/tls/access.toml")).unwrap();
+    let access = || std::fs::read_to_string(desk.0.path("data/tls/access.last")).unwrap();
     let before = access();
     assert!(before.contains("ledgers = [978, 840]") && before.contains("ledgers = [7, 978]"), "{before}");
 
@@ -266,7 +266,8 @@ fn the_usual_mistakes_say_what_to_do() {
     ];
     desk.0.refused(&words, 3, &["cannot look up the ledger EUR", "A number, such as 978, needs none"]);
     assert_eq!(access(), before);
-    desk.says("access token create other --role poster --ledgers 978 --names all");
+    let words = words.map(|word| if word == "EUR" { "978" } else { word });
+    desk.0.refused(&words, 3, &["cannot reach the cluster's access list"]);
 }
 
 #[test]

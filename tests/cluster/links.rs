@@ -72,8 +72,9 @@ fn a_tunnel_needs_a_certificate_and_leads_only_to_another_node() {
     assert!(matches!(tunnel.hear(), Heard::Tunnel));
     // Without a certificate inside, so that only n1 knows the user.
     tunnel.hello();
-    let access = rig.cluster.tls().access();
-    drachma_tls::files::write(&access, &std::fs::read_to_string(&access).unwrap().replace("gone", "other")).unwrap();
+    let apply = rig.edited_access(|text| text.replace("gone", "other"));
+    let applied = rig.spawn(&format!("{apply} --timeout 10s")).wait_with_output().unwrap();
+    assert!(String::from_utf8_lossy(&applied.stderr).contains("n3: no response"), "{applied:?}");
     assert!(matches!(tunnel.hear(), Heard::Closed), "a removed user loses the tunnel");
 }
 

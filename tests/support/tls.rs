@@ -29,10 +29,8 @@ impl Rig {
     /// `payments --role poster --ledgers 1,2 --names all --keys orders`.
     pub(crate) fn add_users(&self, users: &[&str]) {
         for user in users {
-            let output = self.cli(&["access", "cert", "user"].into_iter().chain(user.split(' ')).collect::<Vec<_>>());
-            assert!(output.status.success(), "{user}: {output:?}");
+            self.says(0, &format!("access cert user {user}"));
         }
-        self.edit_access(|text| text);
     }
 
     /// The URL of a node's HTTP API, such as `http://127.0.0.1:7100`.
@@ -42,31 +40,30 @@ impl Rig {
 
     /// The owner's token.
     pub(crate) fn owner_token(&self) -> String {
+        if !self.cluster.tls().owner_token().exists() {
+            self.block_on(drachma::cli::users::complete_owner_token(&self.cluster)).unwrap();
+        }
         self.cluster.owner_token().unwrap().as_str().to_owned()
     }
 
     /// Creates tokens, and waits until all nodes know them. Each is given by the arguments of `drachma access token create`, such as
     /// `shop --role poster --ledgers 978 --names shop`.
     pub(crate) fn tokens<const N: usize>(&self, users: [&str; N]) -> [String; N] {
-        let tokens = users.map(|user| {
-            let output =
-                self.cli(&["access", "token", "create"].into_iter().chain(user.split(' ')).collect::<Vec<_>>());
-            assert!(output.status.success(), "{user}: {output:?}");
-            super::text(&output.stdout).trim().to_owned()
-        });
-        self.edit_access(|text| text);
-        tokens
+        users.map(|user| self.says(0, &format!("access token create {user}")).lines().next().unwrap().to_owned())
     }
 
-    /// Changes `access.toml`, and waits until it is in force on all nodes.
+    /// Exports the access list to a file, and edits it. Returns the command that applies it.
+    pub(crate) fn edited_access(&self, edit: impl FnOnce(String) -> String) -> String {
+        let file = self.cluster.tls().path().join("edited.toml");
+        let exported = self.cli(&["access", "export", "--timeout", "10s"]);
+        assert!(exported.status.success(), "{exported:?}");
+        files::write(&file, &edit(super::text(&exported.stdout) + "\n")).unwrap();
+        format!("access apply {}", file.display())
+    }
+
+    /// Changes the access list, and waits until that is in force on all nodes.
     pub(crate) fn edit_access(&self, edit: impl FnOnce(String) -> String) {
-        let tls = self.cluster.tls();
-        let text = edit(std::fs::read_to_string(tls.access()).unwrap());
-        let hash = drachma_tls::Access::parse(&text, &tls.access(), tls.domain()).unwrap().hash();
-        files::write(&tls.access(), &text).unwrap();
-        for node in self.nodes() {
-            until("access.toml is reloaded", || self.count(node, "access_hash") == u64::from(hash));
-        }
+        self.says(0, &self.edited_access(edit));
     }
 
     /// Changes the identity files of the owner and all nodes, given their names, and waits until they are in force.

@@ -132,6 +132,7 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         accounts,
         initial_balance,
         restore: super::restore::check(source, &raw)?,
+        restored_users: super::restore::users(&raw),
         log: log(source, &raw.log)?,
         metrics: None,
         http: http::Http::default(),

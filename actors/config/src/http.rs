@@ -78,7 +78,7 @@ pub(super) fn check_exposure(source: &Source<'_>, settings: &Settings) -> Result
     for address in settings.nodes.iter().filter_map(|node| settings.http_address(node.id)) {
         if settings.tls_mode() == TlsMode::Off {
             return Err(source.whole(
-                "the HTTP API needs the users of access.toml: add [tls] with `mode = \"required\"`, and run `drachma access cert \
+                "the HTTP API needs users: add [tls] with `mode = \"required\"`, and run `drachma access cert \
                  create`",
             ));
         }
@@ -119,7 +119,7 @@ impl Settings {
         let Http { certificate, is_tls_off, threads, .. } = &self.http;
         let is_set = certificate.is_some() || *is_tls_off || threads.is_some();
         let advice = if self.tls_mode() == TlsMode::Off {
-            "the HTTP API needs the users of access.toml; add [tls] with `mode = \"required\"`"
+            "the HTTP API needs users; add [tls] with `mode = \"required\"`"
         } else if gets_address {
             return None;
         } else {
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn an_unsafe_or_impossible_address_is_refused() {
         for (table, why) in [
-            ("[http]\naddress = '127.0.0.1:7100'", "needs the users of access.toml"),
+            ("[http]\naddress = '127.0.0.1:7100'", "needs users"),
             ("[tls]\n[http]\naddress = '0.0.0.0:7100'", "without encryption"),
             ("[tls]\n[http]\naddress = '127.0.0.1:7103'", "n2 would serve HTTP at 127.0.0.1:7102, where n2"),
             ("[tls]\n[http]\naddress = '127.0.0.1:1'", "n2 would have no port"),

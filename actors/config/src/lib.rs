@@ -50,6 +50,7 @@ pub use http::HttpConfig;
 pub use memory::{MemorySettings, sharing_groups};
 pub use node::{Fsync, NodeConfig, NodeLimits, StorageConfig, Timers, TlsConfig};
 pub use placement::shards_row;
+pub use restore::RestoredUsers;
 pub use tls::TlsMode;
 use tracing_subscriber::filter::{ParseError, Targets};
 pub use zones::zone;
@@ -157,6 +158,7 @@ pub struct Settings {
     accounts: u64,
     initial_balance: u128,
     restore: restore::Restore,
+    restored_users: Option<RestoredUsers>,
     log: LogSettings,
     // See `port_offset` for nodes that share a host.
     metrics: Option<(String, u16)>,

@@ -79,11 +79,6 @@ pub struct TlsConfig {
     pub domain: String,
 }
 
-impl TlsConfig {
-    /// In the status of a node with TLS: the name of the hash of the `access.toml` in force.
-    pub const ACCESS_HASH: &str = "access_hash";
-}
-
 /// Intervals and timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Timers {

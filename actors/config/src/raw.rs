@@ -49,6 +49,9 @@ pub(super) struct Restore {
     pub(super) cut: Spanned<String>,
     #[serde(default)]
     pub(super) ancestors: Vec<Spanned<String>>,
+    pub(super) users: Option<String>,
+    #[serde(default)]
+    pub(super) users_overridden: bool,
     pub(super) nonce: Spanned<String>,
 }
 

@@ -21,8 +21,31 @@ pub(super) struct Restore {
     nonce: String,
 }
 
+/// The first users of a restored cluster. They are no part of its founding, and nodes do not pass them on.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RestoredUsers {
+    /// The text of its first access list.
+    pub text: String,
+    /// Whether they come from `--access`, and not from the backup.
+    pub is_override: bool,
+}
+
+impl RestoredUsers {
+    /// Adds them to the `[restore]` table of a configuration that [`Settings`] has written.
+    pub fn add_to(&self, configuration: &str) -> String {
+        let flag = if self.is_override { "users_overridden = true\n" } else { "" };
+        let table = format!("\n[restore]\n{flag}users = {}\n", toml::Value::from(self.text.as_str()));
+        configuration.replacen("\n[restore]\n", &table, 1)
+    }
+}
+
+pub(super) fn users(raw: &raw::Raw) -> Option<RestoredUsers> {
+    let table = raw.restore.as_ref()?;
+    Some(RestoredUsers { text: table.users.clone()?, is_override: table.users_overridden })
+}
+
 pub(super) fn check(source: &Source<'_>, raw: &raw::Raw) -> Result<Restore, SettingsError> {
-    let Some(raw::Restore { cut, ancestors, nonce }) = &raw.restore else { return Ok(Restore::default()) };
+    let Some(raw::Restore { cut, ancestors, nonce, .. }) = &raw.restore else { return Ok(Restore::default()) };
     let read = |text: &Spanned<String>| match text.get_ref().parse() {
         Ok(ChangeCursor { cluster, timestamp, txn: None }) if timestamp.0 > 0 => Ok((cluster, timestamp)),
         _ => Err(source
@@ -61,6 +84,11 @@ impl Restore {
 }
 
 impl Settings {
+    /// The users with which a restored cluster is created.
+    pub fn restored_users(&self) -> Option<&RestoredUsers> {
+        self.restored_users.as_ref()
+    }
+
     /// Whether the cluster gets its data from a backup.
     pub fn is_restored(&self) -> bool {
         !self.restore.ancestors.is_empty()

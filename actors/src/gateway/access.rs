@@ -6,10 +6,11 @@ use drachma_protocol::message::access::{AccessPage, AccessRefusal, SetAccessCall
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::message::placer::CatalogDone;
-use drachma_protocol::model::{Grant, UserRole};
+use drachma_protocol::model::Grant;
+use drachma_protocol::placement::access::AccessVersion;
 use drachma_protocol::placement::catalog::CatalogResult;
 use drachma_protocol::wire::codec::Nothing;
-use drachma_tls::{Denial, Presented, Rules, Users};
+use drachma_tls::{Denial, Presented, Rules};
 
 use super::GatewayActor;
 use crate::shell::blocking;
@@ -18,11 +19,11 @@ impl GatewayActor {
     /// Handles a call about the access list. Returns any other request, and a change that the placer shall log.
     pub(super) fn intercept_access(
         &mut self,
-        (origin, request): (Origin, Request),
+        (origin, mut request): (Origin, Request),
         by: &Grant,
         ctx: &mut Context<Self>,
     ) -> Option<Request> {
-        let answer = match &request.call {
+        let answer = match &mut request.call {
             Call::Operator(OperatorCall::Access(call)) => {
                 Ok(OperatorAnswer::Access(self.access_page(call.with_text, by)))
             }
@@ -40,32 +41,32 @@ impl GatewayActor {
     }
 
     fn access_page(&self, with_text: bool, by: &Grant) -> AccessPage {
-        let Some(rules) = self.about.security.as_ref().map(|security| security.rules()) else {
-            return AccessPage::default();
-        };
         // Only once the map has it does the node pass it on, and notice its loss.
         let list = self.about.keeper.access_list().filter(|list| self.about.view.map().access == Some(list.version));
         let page = AccessPage {
-            is_adopted: !matches!(rules.users, Users::File) || self.about.keeper.is_access_adopted(),
+            has_list: self.about.keeper.knows_of_access_list(),
             version: list.as_ref().map(|list| list.version),
-            file_hash: rules.file.access().hash(),
             ..AccessPage::default()
         };
-        if !by.has(UserRole::Admin) && !by.has(UserRole::Operator) {
+        if !by.reads_access_list() {
             return page;
         }
+        let rules = self.about.security.as_ref().map(|security| security.rules());
         AccessPage {
             text: list.filter(|_| with_text).map(|list| list.text.clone()).unwrap_or_default(),
-            denials: rules.denials.iter().map(ToString::to_string).collect(),
-            rescuers: rules.rescuers().iter().map(ToString::to_string).collect(),
+            denials: rules.iter().flat_map(Rules::own_revocations).map(|denial| denial.to_string()).collect(),
+            rescuers: rules.iter().flat_map(Rules::rescuers).map(|user| user.to_string()).collect(),
             ..page
         }
     }
 
     /// Whether a change replaces the list by which this node has judged its caller. Otherwise a revoked admin could name the number
     /// of the list that revokes it.
-    fn check_list(&self, origin: Origin, group: GroupId, call: &SetAccessCall) -> Result<bool, String> {
-        self.check_change(origin, |rules, caller| rules.check_list(&call.text, caller))?;
+    fn check_list(&self, origin: Origin, group: GroupId, call: &mut SetAccessCall) -> Result<bool, String> {
+        // Without TLS every caller has all rights. That is how a cluster gets its list before it changes over.
+        if self.about.security.is_some() {
+            self.check_change(origin, |rules, caller| rules.check_list(&call.text, caller))?;
+        }
         if let Some((peer, version)) = self.about.keeper.missed_access() {
             return Err(format!(
                 "the placement group's leader lacks access list {version}, which may revoke you: make a node with that list \
@@ -73,7 +74,14 @@ impl GatewayActor {
             ));
         }
         let held = self.about.keeper.access_list().map(|list| list.version).filter(|version| version.group == group);
-        Ok(call.after == held.map_or(0, |version| version.number))
+        if call.after != held.map_or(0, |version| version.number) {
+            return Ok(false);
+        }
+        // The first list is in no log. If the voters have lost it, a rescue user's list must not get its number again.
+        if held.is_none() && group == AccessVersion::FIRST.group && self.about.keeper.knows_of_access_list() {
+            call.after = AccessVersion::FIRST.number;
+        }
+        Ok(true)
     }
 
     /// Puts a denial in force, and responds when it is on disk.
@@ -100,9 +108,6 @@ impl GatewayActor {
         let client = self.clients.get(origin.connection);
         let caller = client.as_ref().and_then(|client| Some((client.place.proof.as_ref()?, client.place.token.get())));
         let (security, caller) = self.about.security.as_ref().zip(caller).ok_or("this needs a connection with TLS")?;
-        if !self.about.view.map().allows_access_list() {
-            return Err("this needs format level 2: run `drachma cluster upgrade finish` first".to_owned());
-        }
         check(&security.rules(), caller)
     }
 }

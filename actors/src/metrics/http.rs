@@ -61,7 +61,7 @@ pub(crate) fn router(gateway: &Recipient<Scrape>, is_public: bool) -> Router {
 
 async fn answer(gateway: Recipient<Scrape>, page: Page, shows_metrics: bool) -> Response {
     if page == Page::Metrics && !shows_metrics {
-        let why = "metrics need HTTPS with the certificate of a user in access.toml\n";
+        let why = "metrics need HTTPS with the certificate of a user\n";
         return (StatusCode::FORBIDDEN, why).into_response();
     }
     let (sender, text) = oneshot::channel();

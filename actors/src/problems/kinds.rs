@@ -77,7 +77,7 @@ kinds! {
     NO_ROOM_FOR_COPY: "no_room_for_copy", Replica, logged_after(0), "add disk space to NODE, or give its place in GROUP to another node";
     CERTIFICATE_EXPIRED: "certificate_expired", Replica, logged_after(0), "replace the identity file of NODE; it needs no restart";
     RELOAD_FAILED: "reload_failed", Warning, logged_after(0), "correct the file that the log of NODE names";
-    ACCESS_STALE: "access_stale", Warning, shown_after(2), "let NODE reach the placement group, and revoke with `--direct` meanwhile; after a reset, run `drachma access adopt`";
+    ACCESS_STALE: "access_stale", Warning, shown_after(2), "let NODE reach the placement group, and revoke with `--direct` meanwhile; if that group has no list, run `drachma access apply`";
     ACCESS_RESCUE: "access_rescue", Warning, logged_after(0), "once an admin of the access list can connect, remove `rescue = true` from the access.toml of NODE";
     LOG_LINES_LOST: "log_lines_lost", Warning, logged_after(0), "check the program or file that takes the standard error of NODE";
     DUPLICATE_ID: "duplicate_id", Warning, logged_after(0), "the log of NODE names the id; follow `duplicate_id` in docs/guides/runbook.md";

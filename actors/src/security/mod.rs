@@ -6,11 +6,9 @@ pub(crate) mod reload;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use drachma_config::TlsConfig;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::message::operator::Counter;
 use drachma_protocol::model::Grant;
-use drachma_tls::{Credentials, Denial, FileError, Https, Principal, Proof, Rules, TokenHash, TokenRefusal, Users};
+use drachma_tls::{Credentials, Denial, FileError, Https, Principal, Proof, Rules, TokenHash, TokenRefusal};
 use tokio::sync::watch;
 
 pub(crate) use audit::Audit;
@@ -63,14 +61,9 @@ impl Security {
     /// # Errors
     /// If it is invalid. Nothing changes then.
     pub(crate) fn set_list(&self, text: String) -> Result<(), FileError> {
-        let users = self.rules().with_list(text)?.users;
-        self.trust.send_modify(|trust| trust.rules.users = users);
+        let list = self.rules().with_list(text)?.list;
+        self.trust.send_modify(|trust| trust.rules.list = list);
         Ok(())
-    }
-
-    /// Admits no users until the node has an access list.
-    pub(crate) fn await_list(&self) {
-        self.trust.send_modify(|trust| trust.rules.users = Users::Missing);
     }
 
     /// Refuses these tokens and certificates.
@@ -90,7 +83,7 @@ impl Security {
 
     /// Whether the node has started, and knows its users.
     pub(crate) fn admits_users(&self) -> bool {
-        self.has_started() && !matches!(self.trust.borrow().rules.users, Users::Missing)
+        self.has_started() && self.trust.borrow().rules.list.is_some()
     }
 
     /// The owner of a certificate according to the current files. Expiry is only checked in handshakes, so that it
@@ -130,10 +123,5 @@ impl Security {
     /// Whether a certificate or `access.toml` cannot be reloaded at the moment.
     pub(crate) fn reload_fails(&self) -> bool {
         self.unusable_files.load(Ordering::Relaxed) > 0
-    }
-
-    /// The values that `status` checks.
-    pub(crate) fn status(&self) -> [Counter; 1] {
-        [Counter { name: TlsConfig::ACCESS_HASH.to_owned(), value: self.rules().source().access().hash().into() }]
     }
 }

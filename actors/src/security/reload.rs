@@ -11,7 +11,7 @@ use std::time::Duration;
 use drachma_config::TlsConfig;
 use drachma_protocol::ids::NodeId;
 use drachma_tls::files::{self, Protection};
-use drachma_tls::{AccessText, Credentials, Domain, FileError, Https, Rules, Users};
+use drachma_tls::{AccessText, Credentials, Domain, FileError, Https, Rules};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -39,7 +39,7 @@ struct Watched<T> {
 impl<T> Watched<T> {
     fn load(path: PathBuf, protection: Protection, parse: Parser<T>) -> Result<(Watched<T>, Arc<T>), FileError> {
         files::close_to_group(&path);
-        let text = files::read(&path, protection)?;
+        let text = if is_omitted(&path, protection) { String::new() } else { files::read(&path, protection)? };
         let value = Arc::new(parse(&text, &path)?);
         Ok((Watched { path, protection, parse, text, error: None }, value))
     }
@@ -57,6 +57,9 @@ impl<T> Watched<T> {
     }
 
     async fn changed(&mut self) -> Result<Option<T>, FileError> {
+        if self.text.is_empty() && is_omitted(&self.path, self.protection) {
+            return Ok(None);
+        }
         let text = files::read(&self.path, self.protection)?;
         if text == self.text {
             return Ok(None);
@@ -70,6 +73,11 @@ impl<T> Watched<T> {
         tracing::info!(target: "audit", file = %self.path.display(), "reloaded");
         Ok(Some(value))
     }
+}
+
+/// Whether a node does without this file. It needs its keys, but no `access.toml`.
+fn is_omitted(path: &Path, protection: Protection) -> bool {
+    protection == Protection::Trusted && matches!(path.try_exists(), Ok(false))
 }
 
 /// Keeps a [`Security`] up to date.
@@ -112,15 +120,13 @@ impl Reloader {
     /// Polls the files until it is dropped. Its reads block, so it must not share a thread with a role.
     pub(crate) async fn run(mut self, counters: Arc<Counters>) {
         let (identity, access) = (self.identity.path.display(), self.access.path.display());
-        tracing::info!(%identity, %access, "watching these files; replace them to renew the certificate or change users");
+        tracing::info!(%identity, %access, "watching these files; replace them to renew the certificate or add a rescue user");
         loop {
             sleep(INTERVAL).await;
             self.security.audit.tick();
             if let Some(access) = self.access.poll(&counters).await {
                 self.security.trust.send_modify(|trust| trust.rules.file = access);
-                if !matches!(self.security.rules().users, Users::File) {
-                    tracing::warn!(target: "audit", "the cluster has an access list: in access.toml, only `revoked` and `rescue` count");
-                }
+                tracing::warn!(target: "audit", "access.toml does not change the access list: only `revoked` and `rescue` count");
                 counters.tls_reloads.bump();
             }
             if let Some(credentials) = self.identity.poll(&counters).await {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use drachma_protocol::ids::{NodeId, ProcessId};
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::model::{Grant, UserRole};
-use drachma_tls::{JOIN_DAYS, Principal, Rules, Token};
+use drachma_tls::{JOIN_DAYS, Principal, Token};
 
 use super::ServerState;
 use super::hello::{Admitted, goodbye, removed};
@@ -162,10 +162,10 @@ fn grant(server: &ServerState, place: &Place, principal: Option<Principal>, clai
         return Err(stranger("only a node's HTTP API may present a token: use your identity file".to_owned()));
     }
     let rules = server.security.as_ref().map(|security| security.rules());
-    rules.as_ref().and_then(|rules| rules.bearer(token)).ok_or_else(|| {
-        let source = rules.as_ref().map_or("access.toml", Rules::source_name);
-        stranger(format!("token {} is not in the {source} of {}", token.id(), server.identity.node))
-    })
+    rules
+        .as_ref()
+        .and_then(|rules| rules.bearer(token))
+        .ok_or_else(|| stranger(format!("token {} is not in the access list of {}", token.id(), server.identity.node)))
 }
 
 /// The rights that the caller's certificate gives.

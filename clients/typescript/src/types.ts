@@ -1245,7 +1245,7 @@ export interface Whoami {
   /** Whether this server refuses all changes, as `drachma console` does. */
   read_only: boolean;
   /**
-   * `reader`, `poster`, `importer`, `forcer`, `manager`, `operator` or `admin`, without those that another one
+   * `reader`, `poster`, `importer`, `forcer`, `manager`, `operator`, `backup` or `admin`, without those that another one
    * includes.
    */
   roles: string[];

@@ -1,4 +1,4 @@
-//! `access.toml`: the users with their rights, and the revoked certificates. A user who is not in it may do nothing.
+//! The format of the access list and of `access.toml`: users with their rights, and revoked certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -6,7 +6,6 @@ use std::ops::Range;
 use std::path::Path;
 use std::str::FromStr;
 
-use drachma_types::format::SECOND;
 use drachma_types::ids::NodeId;
 use drachma_types::model::{DEFAULT_MAX_AMOUNT, Grant, UserName, UserRole};
 use rustls::pki_types::DnsName;
@@ -42,7 +41,6 @@ pub struct Access {
     revoked: BTreeSet<String>,
     // The users that say their `max_amount`, even if that is `unlimited`.
     bounded: BTreeSet<UserName>,
-    hash: u32,
 }
 
 /// Where another item of a user's list goes in the text, and what goes before and after it.
@@ -102,6 +100,15 @@ struct Written {
     user: Vec<User>,
     #[serde(default)]
     node: Vec<Node>,
+    #[serde(default)]
+    revoked: Vec<Revoked>,
+}
+
+/// A certificate whose owner is not known.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Revoked {
+    serial: Text,
 }
 
 type Text = Spanned<String>;
@@ -153,6 +160,7 @@ impl Access {
         }
         let of_nodes = written.node.iter().flat_map(|node| &node.revoked);
         let revoked = written.user.iter().flat_map(|user| &user.revoked).flat_map(Spanned::get_ref).chain(of_nodes);
+        let revoked = revoked.chain(written.revoked.iter().map(|entry| &entry.serial));
         let mut access = Access {
             domain: domain.clone(),
             grants: BTreeMap::new(),
@@ -161,7 +169,6 @@ impl Access {
             tokens: BTreeMap::new(),
             revoked: revoked.map(serial).collect::<Result<_, _>>()?,
             bounded: BTreeSet::new(),
-            hash: xxhash_rust::xxh3::xxh3_64(text.as_bytes()) as u32,
         };
         written.user.iter().try_for_each(|user| access.add(user, text))?;
         Ok(access)
@@ -255,6 +262,11 @@ impl Access {
         self.revoked.contains(serial)
     }
 
+    /// The serial numbers of the revoked certificates.
+    pub(crate) fn revoked(&self) -> &BTreeSet<String> {
+        &self.revoked
+    }
+
     /// The users with `rescue = true`.
     pub(crate) fn rescuers(&self) -> &BTreeSet<UserName> {
         &self.rescuers
@@ -328,19 +340,9 @@ impl Access {
         posters.filter(|user| !self.bounded.contains(user)).collect()
     }
 
-    /// Whether any user has `max_amount`. Nodes of version 0.2.0 refuse such a file.
-    pub fn has_max_amounts(&self) -> bool {
-        !self.bounded.is_empty()
-    }
-
     /// The name that a listed user's certificate must have.
     pub(crate) fn certified_name(&self, user: &UserName) -> Option<&str> {
         self.grants.iter().find(|(_, grant)| grant.user() == Some(user)).map(|(name, _)| name.as_str())
-    }
-
-    /// A hash of the file, to compare it between nodes.
-    pub fn hash(&self) -> u32 {
-        self.hash
     }
 }
 
@@ -397,10 +399,8 @@ pub enum Keys {
 pub struct MaxAmount(pub Option<u128>);
 
 impl MaxAmount {
-    /// That of a new user at a [format level](drachma_types::format); `None` if the nodes may not know the setting.
-    pub fn default_at(level: u8) -> Option<MaxAmount> {
-        (level >= SECOND).then_some(MaxAmount(Some(DEFAULT_MAX_AMOUNT)))
-    }
+    /// That of a new user.
+    pub const DEFAULT: MaxAmount = MaxAmount(Some(DEFAULT_MAX_AMOUNT));
 }
 
 impl FromStr for MaxAmount {
@@ -421,7 +421,7 @@ impl fmt::Display for MaxAmount {
     }
 }
 
-/// A new entry for `access.toml`.
+/// A new entry for the access list.
 #[derive(Clone, Debug)]
 pub struct NewUser {
     /// The user's name.
@@ -442,13 +442,11 @@ impl NewUser {
     /// The name of the first user.
     pub(crate) const OWNER: &str = "owner";
 
-    /// The first user of a cluster at a format level, who may do everything.
-    pub(crate) fn owner(level: u8) -> NewUser {
+    /// The first user of a cluster, who may do everything.
+    pub(crate) fn owner() -> NewUser {
         let name = NewUser::OWNER.parse().expect("a valid name");
-        let mut roles = vec![UserRole::Manager, UserRole::Importer, UserRole::Operator];
-        // Nodes of version 0.2.0 would refuse the file.
-        roles.extend([UserRole::Forcer, UserRole::Admin].into_iter().filter(|_| level >= SECOND));
-        NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount: MaxAmount::default_at(level) }
+        let roles = vec![UserRole::Manager, UserRole::Importer, UserRole::Operator, UserRole::Forcer, UserRole::Admin];
+        NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount: Some(MaxAmount::DEFAULT) }
     }
 
     pub(crate) fn to_toml(&self) -> String {

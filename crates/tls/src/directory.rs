@@ -24,10 +24,10 @@ pub const JOIN_DAYS: u16 = 3;
 pub const USER_DAYS: u16 = 365;
 
 const ACCESS_HEADER: &str = "\
-# The users of this cluster; see docs/guides/security.md. Unless it has an access list, every node needs the same file.
+# The users of this cluster; see docs/guides/security.md. Once it exists, only `drachma access` changes them.
 ";
 
-/// The TLS files of a cluster. A node needs only its own identity file and `access.toml`.
+/// The TLS files of a cluster. A node needs only its own identity file, and `access.toml` until the cluster exists.
 #[derive(Clone, Debug)]
 pub struct Directory {
     path: PathBuf,
@@ -70,10 +70,22 @@ impl Directory {
         self.path.join("access.toml")
     }
 
-    /// The file by which commands remember that the cluster has an access list, also while it is down. It has the list as they
-    /// last saw it.
-    pub fn adopted(&self) -> PathBuf {
-        self.path.join("access.adopted")
+    /// The file with the access list as this machine last saw it. It also shows that the cluster exists, while that is down.
+    pub fn last_list(&self) -> PathBuf {
+        self.path.join("access.last")
+    }
+
+    /// Writes [that file](Directory::last_list), if it can.
+    pub fn remember(&self, list: &str) {
+        // The directory may be missing or read-only. Such a machine has no access.toml that a command could edit by mistake.
+        let _ = files::write(&self.last_list(), list);
+    }
+
+    /// The same for a cluster's first list, which must not replace a later one when `cluster init` is repeated.
+    pub fn remember_first(&self, list: &str) {
+        if !self.last_list().exists() {
+            self.remember(list);
+        }
     }
 
     /// The path of the CA's key.
@@ -81,12 +93,12 @@ impl Directory {
         self.path.join("ca.key")
     }
 
-    /// Creates the files that a cluster of these nodes lacks, and returns their paths. Never replaces one. `level` is the
-    /// cluster's format level.
+    /// Creates the files that a cluster of these nodes lacks, and returns their paths. Never replaces one. `users` is the
+    /// text of a new `access.toml`; by default it has only the owner.
     ///
     /// # Errors
     /// If a node's file is missing and the CA's key is elsewhere, or a file operation fails.
-    pub fn complete(&self, nodes: &[NodeId], level: u8) -> Result<Vec<PathBuf>, FileError> {
+    pub fn complete(&self, nodes: &[NodeId], users: Option<&str>) -> Result<Vec<PathBuf>, FileError> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
         made.map_err(|error| FileError::new(&self.path, format!("cannot create it: {error}")))?;
         let _lock = self.lock()?;
@@ -102,9 +114,10 @@ impl Directory {
         for node in missing {
             created.push(self.issue_node(node, "", NODE_DAYS)?);
         }
-        let owner = NewUser::owner(level);
+        let owner = NewUser::owner();
         if !self.access().exists() {
-            created.push(save(self.access(), Ok(ACCESS_HEADER.to_owned() + &owner.to_toml()))?);
+            let text = users.map_or_else(|| ACCESS_HEADER.to_owned() + &owner.to_toml(), str::to_owned);
+            created.push(save(self.access(), Ok(text))?);
         }
         let access = self.read_access()?;
         if !self.owner().exists() && access.access().has(&owner.name) && self.authority_key().exists() {
@@ -132,13 +145,13 @@ impl Directory {
         self.issue_user(access, &user.name, days)
     }
 
-    /// Creates the owner's token and its file, unless the file exists, the owner was removed, or `access.toml` no longer counts.
+    /// Creates the owner's token and its file, unless the file exists, the owner was removed, or the cluster exists already.
     ///
     /// # Errors
     /// If a file operation fails.
     pub fn complete_token(&self) -> Result<(), FileError> {
         let owner = NewUser::OWNER.parse().expect("a valid name");
-        if self.owner_token().exists() || self.adopted().exists() || !self.read_access()?.access().has(&owner) {
+        if self.owner_token().exists() || self.last_list().exists() || !self.read_access()?.access().has(&owner) {
             return Ok(());
         }
         let token =

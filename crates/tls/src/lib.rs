@@ -2,8 +2,8 @@
 //!
 //! A node or user is identified by one exact DNS name in its certificate ([`Domain`]), and keeps its key, its
 //! certificate and the CAs that it trusts in one file ([`Credentials`]). A handshake yields a [`Proof`] of the other
-//! side's names. [`Access`], the contents of `access.toml`, turns that into a [`Principal`]: a node, or a user with
-//! rights. Over HTTP, a [`Token`] identifies a user. [`Rules`] combine the file with the cluster's access list.
+//! side's names. [`Access`], the contents of an access list, turns that into a [`Principal`]: a node, or a user with
+//! rights. Over HTTP, a [`Token`] identifies a user. [`Rules`] combine the list with a node's own exceptions.
 //! [`Directory`] creates all these files.
 //!
 //! TLS and X.509 themselves are left to `rustls`, `rcgen` and `x509-parser`. `docs/guides/security.md` has the threat model.
@@ -36,7 +36,7 @@ pub use error::{FileError, explain, is_plain};
 pub use https::Https;
 pub use names::Domain;
 pub use records::Records;
-pub use rules::{DENIALS_LIMIT, Denial, LIST, Presented, Rules, Users};
+pub use rules::{DENIALS_LIMIT, Denial, LIST, Presented, Rules};
 pub use stream::{ClientStream, FIRST_BYTE, Incoming, PEER_PROTOCOL, Purpose, ServerStream, connect, linger};
 pub use text::AccessText;
 pub use token::{Token, TokenHash, TokenRefusal};

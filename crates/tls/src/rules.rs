@@ -1,4 +1,4 @@
-//! Decides whom a node admits, from its `access.toml`, the cluster's access list, and its own denials.
+//! Decides whom a node admits, from the cluster's access list and the node's own exceptions.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -51,27 +51,16 @@ impl fmt::Display for Denial {
     }
 }
 
-/// Where a node's users are listed.
-#[derive(Clone, Debug)]
-pub enum Users {
-    /// In its `access.toml`, because it knows of no access list.
-    File,
-    /// In this access list.
-    List(Arc<AccessText>),
-    /// In an access list that it lacks. It admits no users, because its file may still have revoked ones (hazard D20).
-    Missing,
-}
-
 /// What a connection has presented: a certificate, and from an HTTP API also a token.
 pub type Presented<'a> = (&'a Proof, Option<TokenHash>);
 
 /// The rules in force on a node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Rules {
-    /// The node's `access.toml`. Its `revoked` always counts, and so do the certificates of its users with `rescue = true`.
+    /// The node's `access.toml`. Only its `revoked` counts, and the certificates of its users with `rescue = true`.
     pub file: Arc<AccessText>,
-    /// The users.
-    pub users: Users,
+    /// The cluster's access list. Without it the node admits no users, because its file may still have revoked ones.
+    pub list: Option<Arc<AccessText>>,
     /// The node's denials.
     pub denials: Arc<BTreeSet<Denial>>,
 }
@@ -79,22 +68,19 @@ pub struct Rules {
 impl Rules {
     /// The rules of a node that has only its file.
     pub fn new(file: Arc<AccessText>) -> Rules {
-        Rules { file, users: Users::File, denials: Arc::default() }
+        Rules { file, list: None, denials: Arc::default() }
     }
 
-    /// The list if the node has it, or else the file.
-    pub fn source(&self) -> &AccessText {
-        if let Users::List(list) = &self.users { list } else { &self.file }
-    }
-
-    /// What messages call the [source](Rules::source).
-    pub fn source_name(&self) -> &'static str {
-        if matches!(self.users, Users::File) { "access.toml" } else { "access list" }
+    /// The node's denials, and the certificates that only its file revokes.
+    pub fn own_revocations(&self) -> BTreeSet<Denial> {
+        let is_unlisted = |serial: &&String| !self.list.as_ref().is_some_and(|list| list.access().revokes(serial));
+        let of_file = self.file.access().revoked().iter().filter(is_unlisted);
+        of_file.map(|serial| Denial::Certificate(Serial(serial.clone()))).chain(self.denials.iter().cloned()).collect()
     }
 
     /// The users whom only the file admits.
     pub fn rescuers(&self) -> Vec<UserName> {
-        self.file.access().rescuers().iter().filter(|_| !matches!(self.users, Users::File)).cloned().collect()
+        self.file.access().rescuers().iter().cloned().collect()
     }
 
     /// Looks up the owner of a verified certificate.
@@ -113,11 +99,9 @@ impl Rules {
             Ok(Principal::User(grant)) => is_rescuer(grant),
             Err(_) => file.revokes(&proof.serial),
         };
-        match &self.users {
-            Users::List(list) if !stands || list.access().revokes(&proof.serial) => {
-                list.access().identify_in(proof, LIST)
-            }
-            Users::Missing if !stands => Err(format!("this node lacks {LIST}")),
+        match &self.list {
+            Some(list) if !stands || list.access().revokes(&proof.serial) => list.access().identify_in(proof, LIST),
+            None if !stands => Err(format!("this node lacks {LIST}")),
             _ => by_file,
         }
     }
@@ -125,7 +109,7 @@ impl Rules {
     /// The rights of the user with a token.
     pub fn bearer(&self, token: TokenHash) -> Option<Grant> {
         let is_denied = !self.denials.is_empty() && self.denials.contains(&Denial::Token(token.id()));
-        self.source().access().bearer(token).filter(|_| !is_denied && !matches!(self.users, Users::Missing))
+        self.list.as_ref()?.access().bearer(token).filter(|_| !is_denied)
     }
 
     /// These rules with a list.
@@ -134,7 +118,7 @@ impl Rules {
     /// The first mistake of the text.
     pub fn with_list(&self, text: String) -> Result<Rules, FileError> {
         let list = AccessText::parse(text, Path::new(LIST), self.file.access().domain())?;
-        Ok(Rules { users: Users::List(Arc::new(list)), ..self.clone() })
+        Ok(Rules { list: Some(Arc::new(list)), ..self.clone() })
     }
 
     /// Checks a list that a caller submits.
@@ -146,12 +130,8 @@ impl Rules {
             return Err(format!("{LIST} would have {} bytes; the limit is {ACCESS_LIMIT}", text.len()));
         }
         let next = self.with_list(text.to_owned()).map_err(|error| error.to_string())?;
-        let list = next.source().access();
-        if let Some(user) = list.rescuers().first() {
-            return Err(format!("{user} has `rescue = true`, which belongs in a node's access.toml, not in {LIST}"));
-        }
-        if !list.has_admin() {
-            return Err(format!("{LIST} needs a user with the role admin, or it could never be changed again"));
+        if let Some(list) = &next.list {
+            list.check_as_list().map_err(|error| error.to_string())?;
         }
         self.check_admin(&next, caller)
     }

@@ -11,7 +11,7 @@ use tokio::io::AsyncReadExt;
 use crate::files::{Protection, check};
 use crate::{
     Access, AccessText, Authority, ClientStream, Credentials, DENIALS_LIMIT, Denial, Domain, Incoming, Principal,
-    Proof, Purpose, Records, Rules, Token, Users,
+    Proof, Purpose, Records, Rules, Token,
 };
 
 const USER: &str = "[[user]]\nname = 'pay'\nroles = ['poster']\n";
@@ -181,15 +181,14 @@ async fn d20_beside_a_list_the_file_only_revokes_and_rescues() {
     let (user, revoked) = (format!("{USER}tokens = ['{token}']\n"), format!("revoked = ['{}']\n", proof.serial));
     let admits = |rules: Rules| [rules.identify(&proof).is_ok(), rules.bearer(token).is_some()];
     let with = |file: &str, list: &str| rules(file).with_list(list.to_owned()).unwrap();
-    assert_eq!(admits(rules(&user)), [true; 2]);
     assert_eq!(admits(with("", &user)), [true; 2]);
     assert_eq!(admits(with(&user, "")), [false; 2]);
-    assert_eq!(admits(Rules { users: Users::Missing, ..rules(&user) }), [false; 2]);
+    assert_eq!(admits(rules(&user)), [false; 2]);
     assert_eq!(admits(with(&format!("{USER}{revoked}"), &user)), [false, true]);
 
     let rescuer = format!("{user}rescue = true");
     assert_eq!(admits(with(&rescuer, "")), [true, false]);
-    assert_eq!(admits(Rules { users: Users::Missing, ..rules(&rescuer) }), [true, false]);
+    assert_eq!(admits(rules(&rescuer)), [true, false]);
     assert_eq!(admits(with(&rescuer, &format!("{USER}{revoked}"))), [false; 2]);
     let denials = [format!("token {}", token.id()), format!("certificate {}", proof.serial)];
     let denials = Arc::new(denials.iter().map(|denial| denial.parse().unwrap()).collect());
@@ -201,7 +200,8 @@ async fn d22_a_change_must_leave_its_caller_an_admin() {
     let ((.., proof), token) = (connected().await, Token::generate().unwrap().digest());
     let (admin, other) = (USER.replace("poster", "admin"), USER.replace("poster", "admin").replace("pay", "other"));
     let with_token = format!("{admin}tokens = ['{token}']\n");
-    let (now, mut front) = (rules(&with_token), proof.clone());
+    let now = rules("").with_list(with_token.clone()).unwrap();
+    let mut front = proof.clone();
     front.names = vec!["n1.node.drachma".to_owned()];
     let padded = |bytes: usize| format!("{admin}{}", "#".repeat(bytes - admin.len()));
     for (list, caller, expected) in [
@@ -233,4 +233,19 @@ async fn a_certificate_is_revoked_under_its_user_or_node() {
         text.revoke_certificate(&owner.parse().unwrap(), &proof.serial.parse().unwrap()).unwrap();
         assert!(text.access().identify(&proof).unwrap_err().contains("revoked"), "{}", text.text());
     }
+}
+
+#[tokio::test]
+async fn a_nodes_own_revocations_can_be_written_into_a_list() {
+    let (.., proof) = connected().await;
+    let [denied, kept] = [(); 2].map(|()| Token::generate().unwrap().digest());
+    let file = format!("[[revoked]]\nserial = '{}'", proof.serial);
+    let mut node = rules(&file).with_list(format!("{USER}tokens = ['{denied}', '{kept}']")).unwrap();
+    node.denials = Arc::new([Denial::Token(denied.id())].into());
+    let mut list = AccessText::clone(node.list.as_ref().unwrap());
+    for newly_revoked in [2, 0] {
+        assert_eq!(list.revoke_denied(&node.own_revocations()).unwrap(), newly_revoked);
+    }
+    assert!(list.access().identify(&proof).unwrap_err().contains("revoked"));
+    assert_eq!([denied, kept].map(|token| list.access().bearer(token).is_some()), [false, true]);
 }

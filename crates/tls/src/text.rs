@@ -1,12 +1,15 @@
 //! Edits the text of `access.toml`, or of the cluster's access list. Comments and layout stay as they are.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use drachma_types::model::UserName;
+use drachma_types::placement::access::ACCESS_LIMIT;
 
 use crate::access::{Access, NewUser};
 use crate::error::FileError;
 use crate::names::Domain;
+use crate::rules::{Denial, LIST};
 use crate::token::TokenHash;
 
 /// A valid text, with its contents.
@@ -40,6 +43,47 @@ impl AccessText {
     /// Its contents.
     pub fn access(&self) -> &Access {
         &self.access
+    }
+
+    /// Checks that it can be a cluster's access list.
+    ///
+    /// # Errors
+    /// If it is too large, has a rescue user, or has no admin.
+    pub fn check_as_list(&self) -> Result<(), FileError> {
+        if self.text.len() > ACCESS_LIMIT {
+            return Err(self.error(format!("it has {} bytes; the limit is {ACCESS_LIMIT}", self.text.len())));
+        }
+        if let Some(user) = self.access.rescuers().first() {
+            let why = format!("{user} has `rescue = true`, which belongs in a node's access.toml, not in {LIST}");
+            return Err(self.error(why));
+        }
+        if !self.access.has_admin() {
+            return Err(self.error("it needs a user with the role admin, or the users could never be changed again"));
+        }
+        Ok(())
+    }
+
+    /// Revokes the tokens and certificates that single nodes refuse. Returns how many of them were still valid.
+    ///
+    /// # Errors
+    /// If the layout of the text does not allow the edit.
+    pub fn revoke_denied(&mut self, denials: &BTreeSet<Denial>) -> Result<usize, FileError> {
+        let tokens = self.access.tokens().map(|(_, hash)| hash);
+        let denied: Vec<TokenHash> = tokens.filter(|hash| denials.contains(&Denial::Token(hash.id()))).collect();
+        let mut count = denied.len();
+        for hash in denied {
+            self.replace(self.access.without_token(&self.text, hash))?;
+        }
+        let mut text = self.text.clone();
+        for denial in denials {
+            if let Denial::Certificate(serial) = denial
+                && !self.access.revokes(serial.as_str())
+            {
+                text += &format!("\n[[revoked]]\nserial = \"{serial}\"\n");
+                count += 1;
+            }
+        }
+        self.replace(text).map(|()| count)
     }
 
     /// Adds a user. `otherwise` says what the command does for an existing one.

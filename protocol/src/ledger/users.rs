@@ -59,7 +59,7 @@ impl Decode for Stamp {
     }
 }
 
-/// The users of a group, in the order of their first commands. Only names from a node's `access.toml` get here.
+/// The users of a group, in the order of their first commands. Only names of authenticated users get here.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Users {
     names: Vec<UserName>,

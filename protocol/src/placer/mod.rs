@@ -225,8 +225,7 @@ impl Placer {
             }
             OperatorCall::SetAccess(SetAccessCall { after, text }) => {
                 let version = AccessVersion { group: self.me.group, number: after.saturating_add(1) };
-                let list =
-                    Some(AccessList { version, text }).filter(|it| it.is_sound() && self.map.allows_access_list());
+                let list = Some(AccessList { version, text }).filter(AccessList::is_sound);
                 return on_order(serving, origin, list.map(|it| CatalogCommand::Access((it.into(), author))), effects);
             }
             OperatorCall::Events(call) => {

@@ -32,7 +32,7 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Asks all nodes. Any user may, but only admins and operators get the texts.
+    /// Asks all nodes. Any user may, but only some roles get the texts.
     pub async fn take(admin: &Admin, with_text: bool) -> Survey {
         admin.client.refresh_map(admin.timeout).await;
         let placement = admin.client.map().placement.map(|group| {
@@ -47,8 +47,8 @@ impl Survey {
     }
 
     /// Whether a node knows that the cluster has a list.
-    pub fn is_adopted(&self) -> bool {
-        self.pages().any(|(_, page)| page.is_adopted)
+    pub fn has_list(&self) -> bool {
+        self.pages().any(|(_, page)| page.has_list)
     }
 
     /// The newest list that a voter of the placement group has from that group; `None` if they have none.
@@ -63,6 +63,14 @@ impl Survey {
         }
         let lists = pages.into_iter().filter_map(|(_, page)| list_of(page));
         Ok(lists.filter(|list| list.version.group == *group).max_by_key(|list| list.version.number))
+    }
+
+    /// The [current](Survey::current) list, or else the one on which the nodes [agree](Survey::agreed).
+    ///
+    /// # Errors
+    /// If there is neither.
+    pub fn newest(&self) -> Result<AccessList, Error> {
+        self.current().ok().flatten().map_or_else(|| self.agreed(), Ok)
     }
 
     /// The list of one node.

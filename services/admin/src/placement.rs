@@ -136,12 +136,10 @@ impl Reset {
         let up = checks::majority(admin, &map, group).await?;
         let eligible = Vec::from_iter(checks::eligible(admin, &map, &up).await);
         let mut founders = map.placement_founders(&eligible);
-        if map.allows_access_list() {
-            // A leader with a stale access list refuses the successor's first one.
-            let current = map.placement_founders(&access::without_stale(admin, eligible).await);
-            if current.len() == founders.len() {
-                founders = current;
-            }
+        // A leader with a stale access list refuses the successor's first one.
+        let current = map.placement_founders(&access::without_stale(admin, eligible).await);
+        if current.len() == founders.len() {
+            founders = current;
         }
         let lost = map.groups.iter().filter(|fact| !fact.is_data() && fact.stage != GroupStage::Reserved);
         Ok(Reset {

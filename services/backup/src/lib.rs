@@ -15,6 +15,7 @@ mod recover;
 mod store;
 #[cfg(test)]
 mod tests;
+mod users;
 mod verify;
 mod write;
 
@@ -24,4 +25,5 @@ pub use location::{check_local, check_location};
 pub use read::{Backup, Windows, fits_memory};
 pub use recover::Assembly;
 pub use store::Activity;
+pub use users::KnownUsers;
 pub use verify::Verified;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use drachma_types::ids::ClusterId;
 use drachma_types::message::changes::StreamOrigin;
 use drachma_types::model::{Change, KeyParts};
-use drachma_types::stream::chain::{BackupFounding, FIRST, Flaw, Link, Part, Stretch, Tip, hash_of};
+use drachma_types::stream::chain::{BackupFounding, FIRST, Flaw, Link, Part, Stretch, Tip, UsersAt, hash_of};
 use drachma_types::stream::{Replay, Window};
 use drachma_types::time::{Date, Timestamp};
 use tokio::sync::watch;
@@ -23,6 +23,7 @@ pub(crate) struct After {
     pub(crate) number: u64,
     pub(crate) hash: Bytes,
     pub(crate) tip: Tip,
+    pub(crate) users_at: Option<UsersAt>,
 }
 
 /// A backup, as far as it was written when it was opened.
@@ -76,7 +77,7 @@ impl Backup {
         if !founding.origin.is_possible() {
             return Err(store.flawed(0, Flaw::Invalid("its shards or opening accounts are impossible")));
         }
-        let first = After { number: 0, hash: hash_of(bytes), tip: Tip::EMPTY };
+        let first = After { number: 0, hash: hash_of(bytes), tip: Tip::EMPTY, users_at: None };
         store.be_patient();
         Ok(Backup { store, founding, last: first.clone(), first })
     }
@@ -133,7 +134,7 @@ impl Backup {
 
     pub(crate) async fn after(&self, number: u64) -> Result<After, Error> {
         let (link, hash, _) = self.link(number).await?.ok_or_else(|| Error::Missing(self.store.place(number)))?;
-        Ok(After { number, hash, tip: link.tip })
+        Ok(After { number, hash, tip: link.tip, users_at: link.users_at })
     }
 
     /// The place before the object that covers a timestamp, by binary search.
@@ -265,9 +266,15 @@ impl Parts<'_> {
             if link.previous != self.object.hash {
                 return Err(store.flawed(link.number, Flaw::Unlinked));
             }
+            let earlier = self.object.users_at.map(|place| place.object);
+            let newest = if link.users.is_some() { Some(link.number) } else { earlier };
+            if link.users_at.map(|place| place.object) != newest {
+                return Err(store.flawed(link.number, Flaw::Invalid("it does not point to the newest users")));
+            }
             let done = number as f64 / last.number as f64;
             store.activity.send_modify(|it| (it.bytes, it.done) = (it.bytes + size as u64, done));
-            (self.object, self.packed) = (After { number: link.number, hash, tip: link.tip }, link.parts.into_iter());
+            self.object = After { number: link.number, hash, tip: link.tip, users_at: link.users_at };
+            self.packed = link.parts.into_iter();
         }
     }
 

@@ -136,7 +136,13 @@ impl Backup {
         }
     }
 
-    async fn write(&mut self, client: &Client, users: &watch::Receiver<KnownUsers>, follows: bool, stop: impl Future<Output = ()>) -> Result<bool, Error> {
+    async fn write(
+        &mut self,
+        client: &Client,
+        users: &watch::Receiver<KnownUsers>,
+        follows: bool,
+        stop: impl Future<Output = ()>,
+    ) -> Result<bool, Error> {
         let (mut stop, mut is_overtaken) = (pin!(stop), false);
         loop {
             let begin = async {
@@ -196,7 +202,15 @@ impl Backup {
             Some(_) => Some(UsersAt { object: number, confirmed }),
             None => self.last.users_at.map(|place| UsersAt { confirmed: place.confirmed.max(confirmed), ..place }),
         };
-        let bytes = self.store.seal(&Link { backup: self.founding.id, number, previous, tip: tip.clone(), parts, users_at, users })?;
+        let bytes = self.store.seal(&Link {
+            backup: self.founding.id,
+            number,
+            previous,
+            tip: tip.clone(),
+            parts,
+            users_at,
+            users,
+        })?;
         if !self.store.create(number, &bytes).await? {
             return Ok(None);
         }
@@ -258,7 +272,12 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    async fn begin(backup: &'a mut Backup, client: &'a Client, users: &'a watch::Receiver<KnownUsers>, follows: bool) -> Result<Run<'a>, Error> {
+    async fn begin(
+        backup: &'a mut Backup,
+        client: &'a Client,
+        users: &'a watch::Receiver<KnownUsers>,
+        follows: bool,
+    ) -> Result<Run<'a>, Error> {
         let (tip, began) = (backup.last.tip.clone(), SystemTime::now());
         let goal = loop {
             if let Some(cut) = backup.answered(client.cut(None, TIMEOUT).await).await? {
@@ -271,7 +290,21 @@ impl<'a> Run<'a> {
         let changes = backup.stream(client, tip.end, backup.compare_end(client).await?).await?;
         let (draft, sighting) = (Draft::default(), (began, goal));
         let stored_users = backup.users().await?;
-        Ok(Run { backup, client, users, stored_users, changes, follows, tip, draft, goal, first: None, sighting, timeouts: 0, scans: 0 })
+        Ok(Run {
+            backup,
+            client,
+            users,
+            stored_users,
+            changes,
+            follows,
+            tip,
+            draft,
+            goal,
+            first: None,
+            sighting,
+            timeouts: 0,
+            scans: 0,
+        })
     }
 
     async fn run(&mut self) -> Result<Ending, Error> {

@@ -1,5 +1,4 @@
-//! `drachma access cert`: creates, revokes and shows certificates. It needs a running cluster only for an access list, and for the
-//! names of ledgers.
+//! `drachma access cert`: creates, revokes and shows certificates.
 
 use std::path::{Path, PathBuf};
 
@@ -89,7 +88,7 @@ pub(crate) fn cert(args: CertArgs, globals: &Globals) -> Outcome {
     let (created, advice) = match args.command {
         CertCommand::Show { file: Some(file) } => return show(&[file], globals.output),
         CertCommand::Show { file: None } => return show(&all_in(directory.path())?, globals.output),
-        CertCommand::Create => create(&directory, &settings, &present(globals, &settings))?,
+        CertCommand::Create => create(&directory, &settings)?,
         CertCommand::User(args) => return block_on(user(&directory, args, globals)),
         CertCommand::Revoke { name, serial, direct } => {
             return block_on(revoke(&directory, (name, serial), direct, globals));
@@ -122,9 +121,9 @@ fn print((created, advice): Created, globals: &Globals) -> Outcome {
 /// The new files, and what to do next.
 type Created = (Vec<PathBuf>, String);
 
-fn create(directory: &Directory, settings: &Settings, present: &Settings) -> Result<Created, FileError> {
+fn create(directory: &Directory, settings: &Settings) -> Result<Created, FileError> {
     let nodes: Vec<NodeId> = settings.nodes().iter().map(|node| node.id).collect();
-    let created = directory.complete(&nodes, present.cluster_map().founding_level())?;
+    let created = directory.complete(&nodes, settings.restored_users().map(|users| users.text.as_str()))?;
     let mut advice = match created.is_empty() {
         true => "Nothing is missing. `drachma access cert renew` replaces certificates".to_owned(),
         false => {
@@ -156,8 +155,8 @@ async fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Outco
         let advice = old.map_or(advice, |old| format!("The previous certificate stays valid {}", unless(old)));
         return print((created, advice), globals);
     }
+    let user = rights.user(&name, directory, globals).await?.expect("it has a role");
     let users = Users::find(directory, globals).await?;
-    let user = rights.user(&name, &users, globals).await?.expect("it has a role");
     let changed = users.change(|users, _| directory.add_user(users, &user, days)).await?;
     let advice = old.map(|old| format!("Earlier certificates of {name} are valid again {}", unless(old)));
     print((vec![changed.result.clone()], advice.unwrap_or_default()), globals)?;
@@ -177,9 +176,9 @@ async fn revoke(
     let exit = if is_direct {
         users::deny(&users::connect(directory, globals).await?.admin(), &Denial::Certificate(serial.clone())).await?
     } else {
-        let users = Users::find(directory, globals).await?;
+        let users = Users::connect(directory, globals).await?;
         let changed = users.change(|users, _| users.revoke_certificate(&name, &serial)).await?;
-        users.conclude_revocation("Revoked it in", &changed).await?
+        users.conclude("Revoked it in", &changed).await?
     };
     output::print(globals.output, &["name", "revoked"], &[vec![Cell::text(name), Cell::text(serial)]])?;
     Ok(exit)

@@ -1,38 +1,25 @@
-//! Adopts, exports and replaces the cluster's access list, and shows where it is in force.
+//! Exports and replaces the cluster's access list, and shows where it is in force.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use clap::Subcommand;
 use drachma_actors::storage::{self, StoredAccess};
-use drachma_admin::access::{AccessList, AccessPage, Survey};
-use drachma_admin::{Admin, Error};
+use drachma_admin::Admin;
+use drachma_admin::access::{AccessList, AccessPage, AccessVersion};
 use drachma_protocol::ids::NodeId;
 use drachma_tls::{AccessText, Denial, Directory, FileError, LIST};
-use tokio::time::sleep;
 
 use crate::cli::block_on;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::grants::warn_of_shared_names;
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::users::{self, PAUSE, Users, advised, seed, split_header, without_header};
-
-/// The advice if nodes are silent that may be healthy.
-const UPGRADE_FIRST: &str =
-    "nodes of version 0.2.0 do not respond to this: upgrade them, and run `drachma cluster upgrade finish` first";
+use crate::cli::users::{self, Users, advised, seed, split_header};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum ListCommand {
-    /// Store access.toml in the cluster; from then on, one command changes the users on all nodes
-    #[command(after_help = "It needs the role admin and format level 2, and cannot be undone.")]
-    Adopt {
-        /// The users [default: access.toml, if all nodes have the same; after `cluster placement reset`, the list that they agree on]
-        #[arg(value_parser = crate::cli::files::local())]
-        file: Option<PathBuf>,
-    },
-    /// Print the access list, to edit it, or as the access.toml of a restored cluster
+    /// Print the access list, to read or edit it
     Export {
         /// Print this node's list [default: the newest]
         #[arg(long, value_name = "NODE")]
@@ -43,7 +30,7 @@ pub(super) enum ListCommand {
     },
     /// Replace the access list by an edited export; refused if the list has changed since
     Apply {
-        /// The edited output of `access export`
+        /// The edited output of `access export`; any access.toml if the cluster has no list
         #[arg(value_parser = crate::cli::files::local())]
         file: PathBuf,
     },
@@ -65,61 +52,19 @@ pub(super) fn run(command: ListCommand, dir: Option<PathBuf>, globals: &Globals)
     block_on(async {
         let admin = users::connect(&directory, globals).await?.admin();
         match command {
-            ListCommand::Adopt { file } => adopt(&admin, &directory, file.as_deref()).await,
             ListCommand::Export { from, .. } => export(&admin, from).await,
-            ListCommand::Apply { file } => apply(&Users::of(&directory, admin, globals.output), &file).await,
+            ListCommand::Apply { file } => apply(admin, &directory, &file, globals.output).await,
             ListCommand::Status => status(&admin, globals.output).await,
         }
     })
 }
 
-async fn adopt(admin: &Admin, directory: &Directory, file: Option<&Path>) -> Outcome {
-    let survey = users::survey(admin).await?;
-    let unanswered = |error: Error| match error {
-        Error::PlacementDown(_) if !survey.is_adopted() => {
-            Failure::unavailable("too few nodes of the placement group respond").hint(UPGRADE_FIRST)
-        }
-        error => advised(error),
-    };
-    if let Some(list) = survey.current().map_err(unanswered)? {
-        users::remember(directory, &list);
-        return Err(Failure::failed(format!("the cluster already has access list {}", list.version))
-            .hint("`drachma access export` and `drachma access apply` change it"));
-    }
-    let text = match file {
-        Some(file) => without_header(&directory.read_file(file)?),
-        None if survey.is_adopted() => survey.agreed()?.text,
-        None => shared_file(admin, directory).await?,
-    };
-    seed(admin, directory, text).await
-}
-
-/// The text of `access.toml`, once all nodes that respond have it. An old copy would revive revoked tokens.
-async fn shared_file(admin: &Admin, directory: &Directory) -> Result<String, Failure> {
-    let (file, end) = (directory.read_access()?, Instant::now() + admin.timeout());
-    loop {
-        let survey = Survey::take(admin, false).await;
-        let others = survey.pages().filter(|(_, page)| page.file_hash != file.access().hash());
-        let others = Vec::from_iter(others.map(|(node, _)| node));
-        if others.is_empty() {
-            return Ok(without_header(&file));
-        }
-        if Instant::now() >= end {
-            let path = directory.access();
-            return Err(Failure::failed(format!("{} is not in force on {}", path.display(), output::list(others)))
-                .hint("compare it with their files; `drachma access adopt FILE` takes a file without this check"));
-        }
-        sleep(PAUSE).await;
-    }
-}
-
 async fn export(admin: &Admin, from: Option<NodeId>) -> Outcome {
     let survey = users::survey(admin).await?;
-    let list = match (from, survey.current()) {
-        _ if !survey.is_adopted() => return Err(not_adopted()),
-        (Some(node), _) => survey.of(node).ok_or_else(|| Failure::unavailable(format!("{node} has sent no list")))?,
-        (None, Ok(Some(list))) => list,
-        (None, _) => survey.agreed()?,
+    let list = match from {
+        _ if !survey.has_list() => return Err(no_list()),
+        Some(node) => survey.of(node).ok_or_else(|| Failure::unavailable(format!("{node} has sent no list")))?,
+        None => survey.newest()?,
     };
     print(&list, survey.pages().flat_map(|(_, page)| page.denials.clone()))
 }
@@ -138,24 +83,34 @@ fn print(list: &AccessList, denials: impl IntoIterator<Item = String>) -> Outcom
     Ok(Exit::Done)
 }
 
-fn not_adopted() -> Failure {
-    Failure::failed("the cluster has no access list: each node's access.toml is in force")
-        .hint("`drachma access adopt` stores that file in the cluster")
+fn no_list() -> Failure {
+    Failure::failed("the cluster has no access list, because it was created without TLS")
+        .hint("`drachma access apply FILE` gives it one")
 }
 
-async fn apply(users: &Users<'_>, path: &Path) -> Outcome {
-    let file = users.directory.read_file(path)?;
+async fn apply(admin: Admin, directory: &Directory, path: &Path, format: Format) -> Outcome {
+    let file = directory.read_file(path)?;
     let (exported, text) = split_header(file.text());
-    let edited = AccessText::parse(text.to_owned(), Path::new(LIST), users.directory.domain())?;
-    let changed = users.change(|present, version| {
-        let version = version.map(|it| it.to_string()).unwrap_or_default();
-        // Otherwise it would undo the revocations since.
-        if exported != Some(&version) {
-            let why = format!(
+    let edited = AccessText::parse(text.to_owned(), Path::new(LIST), directory.domain())?;
+    edited.check_as_list().map_err(Failure::failed)?;
+    // Any other file would undo the revocations since.
+    let check_exported = |present: Option<AccessVersion>| match present {
+        Some(version) if exported != Some(&version.to_string()) => Err(FileError::new(
+            path,
+            format!(
                 "it is no export of the present list, {version}: repeat your edits in a new `drachma access export`"
-            );
-            return Err(FileError::new(path, why));
-        }
+            ),
+        )),
+        _ => Ok(()),
+    };
+    let survey = users::survey(&admin).await?;
+    if survey.current().map_err(advised)?.is_none() {
+        check_exported(survey.agreed().ok().map(|list| list.version))?;
+        return seed(&admin, directory, text.to_owned()).await;
+    }
+    let users = Users::of(directory, admin, format);
+    let changed = users.change(|present, version| {
+        check_exported(version)?;
         present.clone_from(&edited);
         Ok(())
     });
@@ -169,7 +124,7 @@ async fn status(admin: &Admin, format: Format) -> Outcome {
     let newest = survey.current().ok().flatten().map(|list| list.version);
     let state = |page: &Option<AccessPage>| match page {
         None => "no response",
-        Some(_) if !survey.is_adopted() => "access.toml",
+        Some(_) if !survey.has_list() => "no list",
         Some(_) if newest.is_none() => "unconfirmed",
         Some(page) if page.version == newest => "newest",
         Some(_) => "stale",
@@ -186,9 +141,6 @@ async fn status(admin: &Admin, format: Format) -> Outcome {
     };
     let rows = Vec::from_iter(survey.nodes.iter().map(row));
     output::print(format, &["node", "list", "state", "revoked_directly", "rescue"], &rows)?;
-    if format == Format::Table && !survey.is_adopted() && survey.pages().count() < survey.nodes.len() {
-        output::remark(format!("hint: {UPGRADE_FIRST}"));
-    }
-    let is_good = survey.nodes.values().all(|page| ["newest", "access.toml"].contains(&state(page)));
+    let is_good = survey.nodes.values().all(|page| ["newest", "no list"].contains(&state(page)));
     Ok(if is_good { Exit::Done } else { Exit::Unavailable })
 }

@@ -1,4 +1,4 @@
-//! `drachma access token`: creates, lists and revokes bearer tokens for the HTTP API, in the cluster's access list or in `access.toml`.
+//! `drachma access token`: creates, lists and revokes bearer tokens for the HTTP API.
 
 use std::path::{Path, PathBuf};
 
@@ -50,16 +50,15 @@ enum TokenCommand {
 /// Runs a `access token` command.
 ///
 /// # Errors
-/// Exit status 2 if `access.toml` is unusable, or there is no such user or token. With an access list: 1 if the change is refused,
-/// and 3 if the placement group is down. A revocation also gets 3 if a running cluster cannot be asked.
+/// Exit status 2 if `access.toml` is unusable, or there is no such user or token. 1 if the change is refused, and 3 if
+/// the placement group is down.
 pub(crate) fn token(args: TokenArgs, globals: &Globals) -> Outcome {
     let (_, directory) = users::directory(args.dir, globals)?;
     block_on(async {
         match args.command {
             TokenCommand::Create { user, rights } => {
-                let users = Users::find(&directory, globals).await?;
                 let token = Token::generate().ok_or_else(|| Failure::usage("the system has no random numbers"))?;
-                create(&users, (user, token), rights, globals).await
+                create(&directory, (user, token), rights, globals).await
             }
             TokenCommand::List => {
                 let users = Users::find(&directory, globals).await?.read().await?;
@@ -68,10 +67,10 @@ pub(crate) fn token(args: TokenArgs, globals: &Globals) -> Outcome {
             }
             TokenCommand::Revoke { id, direct: true } => revoke_directly(&directory, &id, globals).await,
             TokenCommand::Revoke { id, direct: false } => {
-                let users = Users::find(&directory, globals).await?;
+                let users = Users::connect(&directory, globals).await?;
                 let changed = users.change(|users, _| users.revoke_token(&id)).await?;
                 output::print(globals.output, &["user", "revoked"], &[row(changed.result.clone())])?;
-                users.conclude_revocation("Removed it from", &changed).await
+                users.conclude("Removed it from", &changed).await
             }
         }
     })
@@ -81,8 +80,14 @@ fn row((user, hash): (UserName, TokenHash)) -> Vec<Cell> {
     vec![Cell::text(user), Cell::text(hash.id())]
 }
 
-async fn create(users: &Users<'_>, (user, token): (UserName, Token), rights: RightsArgs, globals: &Globals) -> Outcome {
-    let new = rights.user(&user, users, globals).await?;
+async fn create(
+    directory: &Directory,
+    (user, token): (UserName, Token),
+    rights: RightsArgs,
+    globals: &Globals,
+) -> Outcome {
+    let new = rights.user(&user, directory, globals).await?;
+    let users = Users::find(directory, globals).await?;
     let changed = users.change(|users, _| {
         new.iter().try_for_each(|new| users.add_user(new, "add a token"))?;
         users.add_token(&user, token.digest())
@@ -106,9 +111,9 @@ async fn create(users: &Users<'_>, (user, token): (UserName, Token), rights: Rig
 async fn revoke_directly(directory: &Directory, id: &str, globals: &Globals) -> Outcome {
     let admin = users::connect(directory, globals).await?.admin();
     let survey = users::survey(&admin).await?;
-    // The newest list may lack it already. A node that has missed the adoption has the tokens of the file.
+    // The newest list may lack it already.
     let parse = |text: &String| AccessText::parse(text.clone(), Path::new(LIST), directory.domain()).ok();
-    let mut lists = survey.pages().filter_map(|(_, page)| parse(&page.text)).chain(directory.read_access());
+    let mut lists = survey.pages().filter_map(|(_, page)| parse(&page.text));
     let found = lists.find_map(|list| list.access().find_token(id));
     // A mistyped id must not look like a success.
     let hash = found.as_ref().map(|(_, hash)| *hash).or_else(|| id.parse().ok().map(|token: Token| token.digest()));

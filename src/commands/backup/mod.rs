@@ -2,6 +2,7 @@
 
 mod recover;
 mod restore;
+mod users;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -10,13 +11,15 @@ use std::time::SystemTime;
 use clap::{Args, Subcommand};
 use drachma_actors::signals::StopSignals;
 use drachma_admin::count;
-use drachma_backup::{Activity, Backup, Verified, moment};
+use drachma_backup::{Activity, Backup, KnownUsers, Verified, moment};
 use drachma_client::ChangeCursor;
 use drachma_formats::bytes::to_hex;
 use drachma_protocol::stream::chain::FIRST;
 use drachma_protocol::time::Timestamp;
 use serde_json::json;
+use tokio::sync::watch;
 
+use self::users::{UNCONFIRMED, UserWatch};
 use crate::cli::backups::{progress, shown, warn_of_late};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
@@ -79,21 +82,35 @@ pub(crate) fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
         (Some(BackupCommand::Verify { url }), None) if !has_write_options => block_on(async {
             let backup = Backup::open(url, args.key.as_deref()).await?;
             let verified = shown(backup.activity(), "verified", backup.verify()).await?;
-            print(&backup, &verified, globals.output)
+            print(&backup, &verified, &backup.users().await?, globals.output)
         }),
         _ => Err(Failure::usage("write the subcommand directly after `backup`, and without --follow or --metrics")),
     }
 }
 
 async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
+    let user_watch = UserWatch::new(context.client.clone());
+    let was_confirmed = user_watch.begin(context.timeout).await?;
+    let is_confirmed = watch::Sender::new(was_confirmed);
     let mut backup = Backup::create(&context.client, url, args.key.as_deref()).await?;
     if let Some(address) = args.metrics {
         let (activity, began) = (backup.activity(), SystemTime::now());
-        serve_metrics(address, move || metrics(&activity.borrow(), began)).await?;
+        let is_confirmed = is_confirmed.subscribe();
+        serve_metrics(address, move || metrics(&activity.borrow(), *is_confirmed.borrow(), began)).await?;
     }
     let (activity, mut stop) = (backup.activity(), StopSignals::new()?);
-    let is_done =
-        progress(activity.clone(), "stored", backup.extend(&context.client, args.follow, stop.wait())).await?;
+    let known = user_watch.known.subscribe();
+    let stopped = async {
+        stop.wait().await;
+        user_watch.finish().await;
+    };
+    let work = async {
+        tokio::select! {
+            Err(denied) = user_watch.follow(&is_confirmed) => Err(denied),
+            ended = backup.extend(&context.client, &known, args.follow, stopped) => ended.map_err(Failure::from),
+        }
+    };
+    let is_done = progress(activity.clone(), "stored", work).await?;
     let Activity { changes, bytes, alarm, .. } = activity.borrow().clone();
     if !is_done && !args.follow {
         output::remark(format!(
@@ -113,23 +130,27 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
             moment(backup.end())
         ))?,
     }
+    if !args.follow && !was_confirmed && !*is_confirmed.borrow() {
+        return Err(Failure::unavailable(UNCONFIRMED).hint("the ledger is stored; see `drachma access status`"));
+    }
     alarm.map_or(Ok(Exit::Done), |alarm| Err(Failure::failed(alarm)))
 }
 
 /// The page for Prometheus. A backup without changes is as old as the command.
-fn metrics(activity: &Activity, began: SystemTime) -> String {
+fn metrics(activity: &Activity, has_users: bool, began: SystemTime) -> String {
     let current_at = activity.current_at.unwrap_or(began);
     let age =
         activity.intact_at.map_or(current_at, |it| it.min(current_at)).elapsed().unwrap_or_default().as_secs_f64();
     let rows = [
         ("age_seconds", "gauge", "The backup has every change that was acknowledged this long ago", age),
+        ("users_confirmed", "gauge", "Whether the nodes confirm the access list", f64::from(has_users)),
         ("changes_total", "counter", "Changes that this process has stored", activity.changes as f64),
         ("bytes_total", "counter", "Bytes that this process has stored", activity.bytes as f64),
     ];
     metrics_page("backup", &rows)
 }
 
-fn print(backup: &Backup, verified: &Verified, format: Format) -> Outcome {
+fn print(backup: &Backup, verified: &Verified, saved: &KnownUsers, format: Format) -> Outcome {
     let Verified { objects, transactions, checks, checked, ledgers, periods, late } = verified;
     warn_of_late(*late);
     let cursor = |cut: Timestamp| ChangeCursor::before(backup.cluster(), cut).to_string();
@@ -146,6 +167,8 @@ fn print(backup: &Backup, verified: &Verified, format: Format) -> Outcome {
         output::json_line(&json!({
             "cluster": backup.cluster().to_string(), "objects": objects, "transactions": transactions, "checks": checks,
             "checked": checked.map(cursor), "cursor": cursor(end), "hash": hash, "ledgers": ledgers, "periods": periods,
+            "access_list": saved.list.as_ref().map(|list| list.version.to_string()),
+            "access_list_confirmed": saved.confirmed.map(|date| drachma_formats::date::show(date.0)),
             "late_transactions": late.map_or(0, |it| it.transactions),
         }))?;
         return Ok(Exit::Done);
@@ -165,6 +188,7 @@ fn print(backup: &Backup, verified: &Verified, format: Format) -> Outcome {
         Some(cut) => format!("checked     against the cluster's state up to {}", moment(*cut)),
         None => "checked     never against the cluster's state: no run of `drachma backup` has finished".to_owned(),
     });
+    lines.push(format!("users       {}", users::describe(saved)));
     lines.extend([format!("cursor      {}", cursor(end)), format!("last hash   {hash}")]);
     output::line(lines.join("\n"))?;
     Ok(Exit::Done)

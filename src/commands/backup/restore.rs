@@ -235,7 +235,14 @@ fn report(format: output::Format, cut: ChangeCursor, (books, transactions): &(Re
     Ok(Exit::Done)
 }
 
-async fn prepare(args: &RestoreArgs, backup: &Backup, saved: &KnownUsers, cut: Timestamp, file: &Path, globals: &Globals) -> Outcome {
+async fn prepare(
+    args: &RestoreArgs,
+    backup: &Backup,
+    saved: &KnownUsers,
+    cut: Timestamp,
+    file: &Path,
+    globals: &Globals,
+) -> Outcome {
     let unwritable = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", file.display()));
     if file.exists() {
         return Err(unwritable(&"the file exists; name another one"));

@@ -176,7 +176,9 @@ async fn reset(context: &Context, is_confirmed: bool, file: Option<&Path>, globa
     }
     let Some(users) = users else { return Ok(Exit::Done) };
     context.client.refresh_map(context.timeout).await;
-    users::seed(admin, &directory, users).await.map_err(|it| it.hint("finish with `drachma access adopt`"))
+    users::seed(admin, &directory, users)
+        .await
+        .map_err(|it| it.hint("finish with `drachma access export` and `drachma access apply`"))
 }
 
 fn settings() -> impl Iterator<Item = Setting> {
@@ -229,11 +231,15 @@ pub(super) async fn for_successor(
     let is_admin = admin.client().grant(admin.timeout()).await?.has(UserRole::Admin);
     match file {
         Some(_) if !is_admin => Err(Error::NotAdmin.into()),
-        Some(file) => Ok(Some(without_header(&directory.read_file(file)?))),
-        None if !survey.is_adopted() => Ok(None),
+        Some(file) => {
+            let users = directory.read_file(file)?;
+            users.check_as_list()?;
+            Ok(Some(without_header(&users)))
+        }
+        None if !survey.has_list() => Ok(None),
         None if is_admin => Ok(Some(survey.agreed()?.text)),
         None => {
-            output::remark("warning: no user can be added or revoked until an admin runs `drachma access adopt`");
+            output::remark("warning: no user can be added or revoked until an admin applies a `drachma access export`");
             Ok(None)
         }
     }

@@ -47,7 +47,6 @@ fn h13_the_rights_are_those_of_the_token(rig: &Rig, api: &Api) {
     reports.0.transaction("h13").is(200).has(json!({"by": null}));
 
     rig.says(0, &format!("access token revoke {}", till.1));
-    rig.edit_access(|text| text);
     let refused = till.0.pay("h13:revoked", &body).fails(401, "unauthenticated");
     assert_eq!(refused.header("www-authenticate"), "Bearer");
     api.transaction("h13:revoked").is(404);

@@ -1,4 +1,4 @@
-//! The cluster's access list: its adoption, changes, and nodes that miss them or lose it.
+//! The cluster's access list: its changes, and nodes that miss them or lose it.
 
 use std::fs;
 use std::net::TcpStream;
@@ -14,11 +14,10 @@ use drachma_protocol::message::hello::Refusal;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_tls::files;
 
+use super::commands::Home;
 use super::tokens::{bearer, get};
-use super::{N1, assert_refused};
-use crate::support::{
-    Detached, PATIENCE, Rig, Scratch, client_hello, configuration, hello_frame, text, transfer, until,
-};
+use super::{N1, assert_refused, one_node};
+use crate::support::{PATIENCE, Rig, client_hello, configuration, hello_frame, text, transfer, until};
 
 const N2: NodeId = NodeId(2);
 /// The voters of g0. n1 has g1, and n2 has g2.
@@ -26,7 +25,7 @@ const VOTERS: [NodeId; 3] = [NodeId(3), NodeId(4), NodeId(5)];
 const EVERYWHERE: &str = "in force on 5 of 5 nodes";
 
 /// The status with which a node's HTTP API responds to a token.
-fn status(rig: &Rig, node: NodeId, token: &str) -> u16 {
+pub(super) fn status(rig: &Rig, node: NodeId, token: &str) -> u16 {
     let stream = TcpStream::connect(rig.http(node).trim_start_matches("http://")).unwrap();
     get(stream, "/v1/whoami", &bearer(token))["HTTP/1.1 ".len()..][..3].parse().unwrap()
 }
@@ -49,13 +48,6 @@ fn partly(rig: &Rig, line: &str, parts: &[&str]) {
     assert!(output.status.code() == Some(3) && parts.iter().all(|part| said.contains(part)), "{line}: {output:?}");
 }
 
-/// Exports the list to a file, and edits it. Returns the command that applies it.
-fn edited(rig: &Rig, edit: impl FnOnce(String) -> String) -> String {
-    let file = rig.cluster.tls().path().join("edited.toml");
-    files::write(&file, &edit(text(&rig.cli(&["access", "export"]).stdout))).unwrap();
-    format!("access apply {}", file.display())
-}
-
 /// Does not wait for the node to catch up, which needs a leader.
 fn start(rig: &mut Rig, node: NodeId) {
     rig.cluster.start(node).unwrap();
@@ -66,12 +58,10 @@ fn start(rig: &mut Rig, node: NodeId) {
 fn d20_d21_d22_one_command_changes_the_users_of_all_nodes() {
     let text = configuration(5, &[&[1], &[2]]).replace("[placement]\n", "[placement]\nnodes = ['n3', 'n4', 'n5']\n");
     let mut rig = Rig::with_http("access-list", &(text + "[chaos]\nallowed = true\n"));
-    let [in_file] = rig.tokens(["shop --role poster"]);
-    rig.expect(1, "access export", "has no access list");
-    let before = rig.client_as("owner");
-    rig.expect(0, "access adopt", &format!("access list g0/1: {EVERYWHERE}"));
-    assert_eq!(rig.block_on(before.transfer(transfer(1, 1, 1001, 1), None)).status, Status::Committed);
-    rig.expect(1, "access adopt", "already has");
+    rig.expect(0, "access export", "# Access list g0/1");
+    let in_file = rig.owner_token();
+    assert_eq!(statuses(&rig, &in_file), [200; 5]);
+    new_token(&rig, "shop --role poster");
 
     changes_are_in_force_when_the_command_ends(&rig, &in_file);
     only_an_admin_changes_the_list_and_stays_one(&rig);
@@ -93,24 +83,31 @@ fn d20_d21_d22_one_command_changes_the_users_of_all_nodes() {
 }
 
 #[test]
-fn a_new_cluster_warns_of_the_revocations_that_its_file_lacks() {
-    let scratch = Scratch::new("earlier-list");
-    let _down = Detached(scratch.0.clone());
-    let run = |line: &str| {
-        let output = scratch.run(&Vec::from_iter(line.split(' ')));
-        assert!(output.status.success(), "{line}: {output:?}");
-        text(&output.stderr)
-    };
-    let founding_warns = || run("up --detach --single --port 0 --fresh --yes").contains("may be valid again");
-    assert!(!founding_warns());
-    for line in ["access cert user till --role poster", "access adopt", "access cert revoke till"] {
-        run(&format!("{line} --timeout 60s"));
+fn a_new_cluster_with_the_same_certificates_keeps_their_revocations() {
+    let home = Home::new("earlier-list", &one_node());
+    for line in ["access cert create", "access cert user till --role poster", "up --detach"] {
+        home.run(line);
     }
-    run("down");
-    assert!(founding_warns());
-    run("down");
-    fs::copy(scratch.path("data/tls/access.adopted"), scratch.path("data/tls/access.toml")).unwrap();
-    assert!(!founding_warns());
+    let as_till = "access whoami --identity data/tls/till.pem";
+    for line in [as_till, "access cert revoke till", "down", "up --detach --fresh --yes"] {
+        home.run(line);
+    }
+    home.refused(as_till, "is revoked in the access list");
+}
+
+#[test]
+fn a_rescuer_replaces_a_first_list_that_all_nodes_have_lost() {
+    let mut rig = Rig::with_http("lost-first-list", &configuration(1, &[&[1]]));
+    rig.cluster.kill(N1).unwrap();
+    for name in ["access", "twins/access"] {
+        fs::remove_file(data::directory(rig.cluster.data(), N1).join(name)).unwrap();
+    }
+    let tls = rig.cluster.tls();
+    files::write(&tls.access(), &(fs::read_to_string(tls.access()).unwrap() + "rescue = true\n")).unwrap();
+    start(&mut rig, N1);
+    assert_eq!(status(&rig, N1, &rig.owner_token()), 503, "although the node's file has the token");
+    rig.expect(0, &format!("access apply {}", tls.last_list().display()), "access list g0/2");
+    assert_eq!(status(&rig, N1, &rig.owner_token()), 200);
 }
 
 fn changes_are_in_force_when_the_command_ends(rig: &Rig, in_file: &str) {
@@ -125,7 +122,8 @@ fn changes_are_in_force_when_the_command_ends(rig: &Rig, in_file: &str) {
     let till = rig.client_as("till");
     let pay = |id| rig.block_on(till.transfer(transfer(id, 2, 1002, 1), None)).status;
     assert_eq!(pay(2), Status::Committed);
-    let demote = edited(rig, |list| list.replace("\"till\"\nroles = [\"poster\"]", "\"till\"\nroles = [\"reader\"]"));
+    let demote =
+        rig.edited_access(|list| list.replace("\"till\"\nroles = [\"poster\"]", "\"till\"\nroles = [\"reader\"]"));
     rig.expect(0, &demote, EVERYWHERE);
     assert_eq!(pay(3), Status::Denied, "on its open connection");
     rig.expect(0, "access cert revoke till", EVERYWHERE);
@@ -150,7 +148,7 @@ fn only_an_admin_changes_the_list_and_stays_one(rig: &Rig) {
     }
     rig.expect(0, &by("keys", "access token create reports --role reader"), EVERYWHERE);
 
-    let demote = edited(rig, |list| list.replace(", \"admin\"", ""));
+    let demote = rig.edited_access(|list| list.replace(", \"admin\"", ""));
     for line in ["access cert revoke owner", "access cert revoke owner --direct", &demote] {
         rig.expect(1, line, "your own certificate");
     }
@@ -203,7 +201,7 @@ fn a_node_without_its_list_admits_only_a_rescuer(rig: &mut Rig, [in_file, denied
     let exported = rig.says(0, &offline);
     assert!(exported.contains("\"till\"") && exported.matches("is only revoked directly").count() == 1, "{exported}");
     // An edit of the file would seem to work.
-    rig.expect(3, &format!("access token revoke {in_file}"), "the cluster has an access list");
+    rig.expect(3, &format!("access token revoke {in_file}"), "cannot reach the cluster's access list");
 
     [N1, N2].into_iter().for_each(|node| rig.cluster.start(node).unwrap());
     [N1, N2].into_iter().for_each(|node| start(rig, node));

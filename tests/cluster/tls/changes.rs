@@ -27,7 +27,6 @@ fn a_revoked_or_removed_user_loses_open_connections_and_others_notice_nothing() 
     let pay = |id| rig.block_on(client.transfer(transfer(id, 1, 2, 1), None)).status;
 
     let (access, own) = (rig.cluster.tls().access(), rig.identity("n1"));
-    let good = read_to_string(&access).unwrap();
     files::write(&access, "[[user]]\nnmae = 1\n").unwrap();
     files::write(&own, &read_to_string(rig.identity("n2")).unwrap()).unwrap();
     until("both files are refused", || rig.count(N1, "tls_reloads_failed") == 2);
@@ -38,7 +37,7 @@ fn a_revoked_or_removed_user_loses_open_connections_and_others_notice_nothing() 
     rig.caller_as("gone", N1);
     assert_eq!(pay(1), Status::Committed);
 
-    rig.edit_access(|_| format!("{}revoked = [\"{}\"]\n", good.replace("gone", "other"), serial(&rig, "stolen")));
+    rig.edit_access(|list| format!("{}revoked = [\"{}\"]\n", list.replace("gone", "other"), serial(&rig, "stolen")));
     assert_eq!(lines.map(|mut line| line.refusal()), [Refusal::Stranger; 2]);
     assert_refused(rig.connect_with(&rig.identity("stolen")), "is revoked");
     assert_eq!(rig.cli_as("gone", &["balance", "1"]).status.code(), Some(2));
@@ -57,12 +56,13 @@ fn a_revoked_node_neither_sends_nor_receives() {
     // Each thread has its own links, and all of them must close.
     let text = configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + "[limits]\nthread_per_group = true\n";
     let rig = Rig::start("revoked-node", &text);
-    rig.add_users(&[]);
     let mut line = rig.line_as("n3", N1);
     line.say(&hello_frame(&rig.hello_of(NodeId(3))));
     assert!(matches!(line.hear(), Heard::Welcome));
     until("n1 has all its links", || rig.count(N1, "links_made") >= 4);
-    rig.edit_access(|text| format!("{text}[[node]]\nid = \"n3\"\nrevoked = [\"{}\"]\n", serial(&rig, "n3")));
+    // n3 may be cut off before it gets that list, so the exit status can be 3.
+    let revoked = rig.cli(&["access", "cert", "revoke", "n3", "--timeout", "10s"]);
+    assert!(matches!(revoked.status.code(), Some(0 | 3)), "{revoked:?}");
     assert_eq!(line.refusal(), Refusal::Stranger);
     until("n1 closes its links to n3", || rig.count(N1, "links_lost") >= 2);
     rig.assert_serves(1);
@@ -126,6 +126,9 @@ fn a_running_cluster_changes_over_to_tls_without_a_failed_request() {
     };
     let plain = rig.cluster.client_options(Some(PATIENCE));
     let old = Payer::start(plain.clone());
+    rig.expect(1, "access export", "has no access list");
+    rig.cluster.tls().complete(&rig.nodes(), None).unwrap();
+    rig.expect(0, &format!("access apply {}", rig.cluster.tls().access().display()), "access list g0/1");
     restart_all(&mut rig, TlsMode::Both, &old);
     let new = Payer::start(rig.cluster.client_options(Some(PATIENCE)));
     old.stop();

@@ -61,7 +61,7 @@ fn up_creates_private_files_that_commands_find_and_fresh_keeps() {
     let home = Home::new("tls-up", &one_node());
     home.run("up --detach");
     let created = content(&home.tls(""));
-    assert_eq!(created.len(), 6);
+    assert_eq!(created.len(), 7);
     assert!(created.keys().all(|file| file.metadata().unwrap().permissions().mode() & 0o777 == 0o600));
     assert_eq!(home.run("balance 1"), "10\n");
     let (elsewhere, endpoint) = (Scratch::new("tls-elsewhere"), format!("127.0.0.1:{}", home.ports.ports[1]));
@@ -127,7 +127,7 @@ fn a_companys_certificates_work_behind_links_and_without_its_key() {
     mount("pay.pem", &format!("Domain: ledger.example.com\n{}", company.issue(&["pay.prod.example.com"])));
     mount(
         "access.toml",
-        "[[user]]\nname = 'pay'\nroles = ['poster', 'operator']\ncertificate = 'pay.prod.example.com'\n",
+        "[[user]]\nname = 'pay'\nroles = ['poster', 'operator', 'admin']\ncertificate = 'pay.prod.example.com'\n",
     );
     let run = |line: &str| home.run(&format!("{line} --identity data/tls/pay.pem"));
     run("up --detach");
@@ -160,6 +160,7 @@ fn metrics_beyond_loopback_need_a_user_whom_silent_callers_do_not_displace() {
     assert!(get(plain(), "/metrics").starts_with("HTTP/1.1 403"));
     assert!(get(plain(), "/health").starts_with("HTTP/1.1 200"));
     assert!(get(scraper, "/metrics").contains("\ndrachma_certificate_expires_seconds 315"));
-    files::write(&home.tls("access.toml"), "").unwrap();
-    until("the removed user is refused", || get(secure(), "/metrics").starts_with("HTTP/1.1 403"));
+    home.run("access cert user keys --role admin");
+    home.run("access cert revoke owner --identity data/tls/keys.pem");
+    until("the revoked user is refused", || get(secure(), "/metrics").starts_with("HTTP/1.1 403"));
 }

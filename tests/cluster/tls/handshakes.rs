@@ -76,7 +76,7 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
     let unknown = drachma_tls::Authority::generate().unwrap().user(&Default::default(), "owner.user.drachma", 1);
     for (identity, why) in [
         (expired, "has expired"),
-        (company.issue(&["mallory.user.drachma"]), "mallory.user.drachma is not in access.toml"),
+        (company.issue(&["mallory.user.drachma"]), "mallory.user.drachma is not in the access list"),
         (unknown.unwrap(), "not from a CA that the node trusts"),
     ] {
         files::write(&rig.identity("other"), &(identity + &authority)).unwrap();

@@ -52,24 +52,23 @@ fn a_token_gives_a_node_its_users_rights_and_no_others_until_it_is_revoked() {
     assert_eq!(rig.block_on(as_shop.grant(PATIENCE)).unwrap().roles().len(), 1, "not the node's role as an operator");
     rig.expect(0, "log committed g1", "shop");
     assert_refused(connect("owner", &shop), "only a node");
-    assert_refused(connect("n1", &format!("drm_{:064}", 7)), "is not in the access.toml of n1");
+    assert_refused(connect("n1", &format!("drm_{:064}", 7)), "is not in the access list of n1");
 
     let listed = rig.says(0, "access token list");
     let id = listed.lines().find_map(|line| line.strip_prefix("shop")).unwrap().trim();
     rig.expect(0, &format!("access token revoke {id}"), "shop");
-    rig.edit_access(|text| text);
     assert_eq!(pay(&as_shop, 2), Status::Unavailable);
     rig.expect(2, &format!("access token revoke {shop}"), "no such token");
     rig.expect(2, "access token create nobody", "there is no user nobody");
     let log = rig.log(N1);
     assert!(log.contains(&format!("token {id}")) && log.contains("name=\"reports\"") && !log.contains("drm_"), "{log}");
 
-    // With this as its certificate, the command cannot learn whether the file still counts.
+    // With this as its certificate, the command cannot reach the list, and must not edit a file instead.
     let unusable = rig.cluster.tls().access();
     rig.expect(
-        3,
+        2,
         &format!("access token revoke {reports} --identity {}", unusable.display()),
-        "cannot ask the cluster",
+        "cannot reach the cluster's access list",
     );
 }
 

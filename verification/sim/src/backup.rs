@@ -45,7 +45,15 @@ impl Backup {
     pub(crate) fn append(&mut self, backup: u128, parts: Packed, tip: &Tip) -> Result<(), Flaw> {
         let (number, previous) = (self.objects.len() as u64, self.objects.last().map(|it| hash_of(it)));
         let previous = previous.ok_or(Flaw::Unlinked)?;
-        self.objects.push(seal(&Link { backup, number, previous, tip: tip.clone(), parts: parts.finish()? }));
+        self.objects.push(seal(&Link {
+            backup,
+            number,
+            previous,
+            tip: tip.clone(),
+            parts: parts.finish()?,
+            users_at: None,
+            users: None,
+        }));
         Ok(())
     }
 

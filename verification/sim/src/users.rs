@@ -1,4 +1,4 @@
-//! Users, and rights that change. Each client is a user. Each node reads a new `access.toml` at its own time, so rights differ
+//! Users, and rights that change. Each client is a user. Each node gets a new access list at its own time, so rights differ
 //! between a request and its retry, and between one leader and the next.
 
 use drachma_protocol::ids::NodeId;

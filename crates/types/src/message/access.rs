@@ -14,19 +14,17 @@ pub struct AccessCall {
     pub with_text: bool,
 }
 
-/// The response to [`AccessCall`] and [`DenyCall`]. The last three fields are empty for users who are neither admins nor operators.
+/// The response to [`AccessCall`] and [`DenyCall`]. The last three fields are empty for users who may not read the list.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AccessPage {
-    /// Whether the node knows that the cluster has a list. If not, its `access.toml` is in force.
-    pub is_adopted: bool,
+    /// Whether the node knows that the cluster has a list. One that was created without TLS has none.
+    pub has_list: bool,
     /// The list that is in force, and on the node's disk.
     #[serde(with = "strict")]
     pub version: Option<AccessVersion>,
-    /// A hash of the node's `access.toml`.
-    pub file_hash: u32,
     /// The list's text, if it was asked for.
     pub text: String,
-    /// The node's own [denials](DenyCall).
+    /// The node's own [denials](DenyCall), and the certificates that only its `access.toml` revokes.
     pub denials: Vec<String>,
     /// The users with `rescue = true` in the node's `access.toml`.
     pub rescuers: Vec<String>,

@@ -3,6 +3,8 @@
 //! The list is the text of an `access.toml` with a version. A node's cluster map has the version of the last list that the node has
 //! stored, so versions spread like other facts. But a peer's version never enters the map: it only makes the node ask for the list.
 //!
+//! The founders store the first list when the cluster is created, so no node ever admits users by a file of its own.
+//!
 //! | a node takes a list | because |
 //! |---|---|
 //! | only from its own replica, or a full voter of the open placement group | any node can claim to have one (hazard D19) |
@@ -14,7 +16,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::cluster::{ClusterMap, GroupFact, GroupStage};
-use crate::format::SECOND;
+use super::zones::FIRST_PLACEMENT_GROUP;
 use crate::ids::{GroupId, NodeId};
 use crate::planted::{Bug, planted};
 use crate::quorum::Quorum;
@@ -36,6 +38,9 @@ pub struct AccessVersion {
 wire_struct!(AccessVersion { group, number });
 
 impl AccessVersion {
+    /// The version of the list with which a cluster is created.
+    pub const FIRST: AccessVersion = AccessVersion { group: FIRST_PLACEMENT_GROUP, number: 1 };
+
     /// Whether this list, which must be of the open placement group, replaces another. Each group counts from 1.
     pub fn replaces(self, other: AccessVersion) -> bool {
         planted!(Bug::AccessNumbersCompared => false, else self.group != other.group) || self.number > other.number
@@ -69,6 +74,11 @@ pub struct AccessList {
 wire_struct!(AccessList { version, text });
 
 impl AccessList {
+    /// The list with which a cluster is created.
+    pub fn first(text: String) -> AccessList {
+        AccessList { version: AccessVersion::FIRST, text }
+    }
+
     /// Whether it is within its limits.
     pub fn is_sound(&self) -> bool {
         self.version.number > 0 && self.text.len() <= ACCESS_LIMIT
@@ -98,11 +108,6 @@ impl ClusterMap {
         let full =
             |fact: &GroupFact| Vec::from_iter(fact.voters.iter().copied().filter(|it| !fact.witnesses.contains(it)));
         self.placement_group().map(full).unwrap_or_default()
-    }
-
-    /// Whether the cluster may have an access list: all its groups have the format level for one.
-    pub fn allows_access_list(&self) -> bool {
-        self.founding_level() >= SECOND
     }
 
     /// Whether a list of this version would replace the one that a node holds.
@@ -162,7 +167,7 @@ impl AccessKeeper {
     }
 
     /// Whether the node knows that the cluster has a list. Hearsay does not count.
-    pub fn is_adopted(&self, map: &ClusterMap) -> bool {
+    pub fn knows_of_list(&self, map: &ClusterMap) -> bool {
         let is_certain = |claim: Claim| claim.from == self.node || map.access_sources().contains(&claim.from);
         self.held.is_some() || map.access.is_some() || self.claim.is_some_and(is_certain)
     }
@@ -203,8 +208,7 @@ impl AccessKeeper {
         let has_majority =
             Quorum::new(sources.len().max(1)).is_quorum(sources.iter().filter(|it| is_heard(it)).count());
         let is_alone = self.held.is_none() && sources.iter().all(|node| is_heard(node) || !is_up(*node));
-        matches!(self.lag(map), None | Some(AccessLag::Orphaned(_)))
-            && (has_majority || is_alone || sources.is_empty() || !map.allows_access_list())
+        matches!(self.lag(map), None | Some(AccessLag::Orphaned(_))) && (has_majority || is_alone || sources.is_empty())
     }
 
     /// The version of the list on the node's disk.
@@ -216,7 +220,7 @@ impl AccessKeeper {
     pub(super) fn on_start(&mut self, map: &ClusterMap, stored: Option<Arc<AccessList>>) -> Vec<NodeId> {
         self.held = stored.filter(|list| !map.has_passed(list.version));
         self.taken = self.version();
-        if map.allows_access_list() { self.others(map) } else { Vec::new() }
+        self.others(map)
     }
 
     /// Takes in the version in a peer's map, or in a part of it. Returns the peers to ask.
@@ -231,9 +235,7 @@ impl AccessKeeper {
         if is_source && is_whole {
             self.heard.insert(from);
         }
-        // The level only silences hearsay about a first list: a data group that understates its own must not hide a revocation.
-        let is_possible = is_source || map.access.is_some() || map.allows_access_list();
-        let Some(version) = facts.access.filter(|_| is_possible && map.is_in_any_group(from)) else {
+        let Some(version) = facts.access.filter(|_| map.is_in_any_group(from)) else {
             return Vec::new();
         };
         if self.lacks(version) {

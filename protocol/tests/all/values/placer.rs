@@ -217,9 +217,10 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
         (option::of(event()), vec(wait, 0..2))
             .prop_map(|(event, waits)| OperatorAnswer::Event(EventPage { event: event.map(Arc::new), waits })),
         report().prop_map(OperatorAnswer::Load),
-        (option::of(access_version()), u32s(), vec(text(), 0..3)).prop_map(|(version, file_hash, denials)| {
-            let (is_adopted, text, rescuers) = (version.is_some(), denials.concat(), denials.clone());
-            OperatorAnswer::Access(AccessPage { is_adopted, version, file_hash, text, denials, rescuers })
+        (option::of(access_version()), vec(text(), 0..3)).prop_map(|(version, denials)| {
+            let text = denials.concat();
+            let rescuers = denials.clone();
+            OperatorAnswer::Access(AccessPage { has_list: version.is_some(), version, text, denials, rescuers })
         }),
         text().prop_map(|why| OperatorAnswer::AccessRefused(AccessRefusal { why })),
         (load(), vec((any::<u16>(), u128s().prop_map(AccountId)), 0..3))

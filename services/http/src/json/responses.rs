@@ -792,7 +792,7 @@ pub struct Whoami {
     /// Missing in a cluster without users.
     #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<String>,
-    /// `reader`, `poster`, `importer`, `forcer`, `manager`, `operator` or `admin`, without those that another one includes.
+    /// `reader`, `poster`, `importer`, `forcer`, `manager`, `operator`, `backup` or `admin`, without those that another one includes.
     roles: Vec<String>,
     /// The numbers of its ledgers.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -167,6 +167,8 @@ fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
     }
     warnings.iter().for_each(|warning| output::remark(format!("warning: {warning}")));
     let now = Date(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
-    file.seal(((survivor.identity.node, now), survivor.map.clone(), warnings))?;
+    let stored = storage::stored_access(&survivor.path).map_err(unusable)?;
+    let users = (stored.list.as_deref().cloned(), stored.denials);
+    file.seal(((survivor.identity.node, now, users), survivor.map.clone(), warnings))?;
     finish(path)
 }

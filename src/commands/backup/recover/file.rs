@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use drachma_protocol::format::STREAM;
 use drachma_protocol::ids::NodeId;
+use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::recover::{Block, Salvage};
 use drachma_protocol::stream::chain::{self, Envelope, Flaw, OBJECT_LIMIT};
@@ -37,8 +38,11 @@ pub(super) fn all(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(paths.map_err(at(directory))?.into_iter().filter(is_salvage).collect())
 }
 
-/// The node and when it was collected, its cluster map, and a warning for each replica that was unusable.
-pub(super) type Source = ((NodeId, Date), ClusterMap, Vec<String>);
+/// The node, when it was collected, its users, its cluster map, and a warning for each replica that was unusable.
+pub(super) type Source = ((NodeId, Date, NodeUsers), ClusterMap, Vec<String>);
+
+/// A node's access list and denials.
+type NodeUsers = (Option<AccessList>, Vec<String>);
 
 /// The offset, length and SHA-256 of a block.
 type Extent = (u64, u64, Bytes);
@@ -157,7 +161,7 @@ mod tests {
         // The blocks are a hole in a sparse file.
         let length = OBJECT_LIMIT as u64;
         let file = SalvageFile { length, salvages: salvages.clone(), ..SalvageFile::new(file, &path) };
-        file.seal(((NodeId(1), Date(0)), ClusterMap::default(), Vec::new())).unwrap();
+        file.seal(((NodeId(1), Date(0), (None, Vec::new())), ClusterMap::default(), Vec::new())).unwrap();
         let (file, _) = SalvageFile::open(&path).unwrap();
         assert!(file.length > 2 * length && file.salvages == salvages);
     }

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use drachma_backup::{Assembly, Backup, Verified};
+use drachma_backup::{Assembly, Backup, KnownUsers, Verified};
 use drachma_formats::date;
+use drachma_protocol::placement::access::AccessVersion;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::recover::{BackupCollector, Merge, MergeError, Merged, Salvage};
 use drachma_protocol::stream::ReplayError;
@@ -58,7 +59,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     if suspense.len() < args.suspense.len() {
         return Err(Failure::usage("--suspense names a ledger twice"));
     }
-    let (mut files, warnings) = open_all(directory)?;
+    let Collected { mut files, mut warnings, mut users, newest_named } = open_all(directory)?;
     let (_lock, result, report_path) = (occupy(directory)?, directory.join(BACKUP), directory.join(REPORT));
     if result.exists() || report_path.exists() && !unfinished(&result).exists() {
         return Err(Failure::usage(format!("{} has the result of an earlier merge", directory.display())).hint(
@@ -67,7 +68,12 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if let Some(url) = &args.backup {
-        files.push(runtime.block_on(of_backup(url, args.key.as_deref(), directory))?);
+        files.push(runtime.block_on(of_backup(url, args.key.as_deref(), directory, &mut users))?);
+    }
+    let newest_found = users.list.as_ref().map(|list| list.version.rank());
+    if let Some(lost) = newest_named.filter(|named| Some(named.rank()) > newest_found) {
+        warnings.push(format!("access list {lost} is lost, and older ones may have revoked users: pass --access FILE"));
+        users.list = None;
     }
     let places = Vec::from_iter(files.iter().flat_map(|file| (0..file.salvages.len()).map(move |index| (file, index))));
     let salvages = Vec::from_iter(places.iter().map(|(file, index)| file.salvages[*index].0.clone()));
@@ -93,6 +99,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     })?;
     drop(bar);
     runtime.block_on(assembly.flush())?;
+    runtime.block_on(assembly.add_users(&users))?;
     let verified = runtime.block_on(verify(url(&draft)?))?;
     report.end(&verified, format)?;
     if !args.yes {
@@ -104,12 +111,25 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     Ok(())
 }
 
-/// The salvage files in a directory, and warnings about what they lack.
-fn open_all(directory: &Path) -> Result<(Vec<SalvageFile>, Vec<String>), Failure> {
+/// The salvage files in a directory.
+struct Collected {
+    files: Vec<SalvageFile>,
+    /// What they lack.
+    warnings: Vec<String>,
+    users: KnownUsers,
+    /// The newest access list that one of the nodes has ever stored.
+    newest_named: Option<AccessVersion>,
+}
+
+fn open_all(directory: &Path) -> Result<Collected, Failure> {
+    let mut users = KnownUsers::default();
+    let mut named = BTreeMap::new();
     let (mut files, mut warnings, mut map) = (BTreeMap::new(), Vec::new(), None::<ClusterMap>);
     let mut dates = Vec::new();
     for path in file::all(directory)? {
-        let (file, ((node, date), known, unusable)) = SalvageFile::open(&path)?;
+        let (file, ((node, date, (list, denials)), known, unusable)) = SalvageFile::open(&path)?;
+        users.merge(KnownUsers { list, confirmed: None, denials: denials.into_iter().collect() });
+        named.extend(known.access.map(|version| (node, version)));
         if files.insert(node, file).is_some() {
             return Err(Failure::usage(format!("{} is a second file of {node}; keep the newer one", path.display())));
         }
@@ -117,7 +137,8 @@ fn open_all(directory: &Path) -> Result<(Vec<SalvageFile>, Vec<String>), Failure
         warnings.extend(unusable);
         dates.push((date, node));
     }
-    if let Some((date, node)) = dates.into_iter().min() {
+    let first_collected = dates.into_iter().min();
+    if let Some((date, node)) = first_collected {
         output::remark(format!("{node} was collected first, at {}. No node may have run since", date::show(date.0)));
     }
     let Some(map) = map else {
@@ -132,12 +153,24 @@ fn open_all(directory: &Path) -> Result<(Vec<SalvageFile>, Vec<String>), Failure
             output::list(absent)
         ));
     }
-    Ok((files.into_values().collect(), warnings))
+    // Only a majority of the placement group rules out a later list on the lost disks.
+    let voters = map.access_sources();
+    if 2 * voters.iter().filter(|voter| named.contains_key(voter)).count() > voters.len() {
+        users.confirmed = first_collected.map(|(date, _)| date);
+    }
+    let newest_named = named.into_values().max_by_key(|version| version.rank());
+    Ok(Collected { files: files.into_values().collect(), warnings, users, newest_named })
 }
 
-/// A backup as one more salvage, in a temporary file.
-async fn of_backup(url: &str, key: Option<&Path>, directory: &Path) -> Result<SalvageFile, Failure> {
+/// A backup as one more salvage, in a temporary file. Its users are merged into `users`.
+async fn of_backup(
+    url: &str,
+    key: Option<&Path>,
+    directory: &Path,
+    users: &mut KnownUsers,
+) -> Result<SalvageFile, Failure> {
     let backup = Backup::open(url, key).await?;
+    users.merge(backup.users().await?);
     let mut file = SalvageFile::new(tempfile::tempfile_in(directory).map_err(at(directory))?, directory);
     drachma_backup::fits_memory(backup.origin())?;
     if !backup.has_keys() {

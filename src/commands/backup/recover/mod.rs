@@ -39,6 +39,9 @@ pub(crate) struct RecoverArgs {
     /// The directory for the new cluster's configuration and data, and for the report
     #[arg(long, value_name = "DIR", required = true, value_parser = crate::cli::files::local())]
     into: Option<PathBuf>,
+    /// The new cluster's users, in the format of access.toml [default: the newest access list that survives]
+    #[arg(long, value_name = "FILE", value_parser = crate::cli::files::local())]
+    access: Option<PathBuf>,
     #[command(flatten)]
     merge: MergeArgs,
 }

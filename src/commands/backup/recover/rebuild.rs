@@ -17,12 +17,15 @@ use super::{RecoverArgs, at, begin_directory, begin_file, collect, file, finish,
 use crate::cli::exit::Failure;
 use crate::cli::globals::Globals;
 use crate::cli::{Context, block_on, output, settings, startup, timeout};
-use crate::commands::backup::restore;
+use crate::commands::backup::{restore, users};
 use crate::local::{LocalCluster, LocalOptions};
 
 const CONFIG: &str = "cluster.toml";
 const INPUTS: &str = "inputs";
 const DATA: &str = "data";
+/// The temporary `access.toml` during the restore. The recovered list need not have a user who may restore.
+const RESTORER: &str =
+    "[[user]]\nname = 'owner'\nroles = ['manager', 'operator', 'admin']\nkeys = 'all'\nrescue = true\n";
 
 /// Runs the steps that are not finished, and says how to start the new cluster.
 pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Result<(), Failure> {
@@ -32,6 +35,13 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
             .hint("name the old cluster.toml with --config, or one with other nodes and groups"));
     }
     let (backup, config, data) = (into.join(BACKUP), into.join(CONFIG), into.join(DATA));
+    if let Some(file) = &args.access {
+        users::from_file(file, &shape)?;
+        if data.exists() || config.exists() {
+            return Err(Failure::usage(format!("the cluster in {} already has its users", into.display()))
+                .hint("omit --access, and change them with `drachma access apply`"));
+        }
+    }
     let (inputs, noted) = (inputs(args, &survivors), into.join(INPUTS));
     if backup.exists() {
         let is_marked = survivors.iter().all(|it| storage::refuse_collected(&it.path).is_err());
@@ -55,20 +65,14 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
     // The configuration comes last. With it the cluster exists, even if its directories have been moved to their machines since.
     if !config.exists() {
         if !data.exists() {
-            block_on(fill(&shape, into, globals))?;
+            block_on(fill(&shape, into, args.access.as_deref(), globals))?;
         } else if !unfinished(&config).exists() || unfinished(&data).exists() {
             return Err(Failure::usage(format!("{} is not from this recovery; move it elsewhere", data.display())));
         }
         finish(&config)?;
     }
     if shape.tls_mode() != TlsMode::Off {
-        output::remark(format!(
-            "Unless [tls] has a `dir`, first copy the old certificates and access.toml to {}/tls",
-            data.display()
-        ));
-        output::remark(
-            "If the cluster had an access list, `drachma access export --offline DIR` prints its access.toml",
-        );
+        output::remark(format!("Unless [tls] has a `dir`, first copy the old certificates to {}/tls", data.display()));
     }
     let (config, data, report) = (config.display(), data.display(), into.join(REPORT));
     output::remark(format!(
@@ -106,11 +110,14 @@ fn check_sources(args: &RecoverArgs, survivors: &[Survivor], into: &Path) -> Res
 
 /// Founds the new cluster on this machine, restores the backup into it, and stops it. Meanwhile it has other ports and certificates,
 /// so that no client reaches it.
-async fn fill(shape: &Settings, into: &Path, globals: &Globals) -> Result<(), Failure> {
+async fn fill(shape: &Settings, into: &Path, access: Option<&Path>, globals: &Globals) -> Result<(), Failure> {
     let (location, config, data) = (into.join(BACKUP), into.join(CONFIG), into.join(DATA));
     let (url, draft) = (merge::url(&location)?, begin_directory(&data)?);
     let backup = Backup::open(url, None).await?;
-    let text = shape.for_restore((backup.cluster(), backup.end()), backup.origin(), crate::id::random()?);
+    let mut text = shape.for_restore((backup.cluster(), backup.end()), backup.origin(), crate::id::random()?);
+    if let Some(users) = users::choose(&backup.users().await?, access, shape)? {
+        text = users.add_to(&text);
+    }
     let settings = Settings::parse(&text, &config.display().to_string())?;
     let id = restore_into(&settings, &draft, (url, &backup), globals).await?;
     std::fs::remove_file(draft.join(CONFIG)).map_err(at(&draft))?;
@@ -131,6 +138,10 @@ async fn restore_into(
     globals: &Globals,
 ) -> Result<ClusterId, Failure> {
     let mut cluster = LocalCluster::create(settings.clone(), data.to_owned(), LocalOptions::embedded())?;
+    if settings.tls_mode() != TlsMode::Off {
+        let nodes: Vec<_> = settings.nodes().iter().map(|node| node.id).collect();
+        cluster.tls().complete(&nodes, Some(RESTORER))?;
+    }
     cluster.format_all()?;
     startup::bring_up(&mut cluster, startup::READY).await?;
     let timeout = timeout(globals, settings);

@@ -91,5 +91,6 @@ async fn start(config: &Path, directory: &Path) -> Result<LocalCluster, Failure>
     let mut local = LocalCluster::create(settings, directory.to_owned(), LocalOptions::embedded())?;
     local.enable_http()?;
     local.start_anew(START).await?;
+    drachma::cli::users::complete_owner_token(&local).await?;
     Ok(local)
 }

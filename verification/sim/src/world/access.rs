@@ -1,6 +1,6 @@
 //! The access list in the simulated world: an admin who changes it, nodes that forge or lose it, and what must hold.
 //!
-//! - A node only takes lists that a placement group has logged (hazard D19).
+//! - A node only takes lists that a placement group has logged, or the founders' first one (hazard D19).
 //! - It never has an older list in force than its map names (hazard D20).
 //! - After the healing, every node has the newest list, also of a group that has replaced another (hazard D21).
 
@@ -14,7 +14,7 @@ use drachma_protocol::placement::access::{AccessList, AccessVersion};
 use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::rng::Rng;
 
-use super::{World, placing};
+use super::{World, placing, submitter};
 use crate::checkers::Class;
 use crate::coverage::Kind;
 use crate::draw::pick;
@@ -22,16 +22,26 @@ use crate::draw::pick;
 /// The lists that were logged and stored.
 #[derive(Default)]
 pub(super) struct Lists {
+    /// The list with which the cluster was created. It is in no log.
+    first: Option<Arc<AccessList>>,
     logged: Vec<Arc<AccessList>>,
     /// All that each node has written, in order.
     stored: BTreeMap<NodeId, Vec<Arc<AccessList>>>,
 }
 
+impl Lists {
+    fn first_of(&self, group: GroupId) -> Option<&Arc<AccessList>> {
+        self.first.as_ref().filter(|list| list.version.group == group)
+    }
+}
+
 /// The admin's next call to the open placement group, if it makes one. A forger may act first.
 pub(super) fn turn(world: &mut World<'_>, rng: &mut Rng) -> Option<OperatorCall> {
     let (group, catalog) = placing::catalog(world)?;
-    let after = catalog.access.as_ref().map_or(0, |list| list.version.number);
-    let is_due = if world.healed { after == 0 && !world.maps.lists.logged.is_empty() } else { rng.chance(50) };
+    let newest = catalog.access.as_ref().or(world.maps.lists.first_of(group));
+    let after = newest.map_or(0, |list| list.version.number);
+    let lacks_list = catalog.access.is_none() && !world.maps.lists.logged.is_empty();
+    let is_due = if world.healed { lacks_list } else { rng.chance(50) };
     if !world.healed && rng.chance(20) {
         forge(world, group, rng);
     }
@@ -59,7 +69,7 @@ pub(super) fn on_applied(world: &mut World<'_>, node: usize, list: Arc<AccessLis
 /// A node's keeper has taken a list.
 pub(super) fn store(world: &mut World<'_>, node: usize, list: Arc<AccessList>) {
     let id = world.nodes[node].id;
-    if !world.maps.lists.logged.contains(&list) {
+    if !world.maps.lists.logged.contains(&list) && world.maps.lists.first.as_ref() != Some(&list) {
         world.fail("access", Class::Safety, format!("{id} takes {list:?}, which no placement group has logged"));
     }
     judge_age(world, node, list.version);
@@ -70,7 +80,14 @@ pub(super) fn store(world: &mut World<'_>, node: usize, list: Arc<AccessList>) {
 
 /// Gives a starting node its list. Now and then its disk has lost the last writes, or the whole file.
 pub(super) fn on_start(world: &mut World<'_>, node: usize) {
-    let stored = world.maps.lists.stored.entry(world.nodes[node].id).or_default();
+    let id = world.nodes[node].id;
+    let is_first_start = !world.maps.lists.stored.contains_key(&id);
+    let stored = world.maps.lists.stored.entry(id).or_default();
+    // The other runs stand for clusters that were created without TLS.
+    if is_first_start && submitter::is_active(world.swarm) && world.swarm.shape.nodes().contains(&id) {
+        let first = world.maps.lists.first.get_or_insert_with(|| AccessList::first("first".to_owned()).into());
+        stored.push(first.clone());
+    }
     if !stored.is_empty() && world.maps.rng.chance(20) {
         stored.truncate(world.maps.rng.below(stored.len() as u64) as usize);
     }

@@ -1,0 +1,65 @@
+//! The users in a backup: the newest access list, and all that any node has revoked directly.
+
+use std::collections::BTreeSet;
+
+use drachma_types::placement::access::AccessList;
+use drachma_types::stream::chain::{Flaw, SavedUsers};
+use drachma_types::time::Date;
+
+use crate::{Backup, Error};
+
+/// The most denials that a backup keeps, and the longest valid one in bytes. A node could invent any number of them.
+const DENIALS_LIMIT: usize = 100_000;
+const DENIAL_BYTES: usize = 80;
+
+/// What is known of a cluster's users. It only moves forward, so a lagging source cannot undo a revocation.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct KnownUsers {
+    /// The newest access list.
+    pub list: Option<AccessList>,
+    /// When that was last known to be the cluster's newest.
+    pub confirmed: Option<Date>,
+    /// The tokens and certificates that single nodes have refused.
+    pub denials: BTreeSet<String>,
+}
+
+impl KnownUsers {
+    /// Adds what another source knows.
+    pub fn merge(&mut self, other: KnownUsers) {
+        let rank = |users: &KnownUsers| users.list.as_ref().map(|list| list.version.rank());
+        if rank(&other) >= rank(self) {
+            self.list = other.list;
+            self.confirmed = self.confirmed.max(other.confirmed);
+        }
+        for denial in other.denials {
+            if self.denials.len() < DENIALS_LIMIT && denial.len() <= DENIAL_BYTES && !denial.contains('\n') {
+                self.denials.insert(denial);
+            }
+        }
+    }
+
+    /// Whether an object must store these users, if the backup has the `stored` ones.
+    pub(crate) fn differ_from(&self, stored: &KnownUsers) -> bool {
+        self.list.is_some() && (self.list != stored.list || self.denials != stored.denials)
+    }
+
+    pub(crate) fn to_saved(&self) -> Option<SavedUsers> {
+        let denials = self.denials.iter().flat_map(|denial| [denial.as_str(), "\n"]).collect();
+        Some(SavedUsers { list: self.list.clone()?, denials })
+    }
+}
+
+impl Backup {
+    /// The newest users that it has.
+    ///
+    /// # Errors
+    /// If their object is missing or damaged.
+    pub async fn users(&self) -> Result<KnownUsers, Error> {
+        let Some(place) = self.last.users_at else { return Ok(KnownUsers::default()) };
+        let (link, ..) =
+            self.link(place.object).await?.ok_or_else(|| Error::Missing(self.store.place(place.object)))?;
+        let saved = link.users.ok_or_else(|| self.store.flawed(place.object, Flaw::Invalid("it lacks the users")))?;
+        let denials = saved.denials.lines().take(DENIALS_LIMIT).map(str::to_owned).collect();
+        Ok(KnownUsers { list: Some(saved.list), confirmed: place.confirmed, denials })
+    }
+}

@@ -1,0 +1,117 @@
+//! The users in backups: no restore or recovery revives a revoked token or certificate.
+
+use std::fs;
+
+use drachma_client::Status;
+use drachma_tls::files;
+
+use super::access::status;
+use super::{N1, one_node};
+use crate::support::{Rig, configuration, content, text, transfer, until};
+
+/// A cluster that has made a payment, and three tokens of one user.
+fn cluster(name: &str) -> (Rig, [String; 3]) {
+    let rig = Rig::with_http(name, &configuration(1, &[&[1], &[1]]));
+    let tokens = rig.tokens(["shop --role poster", "shop", "shop"]);
+    let paid = rig.block_on(rig.client_as("owner").transfer(transfer(7, 1, 1001, 1), None));
+    assert_eq!(paid.status, Status::Committed);
+    (rig, tokens)
+}
+
+/// Revokes the second token in the list, and the third directly.
+fn revoke(rig: &Rig, [_, listed, direct]: &[String; 3]) {
+    rig.says(0, &format!("access token revoke {direct} --direct"));
+    rig.says(0, &format!("access token revoke {listed}"));
+}
+
+/// Prepares a cluster with TLS. Returns the command's remarks, and the new configuration if there is one.
+fn prepare(rig: &Rig, options: &str) -> (String, Option<String>) {
+    rig.scratch.file("shape.toml", &one_node());
+    let line = format!("--config shape.toml backup restore {options} --prepare new.toml");
+    let output = rig.scratch.run(&line.split(' ').collect::<Vec<_>>());
+    let written = fs::read_to_string(rig.scratch.path("new.toml")).ok();
+    assert_eq!(output.status.success(), fs::remove_file(rig.scratch.path("new.toml")).is_ok(), "{output:?}");
+    (text(&output.stderr), written)
+}
+
+fn statuses(rig: &Rig, tokens: &[String; 3]) -> [u16; 3] {
+    tokens.each_ref().map(|token| status(rig, N1, token))
+}
+
+#[test]
+fn a_restore_to_an_earlier_moment_has_the_newest_users_of_a_continuous_backup() {
+    let (old, tokens) = cluster("users-followed");
+    old.add_users(&["copier --role backup", "viewer --role reader --keys all"]);
+    let backup = format!("{} --key {}", old.scratch.path("saved"), old.scratch.file("key", &"7".repeat(64)));
+    let as_user = |user| format!("backup {backup} --identity {}", old.identity(user).display());
+    old.expect(1, &as_user("viewer"), "needs the role backup");
+    old.says(0, &as_user("copier"));
+    let outdated = prepare(&old, &backup).1.unwrap();
+
+    let objects = || content(&old.scratch.0.join("saved"));
+    let verified = || old.says(0, &format!("backup verify {backup}"));
+    let before = verified().lines().last().unwrap().to_owned();
+    let mut follower = old.spawn(&format!("{} --follow --timeout 30s", as_user("copier")));
+    until("the backup is running", || !verified().contains(&before));
+    revoke(&old, &tokens);
+    until("it has the new list, although no payment followed", || verified().contains("access list g0/7"));
+    follower.kill().and_then(|()| follower.wait()).unwrap();
+    assert!(objects().keys().all(|file| !String::from_utf8_lossy(&fs::read(file).unwrap()).contains("copier")));
+
+    let (said, prepared) = prepare(&old, &format!("{backup} --before 7"));
+    assert!(["g0/7, as of 20", " ago)", "1 direct revocation"].iter().all(|part| said.contains(part)), "{said}");
+    let new = Rig::with_http("users-restored", &prepared.unwrap());
+    assert_eq!(statuses(&new, &tokens), [200, 401, 401], "from its first start");
+    new.says(0, &format!("backup restore {backup}"));
+    assert_eq!(statuses(&new, &tokens), [200, 401, 401]);
+
+    let early = Rig::with_http("users-outdated", &outdated);
+    early.scratch.file("prepared.toml", &outdated);
+    let line =
+        format!("--config prepared.toml --endpoints {} backup restore {backup} --timeout 30s", early.address(N1));
+    early.scratch.refused(&line.split(' ').collect::<Vec<_>>(), 2, &["have changed since --prepare"]);
+}
+
+#[test]
+fn a_file_overrides_the_list_and_is_required_for_a_backup_without_one() {
+    let plain = Rig::start("users-none", &configuration(1, &[&[1], &[1]]));
+    plain.says(0, "backup saved");
+    plain.expect(0, "backup verify saved", "no access list");
+    let (said, prepared) = prepare(&plain, "saved");
+    assert!(prepared.is_none() && said.contains("--access FILE"), "{said}");
+
+    let (secure, _) = cluster("users-overridden");
+    secure.says(0, "backup saved");
+    for rig in [plain, secure] {
+        let with_role = |role: &str| {
+            let users = format!("[[user]]\nname = 'chosen'\nroles = ['{role}']\n");
+            files::write(&rig.scratch.0.join("users.toml"), &users).unwrap();
+            prepare(&rig, "saved --access users.toml")
+        };
+        assert!(with_role("reader").0.contains("needs a user with the role admin"));
+        let prepared = with_role("admin").1.unwrap();
+        assert!(prepared.contains("chosen") && !prepared.contains("shop"), "{prepared}");
+    }
+}
+
+#[test]
+fn a_recovery_takes_the_newest_users_that_survive_and_never_an_outdated_list() {
+    let (mut rig, tokens) = cluster("users-recovered");
+    rig.says(0, "backup earlier");
+    revoke(&rig, &tokens);
+    // The recovery must not depend on the rights of any listed user.
+    rig.edit_access(|list| list.replace("\"manager\", ", ""));
+    rig.cluster.stop_all().unwrap();
+    rig.expect(0, "backup recover --data data/n1 --backup earlier --into new --yes", "access list g0/6, as of 20");
+    let exported = rig.says(0, "access export --offline new/data/n1");
+    let is_listed = |token: String| exported.contains(&token.parse::<drachma_tls::Token>().unwrap().digest().id());
+    assert_eq!(tokens.map(is_listed), [true, false, false]);
+    assert!(!exported.contains("rescue") && !exported.contains("manager"), "{exported}");
+
+    for name in ["access", "twins/access"] {
+        fs::remove_file(rig.scratch.0.join("data/n1").join(name)).unwrap();
+    }
+    let again = "backup recover --data data/n1 --backup earlier --into again --yes";
+    rig.expect(2, again, "access list g0/6 is lost");
+    rig.expect(0, &format!("{again} --access data/tls/access.last"), "gets the users of");
+}
