@@ -1263,8 +1263,8 @@ type Whoami struct {
 	Names []string `json:"names,omitzero"`
 	// Whether this server refuses all changes, as `drachma console` does.
 	ReadOnly bool `json:"read_only"`
-	// `reader`, `poster`, `importer`, `forcer`, `manager`, `operator`, `backup` or `admin`, without those that another one
-	// includes.
+	// `reader`, `poster`, `importer`, `forcer`, `manager`, `operator`, `backup` or `admin`, without those that another
+	// one includes.
 	Roles []string `json:"roles"`
 	// Missing in a cluster without users.
 	User string `json:"user,omitzero"`

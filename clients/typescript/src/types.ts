@@ -1245,8 +1245,8 @@ export interface Whoami {
   /** Whether this server refuses all changes, as `drachma console` does. */
   read_only: boolean;
   /**
-   * `reader`, `poster`, `importer`, `forcer`, `manager`, `operator`, `backup` or `admin`, without those that another one
-   * includes.
+   * `reader`, `poster`, `importer`, `forcer`, `manager`, `operator`, `backup` or `admin`, without those that another
+   * one includes.
    */
   roles: string[];
   /** Missing in a cluster without users. */
