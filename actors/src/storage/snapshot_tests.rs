@@ -122,7 +122,7 @@ fn a_snapshot_takes_the_place_of_the_log_before_it() {
     assert!(before >= 4 && after <= 3, "{before} before, {after} after");
     assert!(!directory.segment(1).exists(), "unnecessary segments are deleted");
     let state = log.handle.snapshots()[0].1;
-    let size = fs::metadata(directory.snapshot(600)).unwrap().len();
+    let size = SnapshotWriter::COPIES * fs::metadata(directory.snapshot(600)).unwrap().len();
     assert_eq!((state.slot, state.bytes, state.written, state.writing), (Slot(600), size, 2, false));
     assert!(!state.took.is_zero());
     assert_eq!(log.fetch(G1, 600, 700, usize::MAX).len(), 100);
@@ -245,6 +245,7 @@ fn a_damaged_or_missing_snapshot_is_refused_with_file_and_offset() {
     log.fill(G1, 0, 20);
     log.snapshot(G1, &mut ledger(20_000, 20));
     log.handle.close();
+    fs::remove_file(Layout::new(&directory.0).snapshot_side(G1, Slot(20), Side::Twin)).unwrap();
     let path = directory.snapshot(20);
     let good = fs::read(&path).unwrap();
     for at in [0, 9, 20, 50, HEADER + 3, HEADER + 40, good.len() as u64 / 2, good.len() as u64 - 1] {
@@ -274,7 +275,7 @@ fn a_damaged_or_missing_snapshot_is_refused_with_file_and_offset() {
 }
 
 /// A state after one entry, whose snapshot has several chunks. Each log time gives other bytes.
-fn raised(time: u64) -> Ledger {
+fn begun(time: u64) -> Ledger {
     let members = Some(vec![Member { replica: ReplicaId(1), node: NodeId(1), incarnation: Incarnation(2) }]);
     let content = Content::LeaderStart(LeaderStart { ballot: ballot(1), members, capacity: Default::default() });
     let mut ledger = Ledger::new(3, &genesis(TWINNED_ACCOUNTS));
@@ -286,10 +287,10 @@ fn raised(time: u64) -> Ledger {
 const TWINNED_ACCOUNTS: u64 = 100;
 
 impl Directory {
-    /// Writes the snapshot of [`raised`], and returns its paths and its bytes.
+    /// Writes the snapshot of [`begun`], and returns its paths and its bytes.
     fn write_twins(&self, time: u64) -> ([PathBuf; 2], Vec<u8>) {
         let layout = Layout::new(&self.0);
-        let size = file::write(&mut SnapshotFiles::new(layout.clone()), CLUSTER, G1, raised(time).snapshot()).unwrap();
+        let size = file::write(&mut SnapshotFiles::new(layout.clone()), CLUSTER, G1, begun(time).snapshot()).unwrap();
         let paths = Side::BOTH.map(|side| layout.snapshot_side(G1, Slot(1), side));
         let [first, twin] = paths.each_ref().map(|path| fs::read(path).unwrap());
         assert!(first == twin && size == Some(2 * first.len() as u64));
@@ -368,7 +369,7 @@ fn a_running_node_reports_a_damaged_twin_and_deletes_both_files() {
     let directory = Directory::formatted();
     let mut log = Log::start(directory.open().unwrap());
     log.fill(G1, 0, 3);
-    log.snapshot(G1, &mut raised(7));
+    log.snapshot(G1, &mut begun(7));
     let is_reported = |log: &Log| loop {
         if let LogEvent::SnapshotDamaged(group, slot) = log.event() {
             return (group, slot) == (G1, Slot(1));
@@ -382,7 +383,7 @@ fn a_running_node_reports_a_damaged_twin_and_deletes_both_files() {
     assert_eq!(directory.read_twins().0, Some(7));
     log.handle.compare_snapshot(G1, Slot(1));
     assert!(is_reported(&log));
-    log.snapshot(G1, &mut raised(7));
+    log.snapshot(G1, &mut begun(7));
     assert_eq!(directory.read_twins(), (Some(7), Verdict::default()));
     log.snapshot(G1, &mut ledger(10, 2));
     assert_eq!(
@@ -396,9 +397,9 @@ fn damage_of_a_snapshot_is_not_reported_for_its_replacement() {
     let directory = Directory::formatted();
     let mut log = Log::start(directory.open().unwrap());
     log.fill(G1, 0, 3);
-    log.snapshot(G1, &mut raised(7));
+    log.snapshot(G1, &mut begun(7));
     let before = Instant::now();
-    log.snapshot(G1, &mut raised(7));
+    log.snapshot(G1, &mut begun(7));
     log.handle.snapshots.report(G1, Slot(1), before);
     log.handle.snapshots.report(G1, Slot(2), Instant::now());
     let first = loop {

@@ -263,7 +263,7 @@ fn every_definition_is_the_codes() {
     records!(definitions, checked: KeysQuestion, ShardKeys, Change, ChangeFilter, Posting, Decided, Switch);
     records!(definitions, checked: RecordsQuestion, RecordFilter, RecordsPage, ListedRecord);
     choices!(definitions, checked, named, ALL: PostingKind, RaiseResult, Unfenced);
-    for pair in ["AmountRange", "DerivedLimit", "Moment", "Ancestor", "Creation", "KeyChange"] {
+    for pair in ["AmountRange", "Moment", "Ancestor", "Creation", "KeyChange"] {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());
     }
@@ -377,7 +377,7 @@ fn every_kind_of_frame_stands_in_the_table_with_its_limit() {
     let rows = rows(&page, "| 20.. | body |\n");
     let limit = |kind| match kind {
         Kind::Hello | Kind::Welcome | Kind::Goodbye => "4 KiB",
-        Kind::Request | Kind::Response | Kind::Tunnel => "4 MiB",
+        Kind::Request | Kind::Response | Kind::Tunnel | Kind::Bootstrap => "4 MiB",
         Kind::Paxos | Kind::Txn | Kind::Cluster | Kind::Report => "4 MiB + 64 KiB",
         Kind::Digest | Kind::Announcement | Kind::News | Kind::AccessWanted | Kind::AccessList => "4 MiB + 64 KiB",
     };

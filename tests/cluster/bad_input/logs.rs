@@ -18,7 +18,7 @@ fn stopped(name: &str) -> Rig {
     assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
     // With the next entries, the log records that these are chosen.
     assert_eq!(rig.block_on(rig.client.transfer(transfer(41, 41, 1021, 1), Some(PATIENCE))).status, Status::Committed);
-    until("the node has the files of level 2", || rig.cluster.data().join("n1/summary").exists());
+    until("the node has a summary", || rig.cluster.data().join("n1/summary").exists());
     rig.cluster.stop_all().unwrap();
     rig
 }

@@ -1,4 +1,4 @@
-//! The limits of a group's memory, and what operators learn about a node's.
+//! What operators learn about the memory of a node and its groups.
 
 use serde::{Deserialize, Serialize};
 

@@ -39,7 +39,6 @@ fn mixed() -> Vec<Command> {
         // A repeat, a conflict, a rejection, and one without a name.
         at_once(&[payments(0..1).remove(0), other, poor, of(2, &[put(&key_of(G1, 0), "value")])]),
         command(&payment(901, &[], &[pay(3, 4, 1)])),
-        // Malformed at level 1.
         at_once(&[payment(902, &[], &[pay(3, 4, 1)]), payment(903, &[held], &[pay(3, 4, 1)])]),
         with_body(at_once(&payments(60..66)), |body| body[..body.len() - 1].to_vec()),
         with_body(at_once(&payments(66..72)), |body| [body, &[0]].concat()),

@@ -5,7 +5,7 @@ use super::bundles::{bundle, end, id, refusals};
 use super::keys::{Over, done, of, pair, pay};
 use super::lists::{ALL, listed};
 use super::moving::{Moving, S0, reloaded};
-use super::names::{name, send, user};
+use super::names::{send, user};
 use super::phases::{pend, post, void};
 use super::*;
 use crate::ids::ShardId;
