@@ -48,4 +48,5 @@ mod tasks;
 mod testing;
 mod transport;
 mod view;
+pub mod waiting;
 pub mod web;

@@ -463,7 +463,7 @@ fn sink(registry: MailboxRegistry) -> Sink {
 }
 
 // Binds the address for metrics or HTTP. The returned function starts listening, so that callers do not wait for the recovery.
-fn bind(
+pub(crate) fn bind(
     what: &'static str,
     address: &str,
     backlog: u32,

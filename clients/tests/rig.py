@@ -102,8 +102,8 @@ class Cluster:
         access.write_text(re.sub('max_amount = ".*"', 'max_amount = "unlimited"', access.read_text()))
         self.tokens["owner"] = self.command("access", "token", "create", "owner").strip()
         for node in NODES:
-            self.command("node", "--id", f"n{node + 1}", "--format")
             self.nodes.append(self._spawn(node))
+        self.command("cluster", "init")
         assert self.request("PUT", "/ledgers/EUR", {"number": 978, "scale": 2})[0] in (200, 201)
 
     def _spawn(self, node: int) -> subprocess.Popen[bytes]:

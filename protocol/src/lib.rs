@@ -11,12 +11,14 @@
 //! | tables | [`collections`] |
 //! | storage | [`lsm`]: rows that never change; [`wal`]: the write-ahead log; [`twin`]: small files that are stored twice |
 //! | replicated state machine; policies | [`ledger`]; [`balancer`]: when to move shards and leaders, and to replace nodes |
+//! | new clusters | [`bootstrap`]: `cluster init`, and nodes without data |
 //! | interface of the roles | [`role`] |
 //! | roles | [`paxos`] replicates the log within a group, [`txn`] commits transactions across groups, and moves shards, [`placer`] executes placement events |
 //! | damaged disks | [`scrub`]: reads all files in the background, and verifies their checksums |
 //! | disasters | [`recover`]: merges the surviving replicas into a backup |
 
 pub mod balancer;
+pub mod bootstrap;
 pub mod collections;
 #[cfg(test)]
 mod golden;

@@ -67,10 +67,9 @@ fn message(error: &Error) -> String {
     let advice = match error {
         Error::NoGroupLeft => return "--without leaves no group for the shards".to_owned(),
         Error::DiskNeeded { .. } => ". First bring back the other replicas; `drachma status` shows them",
-        Error::DiskNotAdmitted { node, end: ReplaceDiskEnd::Down, .. } => &format!(
-            ". On its machine, run `drachma node --id {node} --format --join`, which creates an empty directory, and \
-             `drachma node --id {node}`; then try again"
-        ),
+        Error::DiskNotAdmitted { node, end: ReplaceDiskEnd::Down, .. } => {
+            &format!(". On its machine, start `drachma node --id {node}` with an empty directory; then try again")
+        }
         Error::DiskNotAdmitted { end: ReplaceDiskEnd::NoQuorum, .. } => "; `drachma status` shows them",
         Error::DiskNotAdmitted { end: ReplaceDiskEnd::Busy, .. } => {
             "; try again when `drachma group member list` shows no change"

@@ -11,13 +11,14 @@ use drachma_protocol::placement::cluster::ClusterMap;
 use super::context::unexpected;
 use super::exit::Failure;
 
-pub(crate) const PLACE: &str = "the running cluster";
+const PLACE: &str = "the running cluster";
 
 /// What a running cluster says about itself.
 pub(crate) struct Survey {
     /// The merged maps of the nodes that have responded.
     pub(crate) map: ClusterMap,
     pub(crate) founding: Founding,
+    pub(crate) responded: Vec<NodeId>,
     /// The lowest of these nodes. Two nodes that join at once both ask it, so only one gets an id (hazard G43).
     pub(crate) first: NodeId,
 }
@@ -35,10 +36,13 @@ impl Survey {
                 Err(failure) => last = failure.message,
             }
         }
-        let ((map, _), first) = (ClusterMap::gather(&maps), maps.first().map(|(node, _)| *node));
-        let first = first.ok_or_else(|| Failure::unavailable(format!("no node has sent its cluster map: {last}")))?;
+        let (map, _) = ClusterMap::gather(&maps);
+        let responded: Vec<NodeId> = maps.iter().map(|(node, _)| *node).collect();
+        let first = *responded
+            .first()
+            .ok_or_else(|| Failure::unavailable(format!("no node has sent its cluster map: {last}")))?;
         match ask(client, first, OperatorCall::Founding(NoArguments {}), timeout).await? {
-            OperatorAnswer::Founding(founding) => Ok(Survey { map, founding, first }),
+            OperatorAnswer::Founding(founding) => Ok(Survey { map, founding, responded, first }),
             other => Err(unexpected(&other)),
         }
     }

@@ -13,6 +13,7 @@ use drachma_client::Client;
 use drachma_client::books::Books;
 use drachma_config::address::split;
 use drachma_config::{Settings, TlsMode};
+use drachma_protocol::bootstrap::Refusal;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::LedgerDefinition;
 
@@ -23,6 +24,7 @@ use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::startup::{READY, bring_up};
 use crate::cli::{block_on, data_dir, settings, users};
+use crate::local::bootstrap::{Record, explain};
 use crate::local::{DirectoryLock, LocalCluster, LocalOptions, Variant, data, http_port, ports};
 
 /// `drachma up`.
@@ -89,6 +91,10 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
         && let Err(why) = cluster.enable_http()
     {
         output::remark(format!("warning: the HTTP API and the console are off: {why}"));
+    }
+    if !matches!(old, OldData::Kept) {
+        // Only now, because the first users include the token that HTTP needs.
+        cluster.initialize()?;
     }
     block_on(async {
         let mut stop = StopSignals::new()?;
@@ -197,11 +203,17 @@ fn ports_are_free(settings: &Settings, with_http: bool) -> Result<(), Failure> {
     ))
 }
 
-/// Ensures that every directory is formatted, and reports what was found.
+/// Checks the directories, and empties them for --fresh. Unless their data is kept, a cluster must be created next.
 fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure> {
     let found = data::inspect(cluster.settings(), cluster.data())?;
+    if !args.fresh && cluster.is_half_created() {
+        return Ok(OldData::None);
+    }
     if found.filled.is_empty() {
-        cluster.format_all()?;
+        if !args.fresh {
+            refuse_recorded(cluster)?;
+        }
+        cluster.erase()?;
         return Ok(OldData::None);
     }
     if args.fresh {
@@ -212,7 +224,7 @@ fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure
                 cluster.data().display()
             ))?;
         }
-        cluster.format_all()?;
+        cluster.erase()?;
         return Ok(OldData::Deleted);
     }
     for node in &found.filled {
@@ -229,10 +241,24 @@ fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure
     Ok(OldData::Kept)
 }
 
+/// Volumes that are not mounted must not lead to a new, empty ledger.
+fn refuse_recorded(cluster: &LocalCluster) -> Result<(), Failure> {
+    let settings = cluster.settings();
+    let mut recorded = settings.known_id().map(|id| (id, settings.origin().into()));
+    for record in [cluster.record(), Record::beside(settings.origin())] {
+        recorded = recorded.or(record.read(settings)?.map(|id| (id, record.0)));
+    }
+    let Some((id, file)) = recorded else { return Ok(()) };
+    Err(Failure::usage(explain(&Refusal::Recorded(id), settings, &file)).hint(format!(
+        "mount the nodes' volumes in {}. Only for a new, empty ledger, use `drachma up --fresh`",
+        cluster.data().display()
+    )))
+}
+
 /// A node that has lost its disk must not vote as if it had promised nothing (hazard S25).
 fn partly(root: &Path, found: &data::Inventory) -> Failure {
     Failure::usage(format!(
-        "{}: found data of {}, but none of {}; a disk was lost, or formatting was interrupted",
+        "{}: found data of {}, but none of {}; a disk was lost, or is not mounted",
         root.display(),
         output::list(&found.filled),
         output::list(&found.empty)

@@ -4,7 +4,7 @@ use std::fs::{File, TryLockError};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use drachma_actors::storage::{self, Identity, private};
+use drachma_actors::storage::{self, Identity, Vacant, private};
 use drachma_config::Settings;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::cluster::ClusterMap;
@@ -91,16 +91,12 @@ pub fn is_local(settings: &Settings, data: &Path, node: NodeId) -> bool {
     }
 }
 
-/// Whether a directory is missing or empty.
+/// Whether a directory is missing or empty, or its creation is unfinished.
 ///
 /// # Errors
 /// If it cannot be read.
 pub fn is_empty(directory: &Path) -> Result<bool, LocalError> {
-    match storage::is_empty(directory) {
-        Ok(is_empty) => Ok(is_empty),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(true),
-        Err(error) => Err(LocalError::io(format!("cannot read {}", directory.display()), error)),
-    }
+    storage::is_vacant(directory).map_err(LocalError::data)
 }
 
 /// Formats the directory of one node, which must be missing or empty. It gets the newest map that the settings and the other
@@ -130,15 +126,18 @@ pub fn newest_map(settings: &Settings, data: &Path) -> ClusterMap {
 /// # Errors
 /// As [`format()`].
 pub fn format_with(settings: &Settings, map: &ClusterMap, data: &Path, node: NodeId) -> Result<(), LocalError> {
-    let directory = directory(data, node);
-    if !is_empty(&directory)? {
-        let advice = "an existing data directory is never formatted again; delete it if you are sure";
-        return Err(LocalError::Data(format!("{} is not empty: {advice}", directory.display())));
-    }
+    lock_vacant(data, node)?.format(&identity(settings, node), map, None, None).map_err(LocalError::data)
+}
+
+/// Locks the directory of a node that has no data, and creates it if necessary.
+pub(crate) fn lock_vacant(data: &Path, node: NodeId) -> Result<Vacant, LocalError> {
     private::make_directory(data).map_err(|error| LocalError::io(format!("cannot use {}", data.display()), error))?;
-    let identity = Identity { cluster: settings.cluster_id(), node, founding: settings.founding() };
-    let formatted = storage::format(&directory, &identity, map);
-    formatted.map(drop).map_err(|error| LocalError::Data(error.to_string()))
+    Vacant::lock(&directory(data, node)).map_err(LocalError::data)
+}
+
+/// The identity of a node's directory in the cluster of these settings.
+pub(crate) fn identity(settings: &Settings, node: NodeId) -> Identity {
+    Identity { cluster: settings.cluster_id(), node, founding: settings.founding() }
 }
 
 /// Deletes the directory of one node with everything in it. If a disk is mounted there, only its files are deleted.
@@ -250,6 +249,9 @@ fn joined_by(settings: &Settings, found: Vec<(Option<Found>, PathBuf)>) -> Resul
 }
 
 fn read(directory: &Path) -> Result<Option<Found>, LocalError> {
+    if is_empty(directory)? {
+        return Ok(None);
+    }
     let with_map = |it: Identity| storage::cluster_map(directory, it.cluster, it.node).map(|map| (it, map));
     let found = storage::identity(directory).and_then(|identity| identity.map(with_map).transpose());
     found.map_err(|error| LocalError::Data(error.to_string()))
@@ -288,7 +290,7 @@ mod tests {
         let data = scratch.path().join("data");
         std::fs::create_dir_all(directory(&data, NodeId(1)).join("something")).unwrap();
         let error = format(&Settings::sample(), &data, NodeId(1)).unwrap_err();
-        assert!(error.to_string().contains("is not empty"), "{error}");
+        assert!(error.to_string().contains("not empty"), "{error}");
     }
 
     #[test]
@@ -303,7 +305,7 @@ mod tests {
         let edited = |from: &str, to: &str| Settings::parse(&SAMPLE.replace(from, to), "edited.toml").unwrap();
         assert_eq!(joined(&edited("", ""), &data, NodeId(1)).unwrap().warnings(), [""; 0]);
         let changed = edited("shards = 64", "shards = 128");
-        assert_ne!(changed.cluster_id(), Settings::sample().cluster_id());
+        assert_ne!(changed.shape(), Settings::sample().shape());
         let joined_again = joined(&changed, &data, NodeId(1)).unwrap();
         assert_eq!(joined_again.cluster_id(), ClusterId(7));
         assert_eq!(joined_again.shard_map(), settings.shard_map());

@@ -60,7 +60,7 @@ impl LocalCluster {
                 state::save_http(&self.data, &self.http)?;
             }
             let address = self.address_for(node)?;
-            let words = ["--join", &seeds, "--address", &address]
+            let words = ["--endpoints", &seeds, "--address", &address]
                 .into_iter()
                 .chain(zone.into_iter().flat_map(|zone| ["--zone", zone]));
             self.start_with(node, &words.map(str::to_owned).collect::<Vec<_>>())?;

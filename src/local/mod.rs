@@ -4,6 +4,7 @@
 //! **Detached** nodes continue, and state files in the data directory record them, so that `node stop`, `node start` and `down`
 //! find them. A process id is trusted only while the process has the arguments of that node.
 
+pub(crate) mod bootstrap;
 pub mod data;
 mod http;
 mod join;
@@ -26,7 +27,7 @@ use std::time::{Duration, Instant};
 use drachma_actors::storage::private;
 use drachma_client::Client;
 use drachma_config::Settings;
-use drachma_protocol::ids::{ClusterId, NodeId};
+use drachma_protocol::ids::NodeId;
 use rustix::process::Signal;
 
 use ports::Ports;
@@ -94,6 +95,10 @@ pub enum LocalError {
 }
 
 impl LocalError {
+    fn data(error: impl std::fmt::Display) -> LocalError {
+        LocalError::Data(error.to_string())
+    }
+
     fn io(what: String, error: std::io::Error) -> LocalError {
         LocalError::Io { what, error }
     }
@@ -286,30 +291,31 @@ impl LocalCluster {
         self.settings.endpoints()
     }
 
-    /// Founds a new cluster: deletes and formats the directories of all nodes, none of which may be running.
+    /// Deletes the data of all nodes, none of which may be running, and [creates](Self::initialize) a new cluster.
     ///
     /// # Errors
     /// If one is running, or a file operation fails.
     pub fn format_all(&mut self) -> Result<(), LocalError> {
+        self.erase()?;
+        self.initialize()
+    }
+
+    /// Deletes the data of all nodes, and last the record of their cluster.
+    pub(crate) fn erase(&mut self) -> Result<(), LocalError> {
         if let Some(node) = self.running().first() {
             return Err(LocalError::State(format!("{node} is running: stop it before formatting")));
         }
-        // A new id, so that clients and nodes of an earlier cluster in these directories are refused.
-        let id =
-            crate::id::random().map_err(|error| LocalError::io("cannot draw the cluster's id".to_owned(), error))?;
-        self.settings = self.settings.clone().founded_again(ClusterId(id));
-        (self.noted, self.client) = (false, None);
+        self.settings = self.settings.clone().with_map(self.settings.first_map().clone());
         for node in data::inspect(&self.settings, &self.data)?.filled {
             data::wipe(&self.data, node)?;
         }
-        for node in data::named(&self.data, data::JOINED) {
-            let mark = data::joined_mark(&self.data, node);
-            std::fs::remove_file(&mark)
-                .map_err(|error| LocalError::io(format!("cannot delete {}", mark.display()), error))?;
-        }
         for node in self.settings.nodes() {
             data::wipe(&self.data, node.id)?;
-            data::format(&self.settings, &self.data, node.id)?;
+        }
+        let marks = data::named(&self.data, data::JOINED).into_iter().map(|node| data::joined_mark(&self.data, node));
+        for file in marks.chain([self.record().0]).filter(|file| file.exists()) {
+            std::fs::remove_file(&file)
+                .map_err(|error| LocalError::io(format!("cannot delete {}", file.display()), error))?;
         }
         Ok(())
     }

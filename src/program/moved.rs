@@ -81,8 +81,24 @@ pub fn check(words: &[impl AsRef<str>]) -> Result<(), Failure> {
     match MOVED.iter().find(|(former, _)| is_typed(former)) {
         Some((former, present)) => Err(Failure::usage(format!("`{former}` is now `{}`", present.join("` or `")))),
         None if typed.first() == Some(&"transfer") => check_transfer(words),
+        None if typed.first() == Some(&"node") => check_node(words),
         None => Ok(()),
     }
+}
+
+fn check_node(words: &[impl AsRef<str>]) -> Result<(), Failure> {
+    let has = |option: &str| words.iter().any(|word| word.as_ref().split('=').next() == Some(option));
+    if has("--format") {
+        return Err(Failure::usage("`node` has no --format: start the node without it").hint(
+            "for a new cluster, then run `drachma cluster init` once; after the loss of a disk, run `drachma group member \
+             replace-disk NODE`",
+        ));
+    }
+    if has("--join") {
+        return Err(Failure::usage("`node` has no --join: a node without data joins its cluster by itself")
+            .hint("leave it out; if it named running nodes, name them with --endpoints"));
+    }
+    Ok(())
 }
 
 fn check_transfer(words: &[impl AsRef<str>]) -> Result<(), Failure> {

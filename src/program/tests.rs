@@ -54,7 +54,7 @@ fn the_documented_words_are_understood() {
         "node list",
         "node drain n3 n4 --to n10,n11",
         "node remove n3",
-        "node --id n1 --format --data d",
+        "node --id n1 --data d",
         "node --id n1 --die-with-parent 7",
         "run a.csv b.csv --embedded --isolate-sets --clients 64 --deadline none --run-id x --expect f --step",
         "status --actors --output json",

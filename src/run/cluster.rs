@@ -144,7 +144,7 @@ impl Cluster {
         let mut found = data::inspect(&self.settings, local.data())?;
         found.empty.retain(|node| data::is_local(&self.settings, local.data(), *node));
         match (found.empty.as_slice(), found.filled.is_empty()) {
-            (_, true) => local.format_all()?,
+            (_, true) => local.initialize()?,
             ([], false) => local.join()?,
             ([node, ..], false) => {
                 let directory = local.data().display();

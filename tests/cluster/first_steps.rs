@@ -103,28 +103,25 @@ fn the_example_in_the_help_works_beside_another_cluster() {
 
 #[test]
 fn a_node_without_data_lists_the_commands_that_start_it() {
-    for (file, line) in [("cluster.toml", "node"), ("other.toml", "node --id n1 --config other.toml --data disk")] {
-        let scratch = Scratch::new("by-hand");
-        let (_ports, port) = row_of_ports(9);
-        let sample = include_str!("../../cluster.toml");
-        scratch.file(file, &sample.replace("base_port = 7101", &format!("base_port = {port}")));
-        let advice = scratch.refused(&line.split(' ').collect::<Vec<_>>(), 2, &["`drachma up"]);
-        assert_eq!(scratch.content().len(), 1, "a node formats nothing unless it is told to");
+    let scratch = Scratch::new("by-hand");
+    let (_ports, port) = row_of_ports(2);
+    let node = format!("[[node]]\nid = \"n1\"\naddress = \"127.0.0.1:{port}\"\n");
+    scratch.file("cluster.toml", &(node + "[[group]]\nid = \"g1\"\nnodes = [\"n1\"]\n[tls]\n"));
+    scratch.refused(&["node", "--id", "n1"], 2, &["`drachma access cert create`"]);
+    let advice = scratch.refused(&["node"], 2, &["`drachma up"]);
+    assert_eq!(scratch.content().len(), 1, "a node formats nothing unless it is told to");
 
-        let steps = advice.lines().filter_map(|line| line.strip_prefix("  drachma "));
-        let mut steps: Vec<Vec<&str>> = steps.map(|step| step.split(' ').collect()).collect();
-        let start = steps.pop().expect(&advice);
-        for step in steps {
-            let output = scratch.run(&step);
-            assert!(output.status.success(), "{step:?}: {output:?}");
-        }
-        let mut node = command(&scratch.0, &start).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut ready = String::new();
-        BufReader::new(node.stdout.take().unwrap()).read_line(&mut ready).unwrap();
-        node.kill().unwrap();
-        let log = text(&node.wait_with_output().unwrap().stderr);
-        assert_eq!(ready, format!("ready n1 127.0.0.1:{port}\n"), "{log}");
-    }
+    let steps = advice.lines().filter_map(|line| line.strip_prefix("  drachma "));
+    let steps: Vec<Vec<&str>> = steps.map(|step| step.split(' ').collect()).collect();
+    let [certificates, start, init] = steps.as_slice() else { panic!("{advice}") };
+    assert!(scratch.run(certificates).status.success());
+    let node = command(&scratch.0, start).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut node = crate::support::Running(node);
+    let output = scratch.run(init);
+    assert!(output.status.success(), "{output:?}");
+    let mut ready = String::new();
+    BufReader::new(node.0.stdout.take().unwrap()).read_line(&mut ready).unwrap();
+    assert_eq!(ready, format!("ready n1 127.0.0.1:{port}\n"));
 }
 
 #[test]

@@ -44,12 +44,9 @@ fn a_new_node_at_the_address_of_a_dead_one_is_told_a_way_that_works() {
     let (mut rig, machine) = (three("join-dead", ""), Scratch::new("dead"));
     let (seed, address) = (rig.address(N1), rig.address(N3));
     rig.cluster.kill(N3).unwrap();
-    let join = |id| vec!["node", "--id", id, "--join", &seed, "--address", &address, "--timeout", "30s"];
-    let ways =
-        ["`--id n3 --format`", "`drachma group member replace-disk n3`", "`drachma group member replace n3 n10`"];
+    let join = |id| vec!["node", "--id", id, "--endpoints", &seed, "--address", &address, "--timeout", "30s"];
+    let ways = ["`--id n3`", "`drachma group member replace-disk n3`", "`drachma group member replace n3 n10`"];
     machine.refused(&join("n10"), 2, &ways);
-    let formatted = machine.run(&[join("n3"), vec!["--format"]].concat());
-    assert!(formatted.status.success(), "{formatted:?}");
     let _node = Running(command(&machine.0, &join("n3")).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
     until("n3 listens", || std::net::TcpStream::connect(&address).is_ok());
     assert!(run(&rig, "group member replace-disk n3").contains("admitted"));
@@ -92,7 +89,7 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     // This one gets to know the new node although it is down.
     rig.cluster.kill(N3).unwrap();
     let seed = rig.address(N1);
-    let node = start_elsewhere(&machine, &["--join", &seed, "--address", &first]);
+    let node = start_elsewhere(&machine, &["--endpoints", &seed, "--address", &first]);
     rig.restart(N3);
     until("n3 knows n10", || rig.map_of(N3).node(N10).is_some());
     run(&rig, "group member replace n3 n10");
@@ -103,7 +100,7 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     drop(node);
     drop(start_elsewhere(&machine, &[]));
     // The others find it at a new address, and need it for a majority.
-    let node = start_elsewhere(&machine, &["--join", &seed, "--address", &second]);
+    let node = start_elsewhere(&machine, &["--endpoints", &seed, "--address", &second]);
     until("n1 has the new address", || rig.map_of(N1).node(N10).unwrap().address == second);
     rig.cluster.kill(NodeId(2)).unwrap();
     rig.assert_serves(1);
@@ -112,9 +109,7 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     // Its disk is replaced.
     drop(node);
     std::fs::remove_dir_all(machine.0.join("data")).unwrap();
-    machine.refused(&["node", "--id", "n10", "--join", &seed, "--address", &second], 2, &["add --format"]);
-    assert!(machine.run(&["node", "--id", "n10", "--join", &seed, "--format"]).status.success());
-    let _node = start_elsewhere(&machine, &[]);
+    let _node = start_elsewhere(&machine, &["--endpoints", &seed]);
     assert_eq!(run(&rig, "group member replace-disk n10").matches("admitted").count(), 3);
 }
 
@@ -122,13 +117,13 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
 fn a_node_joins_with_only_the_file_from_cert_join() {
     let (rig, machine, (_ports, [address, _])) = (three("join-tls", TLS), Scratch::new("join-tls-n10"), addresses());
     let seed = rig.address(N1);
-    machine.refused(&["node", "--id", "n10", "--join", &seed, "--address", &address], 2, &["requires TLS"]);
+    machine.refused(&["node", "--id", "n10", "--endpoints", &seed, "--address", &address], 2, &["requires TLS"]);
     run(&rig, "access cert join n10 --zone rack-7");
     let (owner, file) = (rig.identity("owner").display().to_string(), machine.0.join("n10.pem"));
-    let as_owner = ["node", "--id", "n10", "--join", &seed, "--address", &address, "--identity", &owner];
+    let as_owner = ["node", "--id", "n10", "--endpoints", &seed, "--address", &address, "--identity", &owner];
     machine.refused(&as_owner, 2, &["drachma access cert join n10"]);
     std::fs::rename(rig.identity("n10"), &file).unwrap();
-    drop(start_elsewhere(&machine, &["--join", "--identity", "n10.pem", "--address", &address]));
+    drop(start_elsewhere(&machine, &["--identity", "n10.pem", "--address", &address]));
     std::fs::remove_file(file).unwrap();
     let mut node = start_elsewhere(&machine, &[]);
     // The owner reaches it, so it has the cluster's users.
@@ -160,8 +155,8 @@ fn g43_an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
     let order = ClusterOrder::Join((N10, first.clone(), directory));
     rig.ask(N1, GroupId::NONE.0, OperatorCall::ChangeCluster(ClusterCall { order }));
 
-    let join = |id, address| ["node", "--id", id, "--join", &seed, "--address", address];
-    for id in ["n10", "n10", "n1"] {
+    let join = |id, address| ["node", "--id", id, "--endpoints", &seed, "--address", address];
+    for id in ["n10", "n1"] {
         other.refused(&join(id, &second), 2, &["is already a node of this cluster", "such as n11"]);
     }
     other.refused(
@@ -171,9 +166,10 @@ fn g43_an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
     );
     other.refused(&join("n11", "10.1.1.1:7000"), 2, &["without TLS"]);
     other.refused(&join("n11", &seed), 2, &["cannot listen"]);
-    other.refused(&["node", "--id", "n11", "--join", &seed], 2, &["needs --address"]);
+    other.refused(&["node", "--id", "n11", "--endpoints", &seed], 2, &["needs --address"]);
     assert!(other.content().is_empty(), "a refused node keeps nothing");
-    let _node = start_elsewhere(&machine, &["--join", &seed, "--address", &first]);
+    let _node = start_elsewhere(&machine, &["--endpoints", &seed, "--address", &first]);
+    other.refused(&join("n10", &second), 2, &["is already a node of this cluster"]);
     assert_eq!(rig.map_of(N1).nodes.iter().map(|fact| fact.joined_with).collect::<Vec<_>>(), [None, Some(directory)]);
 }
 
@@ -311,7 +307,7 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     let identity = data.join("tls/n10.pem");
     let file = std::fs::read_to_string(&identity).unwrap();
     assert_eq!(file.lines().find(|line| line.contains("Seeds")).unwrap().matches("127.0.0.1").count(), 3);
-    let tenth = start_elsewhere(&machine, &["--join", "--identity", identity.to_str().unwrap(), "--address", &address]);
+    let tenth = start_elsewhere(&machine, &["--identity", identity.to_str().unwrap(), "--address", &address]);
     // Two of the three are in one zone.
     run("group relocate g3 n2 n3 n10 --force --timeout 30s");
     // The first answer may be `admitted`, if the change of members is not yet on enough disks.

@@ -189,15 +189,13 @@ fn a_port_that_another_program_has_is_named() {
     std::fs::write(&path, &config).unwrap();
     let (config, data) = (path.display().to_string(), scratch.0.join("data").display().to_string());
     let node = ports.settings().nodes()[0].id.to_string();
-    let run = |more: &[&str]| drachma(&[&["--config", &config, "--data", &data, "node", "--id", &node], more].concat());
-    assert_eq!(run(&["--format"]).status.code(), Some(0));
-    let output = run(&[]);
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(2), "{said}");
-    assert!(
-        said.contains(&format!("cannot serve metrics on {address}")) && said.contains("[metrics] address"),
-        "{said}"
-    );
+    for has_data in [false, true] {
+        if has_data {
+            scratch.initialize();
+        }
+        let parts = [&format!("cannot serve metrics on {address}"), "[metrics] address"];
+        scratch.refused(&["--config", &config, "--data", &data, "node", "--id", &node], 2, &parts);
+    }
 }
 
 #[test]

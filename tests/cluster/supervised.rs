@@ -1,6 +1,8 @@
 //! Nodes under a supervisor, as in containers: addresses that change, logs that are not read, signals, volumes, secrets and
 //! new versions.
 
+mod bootstrap;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, PipeReader, PipeWriter, Write};
@@ -19,7 +21,7 @@ use crate::support::company::Company;
 use crate::support::tls::{TLS, client_side};
 use crate::support::{BINARY, PATIENCE, Running, Scratch, command, configuration, content, skip, text, until};
 
-/// A directory with a configuration, whose nodes are formatted and started by hand. `@3` in a command line is the address
+/// A directory with a configuration, whose nodes are started by hand. `@3` in a command line is the address
 /// with which n3 is configured; there are nine such addresses.
 struct Site {
     scratch: Scratch,
@@ -29,6 +31,13 @@ struct Site {
 impl Site {
     /// Two groups, each on all of these nodes.
     fn new(name: &str, nodes: &[u16], more: &str) -> Site {
+        let site = Site::empty(name, nodes, more);
+        site.scratch.initialize();
+        site
+    }
+
+    /// The same, before the cluster is created.
+    fn empty(name: &str, nodes: &[u16], more: &str) -> Site {
         let ports = ports::take(10, drachma::id::random().unwrap() as u64).unwrap();
         let site = Site { scratch: Scratch::new(&format!("supervised-{name}")), ports };
         let mut config = configuration(nodes.len() as u16, &[nodes, nodes]) + more;
@@ -40,7 +49,6 @@ impl Site {
         if more.contains(TLS) {
             site.run("access cert create");
         }
-        nodes.iter().for_each(|node| drop(site.run(&format!("node --id n{node} --format --timeout 10ms"))));
         fs::create_dir(site.scratch.0.join("elsewhere")).unwrap();
         site
     }
@@ -232,7 +240,7 @@ fn nodes_that_all_move_at_once_find_each_other() {
     site.pay(2, "");
     drop(nodes);
     // One seed on one side is enough.
-    let nodes = start("--address @3", "--address @4 --join @3");
+    let nodes = start("--address @3", "--address @4 --endpoints @3");
     site.pay(3, "--endpoints @4");
     drop(nodes);
     site.shell("sed -i 's/@1/@5/; s/@2/@6/' cluster.toml");
@@ -246,9 +254,9 @@ fn a_node_listens_elsewhere_than_it_is_reached_and_has_the_configured_metrics_po
     let _n1 = site.node("n1 --metrics @8");
     site.run("access cert join n2");
     for wrong in ["0.0.0.0:7101", "[::]:7101", "::1:7101"] {
-        site.scratch.refused(&["node", "--id", "n2", "--join", "--address", wrong], 2, &["--address", wrong]);
+        site.scratch.refused(&["node", "--id", "n2", "--address", wrong], 2, &["--address", wrong]);
     }
-    let _n2 = site.node("n2 --join --address n2.invalid:7101 --listen @2");
+    let _n2 = site.node("n2 --address n2.invalid:7101 --listen @2");
     assert!(site.presents("@2", "data/tls/n2.pem"));
     let export = || text(&site.scratch.run(&["cluster", "config", "export"]).stdout);
     until("the address is published", || export().contains("n2.invalid:7101"));
@@ -313,7 +321,7 @@ fn a_signal_ends_a_node_that_waits_for_its_seed_also_as_process_1() {
     for is_first in [false, true].into_iter().filter(|is_first| !is_first || has_namespaces()) {
         let seed = TcpListener::bind("127.0.0.1:0").unwrap();
         let prefix = if is_first { "unshare -pf --kill-child" } else { "" };
-        let line = format!("node --id n2 --address @2 --timeout 60s --join {}", seed.local_addr().unwrap());
+        let line = format!("node --id n2 --address @2 --timeout 60s --endpoints {}", seed.local_addr().unwrap());
         let mut node = site.spawn(&format!("exec {prefix} drachma {line}"));
         let (_call, id) = (seed.accept().unwrap(), node.0.id());
         // The child of `unshare` is the only process with this seed.
@@ -345,11 +353,10 @@ fn sighup_stops_a_node_except_under_nohup() {
 fn volumes_may_have_lost_and_found_and_be_opened_to_a_group() {
     let site = Site::new("volumes", &[1], TLS);
     site.shell("rm -r data/n1; mkdir -p data/n1/lost+found/x elsewhere/data/n2/lost+found/x");
-    site.scratch.refused(&["node", "--id", "n1"], 2, &["is missing or empty"]);
-    site.run("node --id n1 --format --timeout 10ms");
-    let _n1 = site.node("n1");
+    let _n1 = site.spawn("exec drachma node --id n1");
+    site.run("cluster init");
     site.shell("drachma access cert join n2 && mv data/tls/n2.pem .");
-    let join = "cd elsewhere; exec drachma node --id n2 --join --identity ../n2.pem --address @2";
+    let join = "cd elsewhere; exec drachma node --id n2 --identity ../n2.pem --address @2";
     drop(site.start(join));
     // What Kubernetes does with `fsGroup` at each mount.
     site.shell("chmod -R g+rwX elsewhere/data; find elsewhere/data -type d -exec chmod g+s {} +");
@@ -361,7 +368,7 @@ fn volumes_may_have_lost_and_found_and_be_opened_to_a_group() {
 fn founders_and_joined_nodes_use_and_reload_the_identity_that_they_are_given() {
     let site = Site::new("identity", &[1], TLS);
     site.shell("drachma access cert join n2 && mkdir secret && mv data/tls/n[12].pem secret");
-    let join = "cd elsewhere; exec drachma node --id n2 --join @1 --identity ../secret/n2.pem --address @2";
+    let join = "cd elsewhere; exec drachma node --id n2 --endpoints @1 --identity ../secret/n2.pem --address @2";
     let (_n1, n2) = (site.node("n1 --identity secret/n1.pem"), site.start(join));
     site.shell("drachma access cert renew n1 n2 owner && mv data/tls/n[12].pem secret");
     until("both are renewed", || site.presents("@1", "secret/n1.pem") && site.presents("@2", "secret/n2.pem"));
@@ -411,8 +418,8 @@ fn only_certificates_in_use_are_due_and_only_late_in_their_lives() {
 #[test]
 fn format_never_takes_the_built_in_sample() {
     let scratch = Scratch::new("supervised-sample");
-    scratch.refused(&["node", "--id", "n1", "--format"], 2, &["no configuration", "--config"]);
-    scratch.refused(&["node", "--id", "n1", "--format", "--endpoints", "127.0.0.1:1"], 2, &["no configuration"]);
+    scratch.refused(&["node", "--id", "n1"], 2, &["no configuration", "--config"]);
+    scratch.refused(&["cluster", "init", "--endpoints", "127.0.0.1:1"], 2, &["no configuration"]);
     assert!(scratch.content().is_empty());
 }
 

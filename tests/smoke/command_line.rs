@@ -31,8 +31,9 @@ fn wrong_usage_and_configuration_end_with_2_and_say_what_to_do() {
         "bad.toml:2:1: unknown field `nmae`, expected one of `name`",
     );
     refused(&scratch, "up --config bad.toml", 2, "bad.toml:2:1: ");
-    refused(&scratch, "node --id n77", 2, "there is no node n77");
-    refused(&scratch, "node --id n1", 2, "drachma node --id n1 --format");
+    refused(&scratch, "node --id n1", 2, "n1 has no data, and there is no configuration");
+    refused(&scratch, "node --id n1 --format", 2, "then run `drachma cluster init` once");
+    refused(&scratch, "node --id n4 --join=a:1", 2, "name them with --endpoints");
     refused(&scratch, "--endpoints a:1 bench run transfer", 2, "the options of `bench` belong at the end");
     refused(&scratch, "node stop n77", 2, "there is no node n77");
     refused(&scratch, "node stop everything", 2, "got `everything`");
@@ -126,7 +127,7 @@ fn nobody_is_told_to_delete_data_because_the_configuration_has_grown() {
         std::fs::write(scratch.0.join("cluster.toml"), text).unwrap();
     };
     write(1);
-    assert_eq!(drachma(&scratch.0, "node --id n1 --format").status.code(), Some(0));
+    scratch.initialize();
     write(3);
     let output = drachma(&scratch.0, "cluster config check");
     assert_eq!(output.status.code(), Some(0));

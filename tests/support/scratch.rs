@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use drachma::local::temporary_directory;
+use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
+use drachma_config::Settings;
 use drachma_protocol::ids::NodeId;
 use tempfile::TempDir;
 
@@ -31,6 +32,17 @@ impl Scratch {
     pub(crate) fn file(&self, name: &str, content: &str) -> String {
         std::fs::write(self.0.join(name), content).expect("a file");
         self.path(name)
+    }
+
+    /// The settings in its `cluster.toml`.
+    pub(crate) fn settings(&self) -> Settings {
+        Settings::load(Some(&self.0.join("cluster.toml"))).expect("a valid configuration")
+    }
+
+    /// Creates the cluster of its `cluster.toml` in `data`, without starting a node.
+    pub(crate) fn initialize(&self) {
+        let cluster = LocalCluster::create(self.settings(), self.0.join("data"), LocalOptions::detached());
+        cluster.and_then(|mut cluster| cluster.initialize()).expect("a new cluster");
     }
 
     /// Every file in it, with its bytes.

@@ -51,6 +51,7 @@ pub use memory::{MemorySettings, sharing_groups};
 pub use node::{Fsync, NodeConfig, NodeLimits, StorageConfig, Timers, TlsConfig};
 pub use placement::shards_row;
 pub use restore::RestoredUsers;
+pub use shape::difference;
 pub use tls::TlsMode;
 use tracing_subscriber::filter::{ParseError, Targets};
 pub use zones::zone;
@@ -323,10 +324,9 @@ impl Settings {
         self.id
     }
 
-    /// The cluster's id. If it is not known, the cluster is about to be founded: then its nodes may be formatted one by
-    /// one, on different machines, and get the same id from the same configuration.
+    /// The cluster's id; 0, which no cluster has, while it is not known.
     pub fn cluster_id(&self) -> ClusterId {
-        self.id.unwrap_or_else(|| ClusterId(xxhash_rust::xxh3::xxh3_128(self.shape().as_bytes())))
+        self.id.unwrap_or(ClusterId(0))
     }
 
     /// The same settings for the cluster with this id.

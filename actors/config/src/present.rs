@@ -84,6 +84,11 @@ impl Settings {
         &self.present
     }
 
+    /// The cluster map with which the cluster was created.
+    pub fn first_map(&self) -> &ClusterMap {
+        &self.founded
+    }
+
     /// The same settings with the nodes and groups of this map.
     #[must_use]
     pub fn with_map(self, present: ClusterMap) -> Settings {

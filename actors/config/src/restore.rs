@@ -17,7 +17,7 @@ pub(super) const RESTORED: &str = "restored";
 pub(super) struct Restore {
     /// The clusters from which it descends, each with its cut; that of the backup is the last. Empty without `[restore]`.
     pub(super) ancestors: Vec<(ClusterId, Timestamp)>,
-    /// Gives two restores of one cut different cluster ids.
+    /// Tells two restores of one cut apart.
     nonce: String,
 }
 

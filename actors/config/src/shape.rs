@@ -13,8 +13,8 @@ use super::{Fsync, Settings};
 /// How the line of the placement group begins in a shape.
 pub(super) const PLACEMENT_GROUP: &str = "placement group";
 
-/// What never changes after the founding, with one fact per line, independent of the order in the file. A cluster whose
-/// nodes are formatted one by one has its hash as id, so these must use the same version.
+/// What never changes after the founding, with one fact per line, independent of the order in the file. `cluster init`
+/// requires the same on all nodes.
 pub(super) fn shape(settings: &Settings) -> String {
     let mut lines = vec![format!("cluster {}", settings.name)];
     lines.extend(settings.founded.nodes.iter().map(|fact| format!("node {}", fact.node)));

@@ -277,7 +277,7 @@ fn the_shape_is_what_may_not_change_and_nothing_else() {
         "[metrics]\naddress = \"127.0.0.1:9100\"\n",
         "[placement]\nshards = 64\nlocality_bits = 0\n",
     ] {
-        assert_eq!(small(allowed).unwrap().cluster_id(), base.cluster_id(), "{allowed}");
+        assert_eq!(small(allowed).unwrap().shape(), base.shape(), "{allowed}");
     }
     for changed in [
         "[cluster]\nname = \"other\"\n",
@@ -289,11 +289,11 @@ fn the_shape_is_what_may_not_change_and_nothing_else() {
         "[limits]\nwaiting = 5\n",
         "[limits]\nsession_lifetime = \"2h\"\n",
     ] {
-        assert_ne!(small(changed).unwrap().cluster_id(), base.cluster_id(), "{changed}");
+        assert_ne!(small(changed).unwrap().shape(), base.shape(), "{changed}");
     }
     let reordered = "[data_set]\ninitial_balance = 10\naccounts = 30\n[[node]]\nid = \"n3\"\n[[node]]\nid = \"n1\"\n\
         [[node]]\nid = \"n2\"\n[[group]]\nid = \"g1\"\nnodes = [\"n1\", \"n2\", \"n3\"]\n";
-    assert_eq!(Settings::parse(reordered, "b").unwrap().cluster_id(), base.cluster_id());
+    assert_eq!(Settings::parse(reordered, "b").unwrap().shape(), base.shape());
 }
 
 #[test]
@@ -361,7 +361,7 @@ fn settings_survive_being_written_and_read_again() {
         assert_eq!(again.to_toml(), settings.to_toml());
         let founded = Settings::parse(&settings.founding(), "founding").unwrap();
         assert_eq!(founded.shape(), settings.shape());
-        assert_eq!(again.cluster_id(), settings.cluster_id());
+        assert_eq!(again.shape(), settings.shape());
         assert_eq!(again.log(), settings.log());
         let of = |s: &Settings| format!("{:?}", s.node_config(NodeId(1), "d".into()));
         assert_eq!(of(&again), of(&settings));
@@ -375,7 +375,7 @@ fn other_ports_are_the_same_cluster() {
     assert_eq!(moved.node_address(NodeId(2)), Some("127.0.0.1:9999"));
     assert_eq!(moved.node_address(NodeId(1)), Some("127.0.0.1:7101"));
     assert_eq!(moved.node_config(NodeId(2), "d".into()).unwrap().listen, "127.0.0.1:9999");
-    assert_eq!(moved.cluster_id(), base.cluster_id());
+    assert_eq!(moved.shape(), base.shape());
 }
 
 #[test]
@@ -488,7 +488,7 @@ fn the_placement_group_is_founded_by_zones_and_stays_where_it_was_founded() {
     let (plain, spread) = (Settings::sample(), Settings::parse(&zoned("abcabcabc"), "a").unwrap());
     assert_eq!([&plain, &spread].map(placement_nodes), [[3, 6, 9], [3, 5, 7]]);
     assert_eq!((spread.groups().len(), spread.warnings().len()), (3, 0));
-    assert_ne!(plain.cluster_id(), spread.cluster_id(), "nodes that disagree on its founders refuse each other");
+    assert_ne!(plain.shape(), spread.shape(), "nodes that disagree on its founders refuse each other");
 
     let later = spread.joined(plain.cluster_id(), &plain.founding(), plain.cluster_map().clone(), "d").unwrap();
     assert_eq!((later.founding(), later.warnings().len()), (plain.founding(), 0));

@@ -18,24 +18,21 @@ pub enum StorageError {
         error: std::io::Error,
     },
     /// There is no such directory.
-    #[error("{path}: directory not found. For a new node, create it with `drachma node --format`")]
+    #[error("{path}: directory not found. Mount the volume, and start the node again")]
     Missing {
         /// The data directory.
         path: PathBuf,
     },
     /// The directory is empty.
-    #[error(
-        "{path}: empty directory. For a new node, format it with `drachma node --format`; if the node has lost its \
-         data, run `drachma group member replace-disk`"
-    )]
+    #[error("{path}: empty directory. Mount the volume, and start the node again")]
     NotFormatted {
         /// The data directory.
         path: PathBuf,
     },
     /// The directory contains files, but is not a data directory.
     #[error(
-        "{path}: not a data directory: it has files, but no `identity`. If formatting was interrupted, delete it; \
-         otherwise choose another directory"
+        "{path}: not a data directory: it has files, but no `identity`. Check what it contains; \
+         then empty it, or choose another directory"
     )]
     Stranger {
         /// The directory.
@@ -63,6 +60,14 @@ pub enum StorageError {
         /// The directory.
         path: PathBuf,
     },
+    /// The file of an unfinished directory is unusable.
+    #[error("{path}: {what}. Delete this file, and start the node again")]
+    BadBinding {
+        /// The file.
+        path: PathBuf,
+        /// The reason.
+        what: &'static str,
+    },
     /// The identity file is unreadable.
     #[error("{path}: {what}; the node cannot use its data directory without this file")]
     BadIdentity {
@@ -83,7 +88,7 @@ pub enum StorageError {
         what: &'static str,
     },
     /// The node has not finished joining its cluster.
-    #[error("{path}: {node} has not finished joining its cluster. Repeat `drachma node --id {node} --join`")]
+    #[error("{path}: {node} has not finished joining its cluster. Repeat `drachma node --id {node}`")]
     NotJoined {
         /// The data directory.
         path: PathBuf,

@@ -5,28 +5,38 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use drachma_protocol::ids::{DirectoryId, Incarnation};
+use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::{ClusterMap, Duty};
 use drachma_protocol::wal::segment::Owner;
 use drachma_protocol::wal::store;
 
-use super::access_file::AccessFile;
+use super::access_file::{AccessFile, StoredAccess};
 use super::device::Files;
 use super::files::{self, Layout};
-use super::identity::{Stored, draw, is_empty};
+use super::identity::{Stored, draw, entries};
 use super::{Identity, StorageError, map_file, private};
 
 /// Size of the first segment in bytes. Small, because a user waits while it is created.
 const FIRST_SEGMENT: u32 = 4 << 20;
 
-/// Formats a directory that is empty or does not exist, with the empty replicas that `map` gives the node. Returns its new
-/// random id.
-///
-/// This happens once, when the cluster is created, because a node that has lost its data must not return as if it were
-/// new (hazard S25). The identity is written last, so an interrupted formatting does not leave a valid data directory.
-///
-/// # Errors
-/// If the directory is not empty, or an operation fails.
-pub fn format(data: &Path, identity: &Identity, map: &ClusterMap) -> Result<DirectoryId, StorageError> {
+/// The file of a directory whose creation is unfinished.
+pub(super) const BOOTSTRAP: &str = "bootstrap";
+
+#[cfg(test)]
+pub(crate) fn format(data: &Path, identity: &Identity, map: &ClusterMap) -> Result<DirectoryId, StorageError> {
+    format_with_users(data, identity, map, None)
+}
+
+/// Formats a directory that is empty or does not exist, with the empty replicas that `map` gives the node, and the cluster's
+/// first access list unless the map knows a later one. Returns the directory's new random id.
+pub(super) fn format_with_users(
+    data: &Path,
+    identity: &Identity,
+    map: &ClusterMap,
+    users: Option<String>,
+) -> Result<DirectoryId, StorageError> {
+    let list = users.map(AccessList::first).filter(|list| map.access.is_none_or(|known| known == list.version));
+    let map = &ClusterMap { access: map.access.or(list.as_ref().map(|list| list.version)), ..map.clone() };
     let layout = Layout::new(data);
     refuse_used(&layout)?;
     private::make_directory(data).map_err(StorageError::io(data))?;
@@ -36,7 +46,11 @@ pub fn format(data: &Path, identity: &Identity, map: &ClusterMap) -> Result<Dire
     let directory = DirectoryId(draw()?);
     let owner = Owner { cluster: identity.cluster, node: identity.node, directory };
     map_file::write(&layout, owner, map, false)?;
-    AccessFile::new(&layout, identity.cluster).format(map)?;
+    let access = AccessFile::new(&layout, identity.cluster);
+    match list {
+        Some(list) => access.write(&StoredAccess { list: Some(list.into()), denials: Vec::new() })?,
+        None => access.format(map)?,
+    }
     for part in [layout.log(), layout.promises(), layout.snapshots()] {
         private::make_directory(&part).map_err(StorageError::io(&part))?;
     }
@@ -48,13 +62,18 @@ pub fn format(data: &Path, identity: &Identity, map: &ClusterMap) -> Result<Dire
     }
     store::format(Files::new(layout.clone()), owner, &groups, FIRST_SEGMENT)?;
     Stored { owner, founding: identity.founding.clone() }.write(&layout, false)?;
-    // The directory itself is an entry of its parent, unless it is a mount point, whose parent may be read-only.
+    sync_entry(data)?;
+    Ok(directory)
+}
+
+/// Makes a directory's entry in its parent durable, unless it is a mount point, whose parent may be read-only.
+pub(super) fn sync_entry(data: &Path) -> Result<(), StorageError> {
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).map_err(StorageError::io(path));
     let parent = data.join("..");
     if device(&parent)? == device(data)? {
         files::sync_directory(&parent)?;
     }
-    Ok(directory)
+    Ok(())
 }
 
 fn refuse_used(layout: &Layout) -> Result<(), StorageError> {
@@ -63,7 +82,7 @@ fn refuse_used(layout: &Layout) -> Result<(), StorageError> {
         let Owner { cluster, node, .. } = stored.owner;
         return Err(StorageError::AlreadyFormatted { path, cluster, node });
     }
-    match is_empty(&path) {
+    match entries(&path).map(|entries| entries.iter().all(|entry| entry.ends_with(BOOTSTRAP))) {
         Ok(true) => Ok(()),
         Ok(false) => Err(StorageError::NotEmpty { path }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),

@@ -23,7 +23,7 @@ pub fn identity(data: &Path) -> Result<Option<Identity>, StorageError> {
 ///
 /// # Errors
 /// If it cannot be read.
-pub fn is_empty(path: &Path) -> std::io::Result<bool> {
+pub(super) fn is_empty(path: &Path) -> std::io::Result<bool> {
     Ok(entries(path)?.is_empty())
 }
 

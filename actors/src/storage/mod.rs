@@ -7,6 +7,7 @@
 //! | `access` | the cluster's [access list](drachma_protocol::placement::access), if it has one, and the node's direct revocations |
 //! | `twins/` | second copies of `identity`, `map`, `access` and the snapshots |
 //! | `cluster.toml` | only on a node that joined without a configuration: the one that it took from its cluster |
+//! | `bootstrap` | only until the directory is complete: the cluster to which `drachma cluster init` has bound it |
 //! | `lock` | held by the process that uses the directory |
 //! | `boot` | only under a relaxed fsync policy: the boot id of the machine with possibly unsynced writes |
 //! | `log/00000001.log`, ... | the segments of the log, see [`drachma_protocol::wal`] |
@@ -20,7 +21,7 @@
 //! | `quarantine/g1`, ... | the slot of an entry that has panicked, and how often |
 //! | `collected` | only after `drachma backup recover` has read the directory: no node starts from it |
 //!
-//! [`format()`] creates a directory, [`open()`] checks and recovers it, and [`LogFiles::start`] starts the only thread
+//! [`Vacant::format`] creates a directory, [`open()`] checks and recovers it, and [`LogFiles::start`] starts the only thread
 //! that writes the log, and others for snapshots and history. [`drachma_protocol::wal::store`] decides what is written
 //! and synced when; this module has the files, threads and queues.
 
@@ -52,6 +53,7 @@ mod snapshot_thread;
 mod survivor;
 mod thread;
 mod twins;
+mod vacant;
 
 #[cfg(test)]
 mod history_tests;
@@ -79,9 +81,10 @@ pub use check::{Checked, check};
 pub use damage::NodeDamage;
 pub use error::StorageError;
 pub use fatal::EXIT_DISK;
-pub use format::format;
+#[cfg(test)]
+pub(crate) use format::format;
 pub use handle::{Closed, Full, LogHandle, Progress, Space};
-pub use identity::{identity, is_empty};
+pub use identity::identity;
 pub use joining::{Joining, settings_file};
 pub use map_file::cluster_map;
 pub use open::{LogFiles, open};
@@ -90,6 +93,7 @@ pub use reader::LogReader;
 pub(crate) use snapshot_files::load;
 pub use survivor::{Survivor, refuse_collected};
 pub use twins::{Contents, TwinFile};
+pub use vacant::{Vacant, binding, is_vacant};
 
 /// The owner of a directory.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -230,7 +230,7 @@ fn a_directory_that_is_not_this_nodes_is_refused_and_told_why() {
     assert!(matches!(missing.refusal(), StorageError::Missing { .. }));
     fs::create_dir(&missing.0).unwrap();
     let empty = missing.refusal();
-    assert!(matches!(empty, StorageError::NotFormatted { .. }) && empty.to_string().contains("--format"), "{empty}");
+    assert!(matches!(empty, StorageError::NotFormatted { .. }) && empty.to_string().contains("Mount"), "{empty}");
     fs::write(missing.0.join("thesis.tex"), "").unwrap();
     assert!(matches!(missing.refusal(), StorageError::Stranger { .. }));
 

@@ -25,7 +25,7 @@ use crate::clock::duration;
 use crate::counters::Counters;
 use crate::security::Security;
 
-const TLS_REQUIRED: &str = "this cluster requires TLS: name your identity file, such as data/tls/owner.pem where \
+pub(crate) const TLS_REQUIRED: &str = "this cluster requires TLS: name your identity file, such as data/tls/owner.pem where \
     `drachma up` ran, with --identity or DRACHMA_IDENTITY";
 
 /// Performs handshakes, and passes the connections on.

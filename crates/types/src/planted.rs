@@ -453,6 +453,10 @@ bugs! {
     IdleLogKeepsValues = "idle-log-keeps-values", Safety: "A log stays in its segment until that is full (hazard R23).";
     // The placer.
     OrderedBeforeLogged = "ordered-before-logged", Safety: "The placer orders a step before it is logged.";
+    // Creating a cluster.
+    EmptiedFounderVotes = "emptied-founder-votes", Safety: "A founder that was emptied after `init` helps to begin its group.";
+    OutdatedInitObeyed = "outdated-init-obeyed", Safety: "An empty node obeys an order that was meant for its earlier state.";
+    InitIgnoresRecord = "init-ignores-record", Safety: "`init` creates a second cluster when all volumes are missing.";
     // The access list.
     AccessHearsayTaken = "access-hearsay-taken", Safety: "A node takes the access list from any peer (hazard D19).";
     AccessNumbersCompared = "access-numbers-compared", Liveness:

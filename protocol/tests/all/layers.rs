@@ -23,7 +23,7 @@ const ENGINE: &[&[&str]] = &[
     &["ids", "time", "quorum", "durable", "format"],
     &["model", "lsm", "wal"],
     &["placement", "message", "stream"],
-    &["ledger", "balancer", "twin"],
+    &["ledger", "balancer", "twin", "bootstrap"],
     &["role"],
     &["paxos", "txn", "placer", "scrub"],
     &["recover"],

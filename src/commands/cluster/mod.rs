@@ -4,6 +4,7 @@ mod audit;
 mod config;
 mod events;
 mod health;
+mod init;
 mod placement;
 mod rolling_restart;
 mod upgrade;
@@ -17,6 +18,11 @@ use crate::cli::ask;
 /// `drachma cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
+    /// Create a cluster from nodes that wait with empty directories; safe to repeat
+    #[command(
+        after_help = "Exit status: 0 created, or it exists; 1 it would be a second cluster; 3 a node does not respond."
+    )]
+    Init(init::InitArgs),
     /// List problems, or check whether nodes can be stopped safely
     #[command(after_help = "Exit status: 0 healthy; 1 a problem, such as lost redundancy; 3 a group is unavailable.")]
     Health(health::HealthArgs),
@@ -39,6 +45,7 @@ pub(crate) enum ClusterCommand {
 impl ClusterCommand {
     pub(crate) fn action(self) -> Action {
         match self {
+            ClusterCommand::Init(args) => Action::standalone(move |globals| init::init(&args, globals)),
             ClusterCommand::Health(args) => {
                 Action::connected(Needs::Operator, async move |context, _| health::health(context, &args).await)
             }

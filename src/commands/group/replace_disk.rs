@@ -31,7 +31,7 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Admits a node's new directory to each of its groups, one after the other.
 ///
-/// If `up` has started the node and its directory is missing or empty, it is formatted and started. Any other node must
+/// If `up` has started the node and its directory is missing or empty, it is started. Any other node must
 /// be running.
 ///
 /// # Errors
@@ -101,9 +101,6 @@ async fn prepare(args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure
         && let Some(place) = data::set_aside(&root, node)?
     {
         output::remark(format!("moved the old data of {node} to {}; never start a node from it", place.display()));
-    }
-    if data::is_empty(&data::directory(&root, node))? {
-        data::format(cluster.settings(), &root, node)?;
     }
     cluster.start(node)?;
     drop(lock);

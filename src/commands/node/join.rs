@@ -1,35 +1,34 @@
-//! Creates a node's data directory: `drachma node --join` and `drachma node --format`.
+//! Creates a node's data directory for a cluster that exists.
 //!
-//! Both ask the running cluster how it was founded, and for its map. A node without a configuration also takes its settings
+//! The node asks the cluster how it was created, and for its map. A node without a configuration also takes its settings
 //! from there, and keeps them in its data directory.
 
-use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use drachma_actors::node::NodeError;
 use drachma_actors::storage::{self, Joining, private};
 use drachma_client::{Client, ClientError, Identity, Options};
-use drachma_config::{OwnAddresses, Settings, TlsMode, address};
+use drachma_config::{NodeConfig, OwnAddresses, Settings, TlsMode, address};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::members::ClusterCall;
 use drachma_protocol::message::operator::{Founding, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult};
-use drachma_protocol::time::Date;
 use drachma_tls::files::{self, Protection};
 use drachma_tls::{Credentials, FileError};
 
 use crate::cli::context::unexpected;
 use crate::cli::exit::Failure;
 use crate::cli::globals::Globals;
-use crate::cli::survey::{PLACE, Survey, ask, valid_map};
+use crate::cli::survey::{Survey, ask, valid_map};
 use crate::cli::version::known_level;
 use crate::cli::{connect, output};
 use crate::local::{data, tls};
 
-/// How long a node that is formatted looks for the others.
-const OTHERS: Duration = Duration::from_secs(1);
+/// How long one search for the cluster lasts, unless a timeout is given.
+const SEARCH: Duration = Duration::from_secs(2);
 /// How long a joining node waits for each response, unless a timeout is given.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How long a node waits for its own name to resolve, unless a timeout is given, and the pause between two attempts.
@@ -43,34 +42,39 @@ pub(super) struct Applicant<'a> {
     pub(super) settings: &'a Settings,
     /// The directory that contains its data directory.
     pub(super) root: &'a Path,
-    /// The value of `--join`, which may be empty.
-    pub(super) seeds: Option<&'a [String]>,
     pub(super) own: &'a OwnAddresses,
     pub(super) globals: &'a Globals,
 }
 
+/// A running cluster.
+pub(super) struct Found {
+    pub(super) client: Client,
+    pub(super) survey: Survey,
+    /// The node's settings in it.
+    pub(super) settings: Settings,
+}
+
 impl Applicant<'_> {
-    /// Joins the cluster, unless the data directory has done so. Can be interrupted and repeated.
-    pub(super) async fn join(&self) -> Result<(), Failure> {
-        let (node, directory) = (self.node, self.directory());
-        let resumed = Joining::resume(&directory, node).map_err(Failure::usage)?;
-        if resumed.is_none() && !data::is_empty(&directory)? {
-            return Ok(());
-        }
-        let address =
-            self.own.address.as_deref().or(self.settings.listed_address(node).filter(|_| self.is_configured()));
-        let address = address.ok_or_else(|| {
-            Failure::usage(format!("{node} needs --address HOST:PORT, at which nodes and clients reach it"))
+    /// Looks for the cluster once.
+    pub(super) async fn find(&self) -> Result<Found, Failure> {
+        let client = self.connect(self.globals.timeout.unwrap_or(SEARCH)).await?.map_err(no_seed)?;
+        let survey = Survey::take(&client, self.globals.timeout.unwrap_or(PATIENCE)).await?;
+        let settings = survey.settings(self.is_configured().then(|| self.settings.clone()), &client)?;
+        Ok(Found { client, survey, settings })
+    }
+
+    /// Joins the cluster as a new node, or continues an attempt that was interrupted.
+    pub(super) async fn join(&self, found: Found, resumed: Option<Joining>) -> Result<(), Failure> {
+        let Found { client, survey, settings } = found;
+        let node = self.node;
+        let directory = self.directory();
+        let address = self.address().ok_or_else(|| {
+            Failure::usage(format!("there is no node {node} in the running cluster"))
+                .hint("a new node needs --address HOST:PORT, at which nodes and clients reach it")
         })?;
         let timeout = self.globals.timeout.unwrap_or(PATIENCE);
-        let client = self.connect(timeout).await?.map_err(no_seed)?;
-        let survey = Survey::take(&client, timeout).await?;
-        let settings = self.settings_in(&survey, &client)?;
         // A node that cannot start should not use up its id.
         self.check_address(settings.clone(), address)?;
-        if resumed.is_none() && survey.map.node(node).is_some() {
-            return Err(self.id_taken(&survey.map));
-        }
         self.install_tls(&settings, &survey.founding)?;
         let joining = match resumed {
             Some(joining) => joining,
@@ -109,73 +113,55 @@ impl Applicant<'_> {
         Ok(())
     }
 
-    /// Formats the directory for the cluster that the other nodes already form: then this node's disk was replaced, or it is
-    /// a late one. If none responds, the cluster is new.
-    pub(super) async fn format(&self) -> Result<(), Failure> {
-        let node = self.node;
-        if !self.is_configured() && self.seeds.is_none() {
-            return Err(Failure::usage(format!("there is no configuration to format {node} with")).hint(
-                "name the cluster's with --config or DRACHMA_CONFIG; or add --join HOST:PORT to take that of a running cluster",
-            ));
-        }
-        let client = match self.connect(self.globals.timeout.unwrap_or(OTHERS)).await? {
-            Ok(client) => client,
-            Err(ClientError::Unreachable(_)) if self.seeds.is_none() && self.settings.node_address(node).is_some() => {
-                self.format_with(self.settings)?;
-                output::remark(format!(
-                    "No other node responds, so {node} is formatted for a new cluster. If it has lost its disk instead, do not start it: \
-                     delete its directory, and format it with --join and the address of a running node"
-                ));
-                return Ok(());
-            }
-            Err(ClientError::Unreachable(_)) if self.seeds.is_none() => {
-                return Err(missing(node, self.settings.origin()));
-            }
-            Err(error) => return Err(no_seed(error)),
-        };
-        let survey = Survey::take(&client, self.globals.timeout.unwrap_or(OTHERS)).await?;
-        let settings = self.settings_in(&survey, &client)?;
-        match survey.map.node(node) {
-            None => return Err(missing(node, PLACE)),
-            Some(fact) if fact.is_removed => return Err(self.id_taken(&survey.map)),
-            Some(_) => self.install_tls(&settings, &survey.founding)?,
-        }
-        self.format_with(&settings)?;
-        if !self.is_configured() {
-            files::write(&storage::settings_file(&self.directory()), &settings.to_toml())?;
-        }
-        Ok(())
+    /// Formats the directory of a node that the cluster knows. Only a founder has the first `users`.
+    pub(super) fn format(&self, found: &Found, users: Option<String>) -> Result<(), Failure> {
+        self.install_tls(&found.settings, &found.survey.founding)?;
+        let identity = data::identity(&found.settings, self.node);
+        let adopted = (!self.is_configured()).then(|| found.settings.to_toml());
+        let directory = data::lock_vacant(self.root, self.node)?;
+        directory.format(&identity, &found.survey.map, users, adopted.as_deref()).map_err(Failure::usage)
     }
 
-    /// Formats the directory, and records the node's address if it was given one.
-    fn format_with(&self, settings: &Settings) -> Result<(), Failure> {
-        let mut map = data::newest_map(settings, self.root);
-        if let Some(address) = &self.own.address {
-            map.assert_address(self.node, address, None, Date(0));
+    /// The node's address, if its command line or configuration has one.
+    pub(super) fn address(&self) -> Option<&str> {
+        self.own.address.as_deref().or(self.settings.listed_address(self.node).filter(|_| self.is_configured()))
+    }
+
+    /// Whether the configuration lists the node, so that `init` would need it.
+    pub(super) fn is_founder(&self) -> bool {
+        self.is_configured() && self.settings.listed_address(self.node).is_some()
+    }
+
+    /// Logs a warning. Without a configuration, logging has not started yet.
+    pub(super) fn warn(&self, text: &str) {
+        if self.is_configured() {
+            tracing::warn!("{text}");
+        } else {
+            output::remark(format!("warning: {text}"));
         }
-        Ok(data::format_with(settings, &map, self.root, self.node)?)
+    }
+
+    /// The configuration that the node would have at `address`; `None` if it was removed.
+    pub(super) fn config_at(&self, settings: Settings, address: &str) -> Result<Option<NodeConfig>, Failure> {
+        let mut map = settings.cluster_map().clone();
+        map.merge(&ClusterMap::founding([(self.node, address.to_owned())], []));
+        Ok(settings.with_map(map).of_node(self.node, self.own)?.node_config(self.node, self.directory()))
     }
 
     /// Checks that the node will be able to listen.
     fn check_address(&self, settings: Settings, address: &str) -> Result<(), Failure> {
-        let map = ClusterMap::founding([(self.node, address.to_owned())], []);
-        let settings = settings.with_map(map).of_node(self.node, self.own)?;
-        let Some(config) = settings.node_config(self.node, PathBuf::new()) else { return Ok(()) };
+        let Some(config) = self.config_at(settings, address)? else { return Ok(()) };
         wait_for_name(&config.listen, self.globals.timeout)?;
         TcpListener::bind(&config.listen).map(drop).map_err(|error| cannot_listen(&config.listen, &error))
     }
 
-    fn directory(&self) -> PathBuf {
+    pub(super) fn directory(&self) -> PathBuf {
         data::directory(self.root, self.node)
     }
 
     /// Whether the settings are meant for the cluster. The built-in sample never is.
-    fn is_configured(&self) -> bool {
+    pub(super) fn is_configured(&self) -> bool {
         !self.settings.is_sample()
-    }
-
-    fn settings_in(&self, survey: &Survey, client: &Client) -> Result<Settings, Failure> {
-        survey.settings(self.is_configured().then(|| self.settings.clone()), client)
     }
 
     /// The node's identity file: the one that `--identity` names, else the one in its place.
@@ -199,18 +185,20 @@ impl Applicant<'_> {
             .map_err(|why| Failure::usage(format!("the line `Zone:` in the identity file of {}: {why}", self.node)))
     }
 
-    /// The addresses from the first source that has any: `--join`, `--endpoints`, the identity file.
+    /// The addresses of `--endpoints`, else those in the identity file.
     pub(super) fn given_seeds(&self) -> Vec<String> {
         let text = self.identity_text();
         let in_file = text.lines().filter_map(|line| line.strip_prefix("Seeds:")).flat_map(|list| list.split(','));
         let in_file = in_file.map(str::trim).filter(|seed| !seed.is_empty()).map(str::to_owned).collect();
-        let sources = [self.seeds.unwrap_or_default().to_vec(), self.globals.endpoints.clone(), in_file];
-        sources.into_iter().find(|seeds| !seeds.is_empty()).unwrap_or_default()
+        if self.globals.endpoints.is_empty() { in_file } else { self.globals.endpoints.clone() }
     }
 
     async fn connect(&self, timeout: Duration) -> Result<Result<Client, ClientError>, Failure> {
         let endpoints = Some(self.given_seeds()).filter(|seeds| !seeds.is_empty());
         let endpoints = endpoints.unwrap_or_else(|| self.settings.seeds(Some(self.node)));
+        if endpoints.is_empty() {
+            return Err(Failure::unavailable("there are no other nodes"));
+        }
         if let Some(file) = self.identity_file() {
             files::close_to_group(&file);
             files::read(&file, Protection::Secret)?;
@@ -254,17 +242,17 @@ impl Applicant<'_> {
         Ok(())
     }
 
-    fn id_taken(&self, map: &ClusterMap) -> Failure {
+    pub(super) fn id_taken(&self, map: &ClusterMap) -> Failure {
         let node = self.node;
         let highest = map.nodes.iter().map(|fact| fact.node).chain([node]).max().unwrap_or(node);
         let other = format!("choose a new id, such as {}", NodeId(highest.0.saturating_add(1)));
         match map.node(node) {
             Some(fact) if fact.is_removed => {
-                Failure::usage(format!("{node} was removed from this cluster, and its id is never used again")).hint(other)
+                Failure::usage(format!("{node} was removed from this cluster, and its id is never used again"))
+                    .hint(other)
             }
-            _ => Failure::usage(format!("{node} is already a node of this cluster")).hint(format!(
-                "{other}. If {node} has lost its disk, add --format, start it, and run `drachma group member replace-disk {node}`"
-            )),
+            _ => Failure::usage(format!("{node} is already a node of this cluster"))
+                .hint(format!("{other}. If this machine takes the place of {node}, stop the old one first")),
         }
     }
 
@@ -285,8 +273,8 @@ impl Applicant<'_> {
 fn address_taken(node: NodeId, other: NodeId, address: &str, map: &ClusterMap) -> Failure {
     let advice = match map.data_groups().any(|group| group.has(other)) {
         true => format!(
-            "if this machine takes the place of {other}, keep that id: run this command with `--id {other} --format` and the \
-             certificate of {other}, start the node, and run `drachma group member replace-disk {other}`. Otherwise give {node} another --address; once it runs, `drachma group member \
+            "if this machine takes the place of {other}, keep that id: run this command with `--id {other}` and the \
+             certificate of {other}, and then `drachma group member replace-disk {other}`. Otherwise give {node} another --address; once it runs, `drachma group member \
              replace {other} {node}` and `drachma node remove {other}` retire {other}"
         ),
         false => format!(
@@ -319,7 +307,7 @@ pub(super) fn wait_for_name(listen: &str, timeout: Option<Duration>) -> Result<(
 }
 
 /// The failure of a node that cannot bind `address`.
-pub(super) fn cannot_listen(address: &str, error: &io::Error) -> Failure {
+fn cannot_listen(address: &str, error: &io::Error) -> Failure {
     Failure::usage(format!("cannot listen on {address}: {error}")).hint(match error.kind() {
         ErrorKind::AddrInUse => "is the node already running? `drachma down` stops it; --address chooses another port",
         _ => "if the node has moved, name its new address with --address; behind a port mapping, add --listen 0.0.0.0",
@@ -328,12 +316,20 @@ pub(super) fn cannot_listen(address: &str, error: &io::Error) -> Failure {
 
 fn no_seed(error: ClientError) -> Failure {
     match error {
-        ClientError::Unreachable(_) => Failure::unavailable(error).hint("name running nodes with --join HOST:PORT"),
+        ClientError::Unreachable(_) => Failure::unavailable(error),
         ClientError::Protocol(_) | ClientError::Identity(_) => Failure::usage(error),
     }
 }
 
-/// The failure for a node that `place` does not have.
-pub(super) fn missing(node: NodeId, place: impl Display) -> Failure {
-    Failure::usage(format!("there is no node {node} in {place}")).hint("--join adds a new node to a running cluster")
+/// The failure of a node that cannot start.
+pub(super) fn failure(error: &NodeError) -> Failure {
+    match error {
+        NodeError::Listen { address, error } => cannot_listen(address, error),
+        NodeError::Serve { what, error: cause, .. } if cause.kind() == std::io::ErrorKind::AddrInUse => Failure::usage(
+            format!("{error}: another program uses that port; choose another with `[{what}] address` or --{what}"),
+        ),
+        NodeError::Tls(error) => Failure::from(error.clone())
+            .hint("a node needs its own identity file and access.toml; `drachma access cert create` creates them"),
+        _ => Failure::usage(error),
+    }
 }

@@ -6,6 +6,7 @@ mod manage;
 mod ping;
 pub(crate) mod processes;
 mod serve;
+mod wait;
 
 use clap::{Args, Subcommand};
 

@@ -18,7 +18,7 @@ use drachma_tls::Certificate;
 use drachma_tls::files::{self, Protection};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
-use super::join::{Applicant, cannot_listen, missing, wait_for_name};
+use super::join::{Applicant, failure, wait_for_name};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::logging::start_logging;
@@ -29,9 +29,10 @@ use crate::local::data;
 pub(crate) const FIRST_START: &str = "\
 `drachma up` starts all nodes of ./cluster.toml. To start a new cluster by hand instead, run:
   drachma access cert create
-  drachma node --id n1 --format
   drachma node --id n1
-Repeat the last two commands for every other node, each in its own terminal.";
+  drachma cluster init
+Repeat the second command for every other node, each in its own terminal. It is the same after a restart, on an empty
+disk and for a new node: a node without data asks its peers, or those of --endpoints, and joins their cluster.";
 
 /// `drachma node`.
 #[derive(Args, Clone, Debug)]
@@ -39,13 +40,6 @@ pub(crate) struct ServeArgs {
     /// The node's id, such as n1
     #[arg(long)]
     pub id: NodeId,
-    /// Only format its data directory; do this once per node when you create a cluster. After replacing its disk, add --join
-    #[arg(long)]
-    pub format: bool,
-    /// Seed nodes, comma-separated: used to join a running cluster on the first start, and later to find nodes that
-    /// have moved [default: those in its identity file or configuration]
-    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, value_delimiter = ',', value_parser = address)]
-    pub join: Option<Vec<String>>,
     /// Address to advertise to nodes and clients; may change between starts [default: the previous one, initially the
     /// configured one]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
@@ -54,7 +48,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "IP[:PORT]", value_parser = listen)]
     pub listen: Option<(IpAddr, Option<u16>)>,
     /// The node's failure domain, such as a rack [default: from the configuration or its join file, else the previous one]
-    #[arg(long, value_name = "NAME", value_parser = drachma_config::zone, conflicts_with = "format")]
+    #[arg(long, value_name = "NAME", value_parser = drachma_config::zone)]
     pub zone: Option<String>,
     /// The address for metrics and health checks [default: from the configuration]
     #[arg(long, value_name = "HOST:PORT", value_parser = bindable)]
@@ -67,36 +61,33 @@ pub(crate) struct ServeArgs {
     pub die_with_parent: Option<u32>,
 }
 
-/// Runs a node until it is asked to stop (SIGTERM, Ctrl-C), or formats its directory.
+/// Runs a node until it is asked to stop (SIGTERM, Ctrl-C). Without data, it first waits for a cluster.
 ///
 /// # Errors
-/// Exit status 2 if it cannot start or is removed from its cluster, 3 if the cluster that it joins does not respond.
+/// Exit status 2 if it cannot start or is removed from its cluster, 3 if the cluster stops responding while it joins.
 pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
     if cfg!(feature = "planted") {
         return Err(Failure::usage(
             "this build contains planted bugs for tests and runs no nodes; build it without the feature `planted`",
         ));
     }
-    let stop = Stop::on_signals(if args.format { Exit::Interrupted } else { Exit::Done }.status().into())?;
+    let stop = Stop::on_signals(Exit::Done.status().into())?;
     logging::start()?;
     if let Some(parent) = args.die_with_parent {
         die_with(parent)?;
     }
-    let (id, seeds) = (args.id, args.join.as_deref());
+    let id = args.id;
     let own = OwnAddresses { address: args.address, listen: args.listen, metrics: args.metrics, http: args.http };
     let globals = &Globals { identity: identity(globals), ..globals.clone() };
     let written = configured(globals)?.with_node_identity(globals.identity.clone());
     let root = data_dir(globals, &written);
-    let applicant = Applicant { node: id, settings: &written, root: &root, seeds, own: &own, globals };
-    if args.format {
-        written.warnings().iter().for_each(|it| output::remark(format!("warning: {}: {it}", written.origin())));
-        block_on(applicant.format())?;
-        return Ok(Exit::Done);
+    let applicant = Applicant { node: id, settings: &written, root: &root, own: &own, globals };
+    // A node without a configuration finds its settings for logging in its data directory.
+    if applicant.is_configured() {
+        start_logging(written.log())?;
     }
-    if seeds.is_some() {
-        block_on(applicant.join())?;
-    }
-    let settings = settings_of(id, written.clone(), &root, globals)?.with_node_identity(globals.identity.clone());
+    block_on(Box::pin(applicant.enter()))?;
+    let settings = settings_of(id, written.clone(), &root)?.with_node_identity(globals.identity.clone());
     let (settings, directory) = (settings.of_node(id, &own)?, data::directory(&root, id));
     let Some(config) = settings.node_config(id, directory.clone()) else {
         return Err(match settings.cluster_map().node(id) {
@@ -109,7 +100,9 @@ pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
     let sharing = std::env::var(crate::local::NODES_VARIABLE).ok().and_then(|nodes| nodes.parse().ok());
     let memory = config.memory.on_this_machine(sharing.unwrap_or(1));
     let config = NodeConfig { seeds: applicant.given_seeds(), zone, storage, memory, ..config };
-    start_logging(settings.log())?;
+    if !applicant.is_configured() {
+        start_logging(settings.log())?;
+    }
     if crate::cli::version::is_debug_build() {
         tracing::info!("this is a debug build; for production, use a package or `cargo build --release`");
     }
@@ -163,55 +156,13 @@ fn identity(globals: &Globals) -> Option<PathBuf> {
 }
 
 /// The settings of a node that has a data directory.
-fn settings_of(node: NodeId, mut settings: Settings, root: &Path, globals: &Globals) -> Result<Settings, Failure> {
+fn settings_of(node: NodeId, mut settings: Settings, root: &Path) -> Result<Settings, Failure> {
     let directory = data::directory(root, node);
     let adopted = storage::settings_file(&directory);
     if settings.is_sample() && adopted.exists() {
         settings = Settings::load(Some(&adopted))?.without_addresses();
-    } else if data::is_empty(&directory)? {
-        return Err(match settings.node_address(node) {
-            Some(_) => not_formatted(node, &settings, root, globals),
-            None => missing(node, settings.origin()),
-        });
     }
     Ok(data::joined(&settings, root, node)?)
-}
-
-/// Lists every step to a running node. The node takes none of them itself: only the user knows whether it is new, or
-/// has lost its disk and with it its promises (hazard S25).
-fn not_formatted(node: NodeId, settings: &Settings, root: &Path, globals: &Globals) -> Failure {
-    let location = globals.location();
-    // The built-in sample formats no single node.
-    let options = if settings.is_sample() { format!(" --config FILE{location}") } else { location.clone() };
-    let mut lines = vec![format!(
-        "for a new cluster, `drachma up{location}` formats and starts all nodes. To start them by hand instead, run:"
-    )];
-    if settings.tls_config(node, root).is_some_and(|tls| !tls.identity.exists()) {
-        lines.push(format!("  drachma access cert create{options}"));
-    }
-    lines.extend([
-        format!("  drachma node --id {node} --format{options}"),
-        format!("  drachma node --id {node}{options}"),
-        "Repeat the last two commands for every other node. For several machines, see docs/guides/deploy.md."
-            .to_owned(),
-        format!(
-            "If {node} has run before, its disk is lost: run `drachma group member replace-disk {node}{location}` instead."
-        ),
-        "To add a node to a running cluster, use --join.".to_owned(),
-    ]);
-    Failure::usage(format!("{} is missing or empty", data::directory(root, node).display())).hint(lines.join("\n"))
-}
-
-fn failure(error: &NodeError) -> Failure {
-    match error {
-        NodeError::Listen { address, error } => cannot_listen(address, error),
-        NodeError::Serve { what, error: cause, .. } if cause.kind() == std::io::ErrorKind::AddrInUse => Failure::usage(
-            format!("{error}: another program uses that port; choose another with `[{what}] address` or --{what}"),
-        ),
-        NodeError::Tls(error) => Failure::from(error.clone())
-            .hint("a node needs its own identity file and access.toml; `drachma access cert create` creates them"),
-        _ => Failure::usage(error),
-    }
 }
 
 /// Makes the system end this process with its parent, in whatever way the parent ends.

@@ -5,10 +5,11 @@ use std::net::TcpListener;
 use crate::support::{Scratch, configuration};
 
 /// Every command that would start something.
-const STARTS: [&[&str]; 4] = [
+const STARTS: [&[&str]; 5] = [
     &["cluster", "config", "check"],
     &["up", "--detach"],
-    &["node", "--id", "n1", "--format"],
+    &["node", "--id", "n1"],
+    &["cluster", "init"],
     &["run", "--embedded", "f.csv", "--config", "cluster.toml"],
 ];
 
@@ -61,7 +62,7 @@ fn a_port_in_use_is_named_and_nothing_is_changed_or_left_running() {
         "[[node]]\nid = \"n1\"\naddress = \"{address}\"\n[[group]]\nid = \"g1\"\nnodes = [\"n1\"]\n[data_set]\naccounts = 9\n"
     );
     scratch.file("cluster.toml", &text);
-    scratch.run(&["node", "--id", "n1", "--format"]);
+    scratch.initialize();
     let before = scratch.content();
     assert!(before.len() > 3, "formatted");
     let said = format!("cannot listen on {address}");

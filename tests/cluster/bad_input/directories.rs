@@ -20,9 +20,7 @@ fn text(port: u16, name: &str, balance: u32) -> String {
 fn formatted(name: &str) -> Scratch {
     let scratch = Scratch::new(name);
     scratch.file("cluster.toml", &text(free_port(), "one", 10));
-    for node in ["n1", "n2"] {
-        assert!(scratch.run(&["node", "--id", node, "--format"]).status.success());
-    }
+    scratch.initialize();
     scratch
 }
 
@@ -61,7 +59,7 @@ fn the_directory_of_another_cluster_is_refused() {
     refused(&scratch, &["up", "--detach", "--config", "other.toml"], &names);
 }
 
-/// Nodes formatted one by one form a cluster, and it stays one for nodes and clients, whatever becomes of the file.
+/// A cluster stays one for nodes and clients, whatever becomes of the file.
 #[test]
 fn g44_an_edited_configuration_shuts_nobody_out() {
     let scratch = formatted("edited");
@@ -91,7 +89,7 @@ fn g44_an_edited_configuration_shuts_nobody_out() {
     // A node whose disk was replaced gets the id of the others, and what was decided with it.
     output(&["node", "stop", "n1"]);
     std::fs::remove_dir_all(scratch.0.join("data/n1")).unwrap();
-    output(&["node", "--id", "n1", "--format"]);
+    output(&["node", "start", "n1", "--timeout", "30s"]);
     let founded = |node: &str| {
         let text = std::fs::read_to_string(scratch.0.join("data").join(node).join("identity")).unwrap();
         let cluster = text.lines().find(|line| line.starts_with("cluster ")).unwrap().to_owned();
@@ -118,22 +116,18 @@ fn a_directory_that_is_missing_empty_or_something_else_does_not_start() {
     let scratch = formatted("empty");
     let n1 = scratch.0.join("data/n1");
     std::fs::remove_dir_all(&n1).unwrap();
-    let advice =
-        ["data/n1 is missing or empty", "drachma node --id n1 --format", "drachma group member replace-disk n1"];
-    refused(&scratch, N1, &advice);
     refused(&scratch, &["up", "--detach"], &["found data of n2, but none of n1"]);
     std::fs::create_dir(&n1).unwrap();
-    refused(&scratch, N1, &advice);
+    refused(&scratch, &["up", "--detach"], &["found data of n2, but none of n1"]);
     assert!(n1.is_dir());
     std::fs::write(n1.join("holiday.jpg"), "not a log").unwrap();
     refused(&scratch, N1, &["data/n1: not a data directory"]);
-    refused(&scratch, &["node", "--id", "n1", "--format"], &["data/n1 is not empty"]);
 }
 
 #[test]
 fn a_formatted_directory_is_not_formatted_again() {
     let scratch = formatted("again");
-    refused(&scratch, &["node", "--id", "n1", "--format"], &["data/n1 is not empty"]);
+    refused(&scratch, &["node", "--id", "n1", "--format"], &["has no --format"]);
 }
 
 #[test]

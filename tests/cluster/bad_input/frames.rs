@@ -228,8 +228,6 @@ fn a_node_that_comes_back_with_another_directory_is_no_voter() {
     rig.cluster.kill(n3).expect("killed");
     let data = rig.cluster.data().to_owned();
     std::fs::remove_dir_all(data.join("n3")).expect("removed");
-    let format = rig.cli(&["node", "--id", "n3", "--format", "--data", &data.display().to_string()]);
-    assert!(format.status.success(), "{format:?}");
     rig.cluster.start(n3).expect("started");
     let Rig { cluster, client, .. } = &mut rig;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

@@ -136,7 +136,6 @@ fn a_companys_certificates_work_behind_links_and_without_its_key() {
 
     // A node that has lost its disk asks the others with its own certificate.
     fs::remove_dir_all(home.scratch.0.join("data/n1")).unwrap();
-    home.run("node --id n1 --format");
     run("group member replace-disk n1");
 }
 

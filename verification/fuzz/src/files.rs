@@ -29,7 +29,7 @@ pub fn cluster_toml(data: &[u8]) -> Checked {
             let written = settings.to_toml();
             let again = Settings::parse(&written, "fuzz").expect("the written configuration is valid");
             assert_eq!(again.shape(), settings.shape(), "the written configuration has the same shape");
-            assert_eq!(again.cluster_id(), settings.cluster_id(), "with the same id");
+            assert_eq!((again.known_id(), again.shape()), (settings.known_id(), settings.shape()), "the same cluster");
             for group in settings.groups() {
                 if settings.accounts() <= FEW_ACCOUNTS {
                     Ledger::new(7, &settings.genesis(group.id));

@@ -42,6 +42,7 @@ impl FrameSink for Sink {
             Kind::Hello => is_a::<Hello>(frame.body)?,
             Kind::Welcome => is_a::<Welcome>(frame.body)?,
             Kind::Goodbye => is_a::<Goodbye>(frame.body)?,
+            Kind::Bootstrap => is_a::<drachma_protocol::bootstrap::Order>(frame.body)?,
             Kind::Request => is_a::<Request>(frame.body)?,
             Kind::Response => is_a::<Response>(frame.body)?,
             Kind::Tunnel => is_a::<drachma_protocol::ids::NodeId>(frame.body)?,

@@ -14,6 +14,7 @@
 //! | [`run`], [`ending`] | a seed from the draw to the verdict; hunting over many seeds |
 //! | [`plan`], [`shrink`] | a seed with parts left out; the smallest plan that still fails |
 //! | [`failover`] | how long a group is unavailable after losing its leader |
+//! | `bootstrap` | the first phase of a run: `cluster init` under faults |
 //! | [`world`] | the event queue; running the roles and carrying out their effects and the faults |
 //! | [`node`], [`disk`], [`network`], [`clock`], [`client`], [`shop`], [`malformed_client`], [`greedy_client`], [`leader_mover`], [`shard_mover`], [`member_changer`], [`users`] | the parts of a world |
 //! | [`faults`], [`shape`] | what a seed draws |
@@ -25,6 +26,7 @@
 //! | [`trace`], [`trace_event`], `rows` | a hash of every run; after a failure its events, as lines or for a trace viewer |
 
 pub mod backup;
+mod bootstrap;
 pub mod checkers;
 pub mod client;
 pub mod clock;

@@ -59,6 +59,7 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{CLOCK_EVERY, Effect, Effects, Input};
 use drachma_protocol::time::Date;
 
+use crate::bootstrap;
 use crate::checkers::{Answered, Checkers, Class, Violation};
 use crate::client::{Alarm, Client};
 use crate::clock::Clock;
@@ -131,6 +132,8 @@ pub struct World<'a> {
     newest: shards::Newest,
     // Determines the users' rights at all times.
     rights_seed: u64,
+    // Determines the faults while the cluster is created.
+    bootstrap_seed: u64,
     injector: Injector,
     rng: Rng,
     trap: Option<Trap>,
@@ -213,6 +216,7 @@ impl<'a> World<'a> {
         let for_moves = rng.clone().fork();
         let mut for_growth = Rng::new(rng.clone().next_u64() ^ 0x6772_6f77_7468);
         let broken = links::BrokenLink::new(Rng::new(rng.clone().next_u64() ^ 0x6272_6f6b_656e));
+        let bootstrap_seed = rng.clone().next_u64() ^ 0x696e_6974;
         let shop = Shop::new(swarm, Rng::new(rng.clone().next_u64() ^ 0x7368_6f70));
         let node = |id| Node::new(id, &swarm.shape, for_nodes.fork());
         let mut nodes: Vec<Node> = swarm.shape.nodes().into_iter().map(node).collect();
@@ -238,6 +242,7 @@ impl<'a> World<'a> {
                 malformed: MalformedClient::new(rng.fork()),
             },
             rights_seed: for_moves.clone().next_u64(),
+            bootstrap_seed,
             newest: shards::Newest::new(swarm, for_moves.clone().fork()),
             leader_mover: LeaderMover::new(for_moves),
             injector: Injector::new(swarm, rng.fork()),
@@ -420,6 +425,7 @@ impl<'a> World<'a> {
     }
 
     fn check_begin(&mut self, swarm: &Swarm) {
+        self.check(bootstrap::create(&swarm.shape.cluster(), self.bootstrap_seed));
         let begun = self.checkers.ask(|checker| {
             checker.on_begin(swarm);
             swarm.shape.cluster().groups.iter().for_each(|fact| checker.on_founding(fact));

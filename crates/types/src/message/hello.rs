@@ -15,8 +15,10 @@ pub enum Caller {
     Client,
     /// The command line's operator commands.
     Operator,
+    /// `cluster init`, the only caller that a node without data talks to.
+    Init,
 }
-wire_tags!(Caller { 1 => Peer, 2 => Client, 3 => Operator });
+wire_tags!(Caller { 1 => Peer, 2 => Client, 3 => Operator, 4 => Init });
 
 /// The first frame of a connection.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -75,10 +77,12 @@ pub enum Refusal {
     Removed,
     /// The node cannot reach the one to which the client wants a tunnel.
     Unreachable,
+    /// The node has no data, and waits for a cluster.
+    Waiting,
 }
 wire_tags!(Refusal {
     1 => Version, 2 => Cluster, 3 => Stranger, 4 => TooLarge, 5 => Malformed, 6 => Overloaded, 7 => Stopping,
-    8 => Removed, 9 => Unreachable,
+    8 => Removed, 9 => Unreachable, 10 => Waiting,
 });
 
 /// A typed error, after which the connection is closed.

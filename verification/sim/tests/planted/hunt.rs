@@ -27,6 +27,14 @@ fn bugs_of_replication_commits_and_payments_are_found() {
 }
 
 #[test]
+fn the_bugs_of_init_are_found() {
+    for bug in [Bug::EmptiedFounderVotes, Bug::OutdatedInitObeyed, Bug::InitIgnoresRecord] {
+        let found = look(&REAL, bug, seeds(0, 4 * FEW));
+        assert_eq!(found.map(|(_, violation)| violation.checker), Some("bootstrap"), "{}", bug.name());
+    }
+}
+
+#[test]
 fn a_hostile_client_finds_the_derived_id_and_the_date() {
     for (bug, parts) in [
         (Bug::DerivedIdTaken, &["two operations with one derived id"][..]),

@@ -1,0 +1,182 @@
+//! The listeners of a node without data.
+
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::StatusCode;
+use axum::routing::get;
+use drachma_config::NodeConfig;
+use drachma_framing::{FrameCodec, ReadError};
+use drachma_protocol::bootstrap::{EmptyNode, Order};
+use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal};
+use drachma_protocol::model::UserRole;
+use drachma_protocol::wire::frame::{Kind, LIMIT_CLIENT, LIMIT_HELLO, NEWEST};
+use drachma_tls::{FIRST_BYTE, Incoming, Principal, Proof};
+use futures_util::StreamExt;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::task::{LocalSet, spawn_local};
+use tokio::time::timeout;
+use tokio_util::codec::FramedRead;
+
+use super::send;
+use crate::counters::Counters;
+use crate::metrics::http;
+use crate::node::{NodeError, bind};
+use crate::security::Security;
+use crate::security::reload::Reloader;
+use crate::tasks::Tasks;
+use crate::transport::handshake::TLS_REQUIRED;
+use crate::transport::hello::goodbye;
+use crate::transport::listener;
+use crate::transport::lobby::{Lobby, Seat};
+use crate::web::{self, service_of};
+
+/// Maximum number of open connections.
+const CONNECTIONS: usize = 256;
+/// Maximum number of those that may send a large frame.
+const INITS: usize = 8;
+/// The lifetime of a connection.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A request of an authorised `init`.
+#[derive(Debug)]
+pub enum Call {
+    /// It asks for the node's state.
+    Ask(oneshot::Sender<EmptyNode>),
+    /// It gives an order, and waits until the sender is dropped.
+    Order(Box<Order>, oneshot::Sender<()>),
+}
+
+/// Listens until it is dropped. Passes the requests of `init` to `calls`, and tells clients and probes the `reason` why the
+/// node waits.
+///
+/// # Errors
+/// If an address or the node's certificate is unusable.
+pub async fn serve(
+    config: &NodeConfig,
+    reason: watch::Receiver<String>,
+    calls: mpsc::Sender<Call>,
+) -> Result<(), NodeError> {
+    let reloader = config.tls.as_ref().map(|tls| Reloader::load(tls, config.node, None)).transpose()?;
+    let security = reloader.as_ref().map(|reloader| reloader.security.clone());
+    let socket = listener::bind(&config.listen).and_then(|socket| socket.listen(listener::BACKLOG));
+    let socket = socket.map_err(|error| NodeError::Listen { address: config.listen.clone(), error })?;
+    let counters = Arc::<Counters>::default();
+    let tasks = LocalSet::new();
+    if let Some(reloader) = reloader {
+        tasks.spawn_local(reloader.run(counters.clone()));
+    }
+    if let Some(address) = &config.metrics {
+        let reason = reason.clone();
+        let not_ready =
+            move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", *reason.borrow())));
+        let probes = web::Server {
+            kind: web::Kind::Metrics,
+            service: service_of(Router::new().route("/health", get(async || "waiting\n")).fallback(not_ready)),
+            limit: http::CONNECTIONS,
+            security: security.clone(),
+            counters: counters.clone(),
+            tasks: Tasks::default(),
+        };
+        tasks.spawn_local(probes.run(bind("metrics", address, http::BACKLOG)?()?));
+    }
+    let server = Rc::new(Server { security, reason, calls, inits: Semaphore::new(INITS) });
+    let lobby = Lobby::new(CONNECTIONS);
+    let start = |stream, from: SocketAddr| {
+        spawn_local(server.clone().attend(stream, from.ip(), lobby.enter(from.ip())));
+    };
+    tasks.run_until(listener::accept_each(socket, &counters, start)).await;
+    Ok(())
+}
+
+struct Server {
+    security: Option<Arc<Security>>,
+    reason: watch::Receiver<String>,
+    calls: mpsc::Sender<Call>,
+    inits: Semaphore,
+}
+
+impl Server {
+    async fn attend(self: Rc<Self>, mut stream: TcpStream, from: IpAddr, mut seat: Seat) {
+        let displaced = seat.displaced.clone();
+        let served = async {
+            if let Err(error) = Box::pin(self.shake_hands(&mut stream, from, &mut seat)).await {
+                tracing::debug!(%from, %error, "connection closed");
+            }
+            drachma_tls::linger(stream).await;
+        };
+        displaced.run_until_cancelled(timeout(TIMEOUT, served)).await;
+    }
+
+    async fn shake_hands(&self, stream: &mut TcpStream, from: IpAddr, seat: &mut Seat) -> Result<(), ReadError> {
+        stream.set_nodelay(true)?;
+        let mut first = [0];
+        stream.peek(&mut first).await?;
+        match &self.security {
+            Some(security) if first == [FIRST_BYTE] => {
+                let incoming = Incoming::read(stream).await?;
+                seat.turn(incoming.purpose()).await;
+                let (stream, proof) = incoming.accept(&security.credentials()).await?;
+                self.converse(stream, from, Some(&proof)).await
+            }
+            Some(security) if !security.allows_plain => {
+                Ok(send(stream, Kind::Goodbye, &goodbye(Refusal::Stranger, TLS_REQUIRED)).await?)
+            }
+            _ => self.converse(stream, from, None).await,
+        }
+    }
+
+    async fn converse(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        from: IpAddr,
+        proof: Option<&Proof>,
+    ) -> Result<(), ReadError> {
+        let mut frames = FramedRead::new(stream, FrameCodec::new(LIMIT_HELLO));
+        let first = frames.next().await.ok_or(ReadError::Closed)?;
+        let judged = match first.and_then(|frame| frame.expect(Kind::Hello)?.value()) {
+            Ok(hello) => self.judge(&hello, from, proof),
+            Err(_) => Err(goodbye(Refusal::Malformed, "expected Hello")),
+        };
+        if let Err(word) = judged {
+            return Ok(send(frames.get_mut(), Kind::Goodbye, &word).await?);
+        }
+        let _turn = self.inits.acquire().await;
+        let (reply, state) = oneshot::channel();
+        self.calls.send(Call::Ask(reply)).await.map_err(|_| ReadError::Closed)?;
+        send(frames.get_mut(), Kind::Bootstrap, &state.await.map_err(|_| ReadError::Closed)?).await?;
+        frames.decoder_mut().agree(LIMIT_CLIENT, NEWEST);
+        let order = frames.next().await.ok_or(ReadError::Closed)??.expect(Kind::Bootstrap)?.value()?;
+        let name = proof.and_then(|proof| proof.names.first());
+        tracing::info!(target: "audit", %from, name, "received an order of `cluster init`");
+        let (reply, done) = oneshot::channel();
+        self.calls.send(Call::Order(order, reply)).await.map_err(|_| ReadError::Closed)?;
+        // It is dropped without a value.
+        let _ = done.await;
+        Ok(())
+    }
+
+    fn judge(&self, hello: &Hello, from: IpAddr, proof: Option<&Proof>) -> Result<(), Goodbye> {
+        if hello.caller != Caller::Init {
+            return Err(goodbye(Refusal::Waiting, self.reason.borrow().clone()));
+        }
+        if !(hello.lowest..=hello.highest).contains(&NEWEST) {
+            return Err(goodbye(Refusal::Version, "`cluster init` must have the same version as the nodes"));
+        }
+        let Some((security, proof)) = self.security.as_ref().zip(proof) else { return Ok(()) };
+        let why = match security.rules().file.access().identify(proof) {
+            Ok(Principal::User(grant)) if grant.has(UserRole::Admin) && grant.has(UserRole::Operator) => return Ok(()),
+            Ok(_) => {
+                "`cluster init` needs a user with the roles admin and operator in the node's access.toml".to_owned()
+            }
+            Err(why) => why,
+        };
+        security.audit.refused(from, Some(proof), &why);
+        Err(goodbye(Refusal::Stranger, why))
+    }
+}

@@ -1,0 +1,153 @@
+//! The decisions of `drachma cluster init`.
+
+use std::collections::BTreeMap;
+
+use super::node::{Charter, EmptyNode, Order};
+use crate::ids::{ClusterId, NodeId};
+use crate::planted::{Bug, planted};
+use crate::wire::checksum;
+
+/// What a founder says about itself.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Answer {
+    /// It has no data.
+    Empty(EmptyNode),
+    /// It belongs to this cluster.
+    Member(ClusterId),
+}
+
+/// What `init` does next. Unless that ends it, it then asks all founders again.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Step {
+    /// Pause, because these founders have not answered.
+    Wait(Vec<NodeId>),
+    /// Send these orders, if any. They may be lost, delayed or duplicated.
+    Send(Vec<Order>),
+    /// Record this cluster's id durably, and only then send the orders, which create it.
+    Create(Charter, Vec<Order>),
+    /// The cluster exists, and no founder that has answered needs an order. Record its id.
+    Done(ClusterId),
+    /// Give up.
+    Refuse(Refusal),
+}
+
+/// Why `init` creates no cluster.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Refusal {
+    /// All founders are empty, but this cluster is recorded.
+    Recorded(ClusterId),
+    /// This founder still belongs to the cluster that is to be replaced.
+    NotEmpty(NodeId, ClusterId),
+    /// A founder belongs to another cluster than the record or another founder says.
+    OtherCluster {
+        /// The founder.
+        node: NodeId,
+        /// Its cluster.
+        found: ClusterId,
+        /// The other one.
+        expected: ClusterId,
+    },
+    /// This founder has another configuration, with this shape.
+    OtherShape(NodeId, String),
+}
+
+/// One run of `init`. Only one at a time may use a record.
+#[derive(Clone, Debug)]
+pub struct Init {
+    founders: Vec<NodeId>,
+    shape: String,
+    users: Option<String>,
+    recorded: Option<ClusterId>,
+    replaces: Option<ClusterId>,
+    previous: BTreeMap<NodeId, Answer>,
+}
+
+impl Init {
+    /// A run for the nodes of `founders`, which must all have this shape.
+    pub fn new(mut founders: Vec<NodeId>, shape: String, users: Option<String>) -> Init {
+        founders.sort_unstable();
+        Init { founders, shape, users, recorded: None, replaces: None, previous: BTreeMap::new() }
+    }
+
+    /// Adds the id in the record, and that of a cluster which the operator has given up.
+    #[must_use]
+    pub fn with_record(self, recorded: Option<ClusterId>, replaces: Option<ClusterId>) -> Init {
+        Init { recorded: recorded.filter(|_| recorded != replaces), replaces, ..self }
+    }
+
+    /// Decides on the answers to one round of questions, all of which were asked after the previous step.
+    pub fn step(&mut self, answers: BTreeMap<NodeId, Answer>) -> Step {
+        let step = self.decide(&answers).unwrap_or_else(Step::Refuse);
+        if let Step::Create(charter, _) = &step {
+            self.recorded = Some(charter.cluster);
+            // The cluster that was given up may never have left the state of being bound.
+            self.replaces = None;
+        }
+        self.previous = answers;
+        step
+    }
+
+    fn decide(&self, answers: &BTreeMap<NodeId, Answer>) -> Result<Step, Refusal> {
+        let mut empty = Vec::new();
+        let mut silent = Vec::new();
+        let mut existing = None;
+        for node in &self.founders {
+            match answers.get(node) {
+                Some(Answer::Empty(founder)) => empty.push(founder),
+                Some(Answer::Member(found)) => existing = Some(self.check_member(*node, *found, existing)?),
+                None => silent.push(*node),
+            }
+        }
+        if let Some(cluster) = existing {
+            // A founder whose configuration was edited since it was bound takes the right one from its peers instead.
+            empty.retain(|founder| {
+                founder.binding.charter_of(cluster).is_some_and(|bound| bound.shape == founder.shape)
+            });
+            return Ok(if empty.is_empty() { Step::Done(cluster) } else { Step::Send(orders(&empty, None)) });
+        }
+        if let Some(other) = empty.iter().find(|founder| founder.shape != self.shape) {
+            return Err(Refusal::OtherShape(other.binding.node, other.shape.clone()));
+        }
+        if !silent.is_empty() || empty.is_empty() {
+            return Ok(Step::Wait(silent));
+        }
+        // A founder never returns to an earlier state, so two equal rounds show all founders at one instant.
+        if *answers != self.previous {
+            return Ok(Step::Send(Vec::new()));
+        }
+        self.bind_or_create(empty)
+    }
+
+    fn check_member(&self, node: NodeId, found: ClusterId, other: Option<ClusterId>) -> Result<ClusterId, Refusal> {
+        match self.recorded.or(other) {
+            _ if self.replaces == Some(found) => Err(Refusal::NotEmpty(node, found)),
+            Some(expected) if expected != found => Err(Refusal::OtherCluster { node, found, expected }),
+            _ => Ok(found),
+        }
+    }
+
+    fn bind_or_create(&self, founders: Vec<&EmptyNode>) -> Result<Step, Refusal> {
+        // As random as the disks' numbers. Runs that see the same disks and shape work on the same cluster.
+        let disks = founders.iter().map(|founder| founder.binding.disk);
+        let cluster = ClusterId(disks.fold(checksum(self.shape.as_bytes()).into(), u128::wrapping_add));
+        let recorded = planted!(Bug::InitIgnoresRecord => None, else self.recorded);
+        if let Some(recorded) = recorded.filter(|recorded| *recorded != cluster) {
+            return Err(Refusal::Recorded(recorded));
+        }
+        // Runs may bring different users, so the first founder decides between them.
+        let Some(charter) = founders[0].binding.charter_of(cluster) else {
+            let charter = Charter { cluster, shape: self.shape.clone(), users: self.users.clone() };
+            return Ok(Step::Send(orders(&founders[..1], Some(&charter))));
+        };
+        let mut unbound = founders.clone();
+        unbound.retain(|founder| founder.binding.charter.as_ref() != Some(charter));
+        if unbound.is_empty() {
+            return Ok(Step::Create(charter.clone(), orders(&founders, None)));
+        }
+        Ok(Step::Send(orders(&unbound, Some(charter))))
+    }
+}
+
+fn orders(founders: &[&EmptyNode], bind: Option<&Charter>) -> Vec<Order> {
+    founders.iter().map(|founder| Order { seen: (*founder).clone(), bind: bind.cloned() }).collect()
+}

@@ -1,0 +1,13 @@
+//! Creates a cluster: the decisions of `drachma cluster init` ([`Init`]), and those of a node without data ([`EmptyNode`]).
+//!
+//! `init` first binds the disk of every founder to one [`Charter`], then records the cluster's id, and only then lets the
+//! founders create their replicas. It keeps no state besides that record, and acts only on what the founders report, so it
+//! can be killed, repeated and raced. `docs/internals/bootstrap.md` explains why this never yields two clusters.
+
+mod init;
+mod node;
+#[cfg(test)]
+mod tests;
+
+pub use init::{Answer, Init, Refusal, Step};
+pub use node::{Action, Admission, Binding, Charter, EmptyNode, Order};

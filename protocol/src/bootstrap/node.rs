@@ -1,0 +1,124 @@
+//! The decisions of a node that has no data.
+
+use crate::ids::{ClusterId, GroupId, NodeId};
+use crate::placement::cluster::{ClusterMap, GroupFact};
+use crate::planted::{Bug, planted};
+use crate::wire::codec::wire_struct;
+
+/// What all founders must agree on.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Charter {
+    /// The id of the new cluster.
+    pub cluster: ClusterId,
+    /// Its shape; see [`EmptyNode::shape`].
+    pub shape: String,
+    /// Its first access list; `None` without TLS.
+    pub users: Option<String>,
+}
+wire_struct!(Charter { cluster, shape, users });
+
+/// The state of a disk without data. It is only stored once it has a charter, so that no image of a machine that merely
+/// waits can bring its random number back.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Binding {
+    /// The node.
+    pub node: NodeId,
+    /// A random number, which is lost with the disk's contents.
+    pub disk: u128,
+    /// How often the disk was bound.
+    pub generation: u64,
+    /// The cluster that this disk may help to create.
+    pub charter: Option<Charter>,
+}
+wire_struct!(Binding { node, disk, generation, charter });
+
+impl Binding {
+    /// An empty disk. `random` must never have been used for a disk that was bound.
+    pub fn unbound(node: NodeId, random: u128) -> Binding {
+        Binding { node, disk: random, generation: 0, charter: None }
+    }
+
+    /// The charter, if it is that of `cluster`.
+    pub fn charter_of(&self, cluster: ClusterId) -> Option<&Charter> {
+        self.charter.as_ref().filter(|charter| charter.cluster == cluster)
+    }
+}
+
+/// A node without data, as it describes itself to `init`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct EmptyNode {
+    /// Its disk.
+    pub binding: Binding,
+    /// The part of its configuration that never changes once the cluster exists.
+    pub shape: String,
+}
+wire_struct!(EmptyNode { binding, shape });
+
+/// An order of `init` to one founder.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Order {
+    /// The founder as `init` has seen it. It ignores the order if it has changed since.
+    pub seen: EmptyNode,
+    /// The charter to bind the disk to. With `None`, the founder creates the cluster to which it is bound.
+    pub bind: Option<Charter>,
+}
+wire_struct!(Order { seen, bind });
+
+/// What a founder must make durable before it answers anything else.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Action {
+    /// Store this binding.
+    Store(Binding),
+    /// Create the data directory of this cluster, with the groups of the configuration.
+    Create(Charter),
+}
+
+/// How an empty node enters a cluster that it has found.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Admission {
+    /// Its disk is bound to this cluster, and has only missed the order to create it.
+    Founder(Charter),
+    /// It has lost its disk. It takes the cluster's map, with which it has no vote until its groups admit it.
+    WithoutVote,
+    /// The same, but this group is not known to have begun, and would count any replica on a founder's node. So it waits.
+    Wait(GroupId),
+    /// The cluster does not know it, so it asks to join.
+    NewNode,
+    /// Its id was removed, and is never used again.
+    Removed,
+}
+
+impl EmptyNode {
+    /// Decides on an order; `None` if it is outdated, or was meant for another disk.
+    pub fn on_order(&self, order: Order) -> Option<Action> {
+        if planted!(Bug::OutdatedInitObeyed => false, else order.seen != *self) {
+            return None;
+        }
+        match order.bind {
+            Some(charter) => {
+                let generation = self.binding.generation.checked_add(1)?;
+                Some(Action::Store(Binding { generation, charter: Some(charter), ..self.binding }))
+            }
+            None => self.binding.charter.clone().filter(|charter| charter.shape == self.shape).map(Action::Create),
+        }
+    }
+
+    /// Decides how to enter a running cluster, which was created with the map `first`, and now has the map `present`.
+    pub fn on_cluster(&self, cluster: ClusterId, first: &ClusterMap, present: &ClusterMap) -> Admission {
+        let node = self.binding.node;
+        match (present.node(node), self.binding.charter_of(cluster)) {
+            (None, _) => Admission::NewNode,
+            (Some(fact), _) if fact.is_removed => Admission::Removed,
+            (Some(_), Some(charter)) => Admission::Founder(charter.clone()),
+            (Some(_), None) => {
+                // A group that was added later owns no shard before it has begun, so any disk may help to begin it.
+                let would_vote = |fact: &&GroupFact| {
+                    let is_unstarted = fact.may_found() && first.group(fact.group).is_some();
+                    planted!(Bug::EmptiedFounderVotes => false, else is_unstarted && fact.has(node))
+                };
+                let group = present.open_groups().find(would_vote);
+                group.map_or(Admission::WithoutVote, |fact| Admission::Wait(fact.group))
+            }
+        }
+    }
+}

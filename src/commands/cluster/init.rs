@@ -1,0 +1,246 @@
+//! `drachma cluster init`: creates a cluster from nodes that wait with empty directories.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use drachma_actors::waiting::{CallError, call_all};
+use drachma_client::Identity;
+use drachma_config::{Settings, TlsMode};
+use drachma_protocol::bootstrap::{Answer, Init, Refusal, Step};
+use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
+use drachma_tls::{Credentials, Directory};
+use tokio::time::sleep;
+
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::globals::Globals;
+use crate::cli::output::{self, Cell};
+use crate::cli::startup::READY;
+use crate::cli::survey::Survey;
+use crate::cli::{block_on, connect, data_dir, identity, settings};
+use crate::local::bootstrap::{Record, explain};
+use crate::local::{DirectoryLock, tls};
+
+/// The pause before nodes that were not ready are asked again.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Timeout for a response of the running cluster.
+const RESPONSE: Duration = Duration::from_secs(5);
+const REPEAT: &str = "start `drachma node` on every node of the configuration, and repeat this command";
+
+/// `drachma cluster init`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct InitArgs {
+    /// The file that records the cluster's id; keep it outside the nodes' volumes [default: beside the configuration,
+    /// cluster.id for cluster.toml]
+    #[arg(long, value_name = "FILE")]
+    record: Option<PathBuf>,
+    /// Give up the recorded cluster with this id, and create a new, empty one
+    #[arg(long, value_name = "ID")]
+    replace: Option<ClusterId>,
+}
+
+/// Creates the cluster unless it exists, and waits until its groups have begun.
+///
+/// # Errors
+/// Exit status 1 if that would be a second cluster, 2 for a wrong configuration or identity, 3 if a node does not respond.
+pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
+    let settings = settings(globals)?;
+    if settings.is_sample() {
+        return Err(Failure::usage("there is no configuration to create a cluster from")
+            .hint("name the nodes' configuration with --config or DRACHMA_CONFIG; `drachma up` starts the sample"));
+    }
+    let record = match settings.known_id() {
+        Some(id) if args.replace.is_some() => {
+            return Err(Failure::usage(format!("{} has the id {id}, so --replace cannot apply", settings.origin()))
+                .hint("first remove `id` from the configuration, here and on every node"));
+        }
+        Some(_) => Record(settings.origin().into()),
+        None => args.record.clone().map_or_else(|| Record::beside(settings.origin()), Record),
+    };
+    let _lock = DirectoryLock::wait(&record.0.with_file_name("."))?;
+    let identity = identity(globals, &settings);
+    if identity == Identity::None && settings.tls_mode() != TlsMode::Off {
+        return Err(Failure::usage(format!("{} has TLS, so this command needs an identity", settings.origin()))
+            .hint("name owner.pem from `drachma access cert create` with --identity"));
+    }
+    let mut run = Run {
+        addresses: if globals.endpoints.is_empty() { settings.endpoints() } else { globals.endpoints.clone() },
+        credentials: identity.file().map(|file| Credentials::load(&file)).transpose()?,
+        identity,
+        tls: tls::directory(&settings, &data_dir(globals, &settings)),
+        recorded: if settings.known_id().is_some() { settings.known_id() } else { record.read(&settings)? },
+        record,
+        settings,
+        begun: Instant::now(),
+        timeout: globals.timeout.unwrap_or(READY),
+        has_created: false,
+    };
+    let id = block_on(async {
+        let id = run.create(args.replace).await?;
+        run.wait_for_groups(id).await?;
+        Ok(id)
+    })?;
+    let state = if run.has_created { "created" } else { "exists" };
+    let row = vec![Cell::text(id), Cell::text(state), Cell::text(run.record.0.display())];
+    output::print(globals.output, &["cluster", "state", "record"], &[row])?;
+    Ok(Exit::Done)
+}
+
+struct Run {
+    settings: Settings,
+    addresses: Vec<String>,
+    identity: Identity,
+    credentials: Option<Credentials>,
+    tls: Directory,
+    record: Record,
+    recorded: Option<ClusterId>,
+    begun: Instant,
+    timeout: Duration,
+    has_created: bool,
+}
+
+impl Run {
+    async fn create(&mut self, replaces: Option<ClusterId>) -> Result<ClusterId, Failure> {
+        let founders = self.settings.nodes().iter().map(|node| node.id).collect();
+        // A cluster that exists needs no users from this machine.
+        let users = tls::first_users(&self.settings, &self.tls);
+        let init = Init::new(founders, self.settings.shape(), users.clone().unwrap_or_default());
+        let mut init = init.with_record(self.recorded, replaces);
+        let mut has_remarked = false;
+        loop {
+            let (answers, errors) = self.ask().await?;
+            let orders = match init.step(answers) {
+                Step::Done(id) => return Ok(id),
+                Step::Refuse(refusal) => return Err(self.refused(refusal)),
+                Step::Wait(nodes) => {
+                    let nodes = output::list(&nodes);
+                    if !self.has_created && !std::mem::replace(&mut has_remarked, true) {
+                        output::remark(format!("Waiting for {nodes}"));
+                    }
+                    self.pause(Failure::unavailable(format!("no response from {nodes}{errors}")).hint(REPEAT)).await?;
+                    continue;
+                }
+                _ if self.begun.elapsed() >= self.timeout => {
+                    return Err(
+                        Failure::unavailable("the nodes have not finished in time; see their logs").hint(REPEAT)
+                    );
+                }
+                Step::Send(orders) => orders,
+                Step::Create(charter, orders) => {
+                    self.write_record(charter.cluster)?;
+                    if let Some(users) = &charter.users {
+                        self.tls.remember_first(users);
+                    }
+                    self.has_created = true;
+                    orders
+                }
+            };
+            if orders.iter().any(|order| order.bind.is_some()) {
+                users.clone()?;
+            }
+            if !orders.is_empty() {
+                call_all(&self.addresses, self.credentials.as_ref(), &orders).await;
+            }
+        }
+    }
+
+    /// The founders' answers, and a line for each address without one.
+    async fn ask(&self) -> Result<(BTreeMap<NodeId, Answer>, String), Failure> {
+        let mut answers = BTreeMap::new();
+        let mut errors = String::new();
+        let mut refusal = None;
+        let results = call_all(&self.addresses, self.credentials.as_ref(), &[]).await;
+        for (address, result) in self.addresses.iter().zip(results) {
+            match result {
+                Ok((node, answer)) => {
+                    if answers.insert(node, answer).is_some() {
+                        return Err(Failure::usage(format!(
+                            "{node} responds both at {address} and at another address"
+                        )));
+                    }
+                }
+                Err(CallError::Unreachable(why)) => errors += &format!("\n  {address}: {why}"),
+                Err(CallError::Refused(why)) => refusal = Some(Failure::usage(format!("{address}: {why}"))),
+            }
+        }
+        // A node that has lost its disk may have lost its access.toml, too.
+        let exists = answers.values().any(|answer| matches!(answer, Answer::Member(_)));
+        refusal.filter(|_| !exists).map_or(Ok((answers, errors)), Err)
+    }
+
+    async fn wait_for_groups(&mut self, id: ClusterId) -> Result<(), Failure> {
+        loop {
+            let failure = match self.unstarted_groups(id).await {
+                Ok(groups) if groups.is_empty() => return Ok(()),
+                Ok(groups) => {
+                    let groups = output::list(&groups);
+                    Failure::unavailable(format!(
+                        "cluster {id} exists, but the first election of {groups} needs all members"
+                    ))
+                    .hint(format!(
+                        "{REPEAT}. If one was emptied since, it has no vote: empty all nodes, and add --replace {id}"
+                    ))
+                }
+                Err(failure) if failure.exit == Exit::Unavailable => failure,
+                Err(failure) => return Err(failure),
+            };
+            self.pause(failure).await?;
+        }
+    }
+
+    /// Also records the cluster, once it has turned out to be that of the configuration.
+    async fn unstarted_groups(&mut self, id: ClusterId) -> Result<Vec<GroupId>, Failure> {
+        let settings = self.settings.clone().with_id(id);
+        let connected = connect(&settings, self.addresses.clone(), self.identity.clone(), Some(RESPONSE)).await;
+        let client = connected.map_err(|error| match error {
+            drachma_client::ClientError::Unreachable(_) => Failure::unavailable(error).hint(REPEAT),
+            _ => Failure::usage(error),
+        })?;
+        let survey = Survey::take(&client, RESPONSE).await?;
+        let settings = survey.settings(Some(settings), &client)?;
+        self.write_record(id)?;
+        let unstarted = survey.map.open_groups().filter(|fact| fact.may_found()).map(|fact| fact.group);
+        Ok(unstarted.filter(|group| settings.first_map().group(*group).is_some()).collect())
+    }
+
+    fn write_record(&mut self, id: ClusterId) -> Result<(), Failure> {
+        if self.recorded != Some(id) {
+            let advice = "name a writable file outside the nodes' volumes with --record";
+            self.record.write(id).map_err(|error| Failure::usage(error).hint(advice))?;
+            self.recorded = Some(id);
+        }
+        Ok(())
+    }
+
+    /// Returns `failure` if the time is up.
+    async fn pause(&self, failure: Failure) -> Result<(), Failure> {
+        sleep(PAUSE).await;
+        if self.begun.elapsed() < self.timeout { Ok(()) } else { Err(failure) }
+    }
+
+    fn refused(&self, refusal: Refusal) -> Failure {
+        let refusal = match (refusal, self.settings.known_id()) {
+            // Nodes with this configuration report its id as a part of their shape.
+            (Refusal::OtherShape(..), Some(id)) => Refusal::Recorded(id),
+            (refusal, _) => refusal,
+        };
+        let why = explain(&refusal, &self.settings, &self.record.0);
+        match refusal {
+            Refusal::Recorded(id) => {
+                let how = match self.record.0 == Path::new(self.settings.origin()) {
+                    true => "remove `id` from the configuration".to_owned(),
+                    false => format!("add --replace {id}"),
+                };
+                Failure::failed(why).hint(format!(
+                    "mount the nodes' volumes. If the data is lost, see docs/guides/restore.md. Only for a new, empty \
+                     ledger, {how}"
+                ))
+            }
+            Refusal::OtherShape(..) => Failure::usage(why).hint("restart all nodes with the same configuration"),
+            Refusal::NotEmpty(..) | Refusal::OtherCluster { .. } => {
+                Failure::failed(why).hint("check the addresses in the configuration, and which volumes are mounted")
+            }
+        }
+    }
+}

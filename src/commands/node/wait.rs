@@ -1,0 +1,144 @@
+//! A node without data waits until it finds its cluster, `drachma cluster init` creates one, or its volume is mounted.
+
+use std::cell::RefCell;
+use std::future::pending;
+use std::time::{Duration, Instant};
+
+use drachma_actors::storage::{self, Joining};
+use drachma_actors::waiting::{self, Call};
+use drachma_protocol::bootstrap::Admission;
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
+
+use super::join::{Applicant, Found, failure, wait_for_name};
+use crate::cli::exit::{Exit, Failure};
+use crate::local::bootstrap::Founder;
+
+/// The pause between two searches for the cluster.
+const PAUSE: Duration = Duration::from_millis(500);
+/// The interval at which the node repeats what it waits for.
+const REMINDER: Duration = Duration::from_secs(60);
+
+impl Applicant<'_> {
+    /// Returns once the node has a data directory. Can be interrupted and repeated.
+    pub(super) async fn enter(&self) -> Result<(), Failure> {
+        let directory = self.directory();
+        let is_vacant = || storage::is_vacant(&directory).map_err(Failure::usage);
+        // Starting the node says what is wrong with a directory that cannot be read.
+        let may_be_joining = !is_vacant()? && storage::identity(&directory).is_ok();
+        let joining = if may_be_joining { Joining::resume(&directory, self.node).ok().flatten() } else { None };
+        if joining.is_none() && !is_vacant()? {
+            return Ok(());
+        }
+        if !self.is_configured() && self.given_seeds().is_empty() {
+            return Err(Failure::usage(format!("{} has no data, and there is no configuration", self.node)).hint(
+                "name the cluster's with --config or DRACHMA_CONFIG, or running nodes with --endpoints HOST:PORT; \
+                 `drachma up` starts the sample",
+            ));
+        }
+        let founder = RefCell::new(Founder::new(self.settings, self.root, self.node)?.with_configured_id());
+        let reason = watch::Sender::new(self.usual_reason());
+        let entry = tokio::select! {
+            biased;
+            ended = self.answer_init(&founder, reason.subscribe()), if joining.is_none() => return ended,
+            entry = self.search(&founder, &reason, joining.is_some()) => entry?,
+        };
+        match entry {
+            None => Ok(()),
+            Some((found, Admission::NewNode)) => self.join(found, joining).await,
+            Some((found, Admission::Founder(charter))) => self.format(&found, charter.users),
+            Some((found, Admission::WithoutVote)) if !found.survey.responded.contains(&self.node) => {
+                self.format(&found, None)?;
+                let node = self.node;
+                self.warn(&format!(
+                    "{node} has lost its data, and has no vote until `drachma group member replace-disk {node}` admits it. If \
+                     its volume is merely not mounted, stop the node and mount it"
+                ));
+                Ok(())
+            }
+            Some((found, _)) => Err(self.id_taken(&found.survey.map)),
+        }
+    }
+
+    fn usual_reason(&self) -> String {
+        let init =
+            if self.is_founder() && self.settings.known_id().is_none() { " or for `drachma cluster init`" } else { "" };
+        format!("{} has no data, and waits for its cluster{init}. If it has run before, mount its volume", self.node)
+    }
+
+    /// Listens, if the node knows where, until its directory has data.
+    async fn answer_init(
+        &self,
+        founder: &RefCell<Founder<'_>>,
+        reason: watch::Receiver<String>,
+    ) -> Result<(), Failure> {
+        let Some(address) = self.address().filter(|_| self.is_configured()) else { return pending().await };
+        let Some(config) = self.config_at(self.settings.clone(), address)? else { return pending().await };
+        wait_for_name(&config.listen, self.globals.timeout)?;
+        let (sender, mut calls) = mpsc::channel(1);
+        let answer = async {
+            while let Some(call) = calls.recv().await {
+                let mut founder = founder.borrow_mut();
+                let Some(state) = founder.state()? else { break };
+                match call {
+                    Call::Ask(reply) => drop(reply.send(state)),
+                    Call::Order(order, _done) if self.is_founder() => founder.obey(*order)?,
+                    Call::Order(..) => {}
+                }
+                if founder.state()?.is_none() {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            served = waiting::serve(&config, reason, sender) => served.map_err(|error| failure(&error)),
+            answered = answer => answered,
+        }
+    }
+
+    /// Asks the peers until the node can enter their cluster; `None` if its directory has data by then.
+    async fn search(
+        &self,
+        founder: &RefCell<Founder<'_>>,
+        reason: &watch::Sender<String>,
+        is_joining: bool,
+    ) -> Result<Option<(Found, Admission)>, Failure> {
+        let mut logged: Option<(String, Instant)> = None;
+        loop {
+            let found = self.find().await;
+            let state = founder.borrow().state()?;
+            let mut detail = String::new();
+            let text = match (found, state) {
+                (_, None) if !is_joining => return Ok(None),
+                (Ok(found), None) => return Ok(Some((found, Admission::NewNode))),
+                (Ok(found), Some(state)) => {
+                    match state.on_cluster(found.client.cluster(), found.settings.first_map(), &found.survey.map) {
+                        Admission::Wait(group) => format!(
+                            "{} was emptied after its cluster was created, and waits to hear that {group} has elected its \
+                             first leader. Mount its volume, or start the other nodes; `drachma cluster init` says more",
+                            self.node
+                        ),
+                        admission => return Ok(Some((found, admission))),
+                    }
+                }
+                // A peer's mistake must not end a founder, which `init` has to reach.
+                (Err(failure), _) if failure.exit == Exit::Unavailable || self.is_founder() => {
+                    if failure.exit != Exit::Unavailable || !self.is_founder() {
+                        detail = format!(". Its last attempt: {}", failure.message);
+                    }
+                    self.usual_reason()
+                }
+                (Err(failure), _) => return Err(failure),
+            };
+            let line = format!("{}: {text}{detail}", self.directory().display());
+            if logged.as_ref().is_none_or(|(last, at)| *last != line || at.elapsed() >= REMINDER) {
+                self.warn(&line);
+                logged = Some((line, Instant::now()));
+            }
+            reason.send_replace(text);
+            sleep(PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! `cluster init`, and nodes that start without their volumes.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Write;
+use std::net::TcpStream;
+
+use drachma_actors::waiting::call_all;
+use drachma_protocol::bootstrap::{Answer, Init, Order, Step};
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::message::hello::{Caller, Hello, Refusal};
+use drachma_protocol::wire::frame::Kind;
+
+use super::Site;
+use crate::support::tls::TLS;
+use crate::support::{Detached, Line, Running, client_hello, hello_frame, raw_frame, until};
+
+const ALL: [u16; 3] = [1, 2, 3];
+const WAITS: &str = "has no data, and waits for its cluster";
+
+impl Site {
+    /// Starts a node with the directory `volumes`, and waits until it listens.
+    fn boot(&self, node: u16, volumes: &str) -> Running {
+        let running = self.spawn(&format!("exec drachma node --id n{node} --data {volumes}"));
+        until("it listens", || TcpStream::connect(self.fill(&format!("@{node}"))).is_ok());
+        running
+    }
+
+    fn recorded(&self) -> String {
+        fs::read_to_string(self.scratch.0.join("cluster.id")).unwrap().trim().to_owned()
+    }
+
+    #[track_caller]
+    fn refuses(&self, line: &str, status: i32, part: &str) {
+        self.scratch.refused(&self.fill(line).split(' ').collect::<Vec<_>>(), status, &[part]);
+    }
+
+    fn send(&self, orders: &[Order]) -> BTreeMap<NodeId, Answer> {
+        let addresses = ALL.map(|node| self.fill(&format!("@{node}")));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(call_all(&addresses, None, orders)).into_iter().flatten().collect()
+    }
+
+    /// Plays an `init` that is killed once it has recorded the id. Returns the orders that it has not sent.
+    fn bind_and_record(&self) -> Vec<Order> {
+        let mut init = Init::new(ALL.map(NodeId).into(), self.scratch.settings().shape(), None);
+        loop {
+            match init.step(self.send(&[])) {
+                Step::Send(orders) => drop(self.send(&orders)),
+                Step::Create(charter, orders) => {
+                    self.scratch.file("cluster.id", &charter.cluster.to_string());
+                    return orders;
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn the_commands_of_the_first_day_create_no_second_ledger_when_no_volume_is_mounted() {
+    let site = Site::empty("unmounted", &ALL, &format!("{TLS}dir = \"tls\"\n"));
+    let nodes = ALL.map(|node| site.boot(node, "volumes"));
+    assert!(site.run("cluster init").contains("created"));
+    site.pay(1, "");
+    let id = site.recorded();
+    assert!(site.run("cluster init").contains("exists"));
+    site.refuses(&format!("cluster init --replace {id}"), 1, "still has the data");
+    drop(nodes);
+
+    let nodes = ALL.map(|node| site.boot(node, "mount-points"));
+    site.refuses("cluster init", 1, &format!("records cluster {id}, but none of its nodes has data"));
+    site.refuses("cluster init --replace 7", 1, "mount the nodes' volumes");
+    // The first client takes the id from the old directories, and the second accepts any cluster.
+    site.refuses("transfer 1 2 1 --id 1 --timeout 3s --data volumes", 3, WAITS);
+    site.refuses("transfer 1 2 1 --id 1 --timeout 3s --endpoints @2", 3, WAITS);
+    // The waiting nodes have written nothing, and notice their volumes.
+    site.shell("mv -T volumes mount-points");
+    site.pay(1, "");
+    assert_eq!(site.run("balance 1"), "9\n");
+    drop(nodes);
+
+    let _nodes = ALL.map(|node| site.boot(node, "new"));
+    for state in ["created", "exists"] {
+        assert!(site.run(&format!("cluster init --replace {id}")).contains(state));
+    }
+    assert_ne!(site.recorded(), id);
+    site.refuses("balance 1 --data mount-points", 2, "belongs to cluster");
+}
+
+#[test]
+fn a_majority_without_its_volumes_has_no_vote_even_if_the_record_is_lost() {
+    let site = Site::empty("majority", &ALL, "");
+    let nodes = ALL.map(|node| site.boot(node, "volumes"));
+    site.run("cluster init");
+    site.pay(1, "");
+    let id = site.recorded();
+    drop(nodes);
+    site.shell("rm cluster.id");
+    let mut emptied = [2, 3].map(|node| site.boot(node, "mount-points"));
+    site.refuses("cluster init --timeout 1s", 3, "no response from n1");
+    let _n1 = site.boot(1, "volumes");
+    assert!(emptied.iter_mut().all(Running::is_ready), "{}", site.log());
+    assert!(site.run("cluster init").contains("exists") && site.recorded() == id);
+    site.refuses("transfer 1 2 1 --id 2 --timeout 3s", 3, "");
+    assert!(site.log().contains("no vote until `drachma group member replace-disk n2`"));
+}
+
+#[test]
+fn a_configured_id_rules_out_a_new_cluster_from_any_machine() {
+    let site = Site::empty("configured", &[1], "");
+    site.shell("cp cluster.toml old.toml; sed -i '/^name = /a id = \"7\"' cluster.toml");
+    site.refuses("up --detach", 2, "cluster.toml records cluster");
+    let _node = site.boot(1, "data");
+    site.refuses("cluster init", 1, "cluster.toml records cluster");
+    site.refuses("cluster init --config old.toml", 2, "+ the id of the existing cluster");
+}
+
+#[test]
+fn up_finishes_an_interrupted_creation_and_creates_nothing_when_the_directories_are_gone() {
+    let site = Site::empty("up", &ALL, "");
+    let _detached = Detached(site.scratch.0.clone());
+    let nodes = ALL.map(|node| site.boot(node, "data"));
+    site.bind_and_record();
+    drop(nodes);
+    let id = site.recorded();
+    site.shell("mv cluster.id data && drachma up --detach && drachma down && rm -r data/n?");
+    site.refuses("up --detach", 2, &format!("records cluster {id}"));
+    site.run("up --detach --fresh");
+}
+
+#[test]
+fn racing_runs_create_one_cluster() {
+    let site = Site::empty("race", &ALL, TLS);
+    site.shell("mkdir a b");
+    let mut runs = ["a", "b", "b"].map(|place| site.spawn(&format!("exec drachma cluster init --record {place}/id")));
+    let _nodes = ALL.map(|node| site.boot(node, "data"));
+    assert_eq!(runs.each_mut().map(Running::status), [Some(0); 3], "{}", site.log());
+    site.shell("cmp a/id b/id");
+    site.pay(1, "");
+}
+
+#[test]
+fn bound_founders_finish_a_killed_run_after_a_crash_but_an_emptied_one_gets_no_vote() {
+    let site = Site::empty("killed", &ALL, "");
+    let [mut n1, n2, n3] = ALL.map(|node| site.boot(node, "data"));
+    let orders = site.bind_and_record();
+    drop((n2, n3));
+    let emptied = site.boot(3, "empty");
+    site.send(&orders);
+    assert!(n1.is_ready(), "{}", site.log());
+    let _n2 = site.node("n2");
+    until("n3 says why it waits", || site.log().contains("n3 was emptied after its cluster was created"));
+    site.refuses("cluster init --timeout 1s", 3, "it has no vote");
+    drop(emptied);
+    let _n3 = site.boot(3, "data");
+    assert!(site.run("cluster init").contains(&site.recorded()));
+    site.pay(1, "");
+}
+
+#[test]
+fn only_an_administrator_with_the_same_configuration_and_a_record_creates_a_cluster() {
+    let site = Site::empty("rights", &[1], TLS);
+    site.run("access cert user ops --role operator");
+    site.shell("sed 's/initial_balance = 10/initial_balance = 11/' cluster.toml > other.toml");
+    site.shell("sed '/^.tls/,$d' cluster.toml > plain.toml; drachma access cert create --data foreign");
+    let _node = site.boot(1, "data");
+    site.refuses("cluster init --identity data/tls/ops.pem", 2, "roles admin and operator");
+    site.refuses("cluster init --identity data/tls/n1.pem", 2, "roles admin and operator");
+    site.refuses("cluster init --data foreign", 2, "certificate");
+    site.refuses("cluster init --config plain.toml", 2, "requires TLS");
+    site.refuses("cluster init --config other.toml", 2, "+ data set of 2000 accounts with 10 each");
+    assert!(!site.scratch.0.join("data/n1").exists());
+    site.refuses("cluster init --record missing/id", 2, "--record");
+    site.refuses("cluster init --record other.toml", 2, "should contain a cluster's id");
+    assert!(site.run("cluster init").contains("created"));
+}
+
+#[test]
+fn a_waiting_node_answers_probes_and_survives_hostile_callers() {
+    let site = Site::empty("hostile", &[1], "[metrics]\naddress = \"@7\"\n");
+    let _node = site.boot(1, "data");
+    until("it says what it waits for", || site.log().contains(WAITS));
+    for (path, status, part) in [("health", 200, "waiting"), ("ready", 503, WAITS)] {
+        let mut socket = TcpStream::connect(site.fill("@7")).unwrap();
+        socket.write_all(format!("GET /{path} HTTP/1.1\r\n\r\n").as_bytes()).unwrap();
+        let page = std::io::read_to_string(socket).unwrap();
+        assert!(page.starts_with(&format!("HTTP/1.1 {status}")) && page.contains(part), "{page}");
+    }
+    let address = site.fill("@1");
+    let _silent: Vec<Line> = (0..300).map(|_| Line::open(&address)).collect();
+    let init = Hello { caller: Caller::Init, ..client_hello() };
+    for (bytes, refusal) in [
+        (vec![0xff; 64], Refusal::Malformed),
+        (raw_frame(Kind::Bootstrap as u16, 0, &[0xdd, 0xff, 0xff, 0xff, 0xff]), Refusal::Malformed),
+        (hello_frame(&client_hello()), Refusal::Waiting),
+        (hello_frame(&Hello { lowest: 99, highest: 99, ..init.clone() }), Refusal::Version),
+    ] {
+        let mut line = Line::open(&address);
+        line.say(&bytes);
+        assert_eq!(line.refusal(), refusal);
+        let mut socket = TcpStream::connect(&address).unwrap();
+        socket.write_all(&[hello_frame(&init), bytes].concat()).unwrap();
+        std::io::copy(&mut socket, &mut std::io::sink()).unwrap();
+    }
+    assert!(site.run("cluster init").contains("created"));
+}
