@@ -3,7 +3,11 @@
 step_format() { cargo fmt --all --check; }
 
 # `--all-targets` would leave out the targets that `cargo test` does not run.
-step_lints() { cargo clippy --workspace --lib --bins --tests --test '*' --examples --bench '*' --quiet -- -D warnings; }
+step_lints() {
+  cargo clippy --workspace --lib --bins --tests --examples --bench '*' --quiet -- -D warnings
+  # `--tests` leaves out the targets with `test = false`, and makes cargo ignore `--test`.
+  cargo clippy --workspace --test '*' --quiet -- -D warnings
+}
 
 step_docs() {
   # Public documentation links to private modules, so these are included.

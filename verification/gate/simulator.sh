@@ -26,7 +26,7 @@ step_many-seeds() {
 
 # The random tests at full length.
 step_random-tests() {
-  cargo test "${planted[@]}" --no-fail-fast --tests "${simulation_targets[@]/#/--test=}" -- --include-ignored
+  cargo test "${planted[@]}" --no-fail-fast --lib --bins --test '*' -- --include-ignored
 }
 
 step_planted() {
