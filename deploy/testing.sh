@@ -44,6 +44,13 @@ prints() {
   grep -Eq "$pattern" <<<"$output" || { echo "no \`$pattern\` in: $output" >&2; return 1; }
 }
 
+# exits STATUS COMMAND...: fails unless the command ends with that status.
+exits() {
+  local status=0
+  "${@:2}" || status=$?
+  [ $status -eq "$1" ] || fail "\`${*:2}\` has ended with status $status instead of $1"
+}
+
 free_port() {
   local port=$1
   while works bash -c ": </dev/tcp/127.0.0.1/$port"; do port=$((port + 1)); done

@@ -1,8 +1,11 @@
 # A Drachma cluster on one machine; see docs/guides/containers.md.
 #
-#   docker compose up --wait                          three nodes
-#   docker compose --profile second-group up -d       three more, as a second group
-#   docker compose --profile monitoring up --wait     Prometheus and Grafana
+#   docker compose up --detach                                    three nodes
+#   docker compose run --rm cli cluster init --record cluster.id  once: makes them a cluster
+#   docker compose --profile second-group up --detach             three more, as a second group
+#   docker compose --profile monitoring up --detach               Prometheus and Grafana
+#
+# No service creates a cluster, so `up` never replaces missing volumes with an empty ledger.
 name: drachma
 
 x-drachma: &drachma
@@ -103,15 +106,15 @@ services:
       - targets:/targets
   n4:
     <<: *joining-node
-    command: node --id n4 --join --address n4:7101
+    command: node --id n4 --address n4:7101
     volumes: [*config, "n4:/var/lib/drachma"]
   n5:
     <<: *joining-node
-    command: node --id n5 --join --address n5:7101
+    command: node --id n5 --address n5:7101
     volumes: [*config, "n5:/var/lib/drachma"]
   n6:
     <<: *joining-node
-    command: node --id n6 --join --address n6:7101
+    command: node --id n6 --address n6:7101
     volumes: [*config, "n6:/var/lib/drachma"]
   # Only until it has succeeded: a later `up` must not undo a placement that you have chosen.
   add-second-group:
@@ -171,7 +174,7 @@ services:
       - ../grafana:/etc/grafana/dashboards:ro,z
 
 volumes:
-  # The CA's key, owner.pem, owner.token, and the original of access.toml.
+  # The CA's key, owner.pem, owner.token, and the record of the cluster's id.
   admin:
   n1:
   n2:

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Prepares the volumes of compose.yaml before the nodes start. It runs at every `up`, and never changes a data directory.
 #
-#   setup.sh nodes         creates the cluster if all volumes are new; gives n1 to n3 their certificates and access.toml
+#   setup.sh nodes         creates the CA if all volumes are new; gives n1 to n3 their certificates and access.toml
 #   setup.sh joining       the same files for nodes that join
 #   setup.sh monitoring    the certificate of Prometheus
 set -euo pipefail
@@ -26,8 +26,7 @@ put() {
   mv "$3.new" "$3"
 }
 
-# Formatting a node that has lost its volume as a founder could create a second, empty ledger. So any trace of an earlier
-# cluster, in any volume, rules it out.
+# A new CA would lock out the users of an existing cluster. So any trace of one, in any volume, rules it out.
 is_new() {
   local trace
   for trace in "$admin"/* /volumes/*/*; do
@@ -35,18 +34,15 @@ is_new() {
   done
 }
 
-create_cluster() {
+create_certificates() {
   quietly access cert create
   local token
   token=$(as_node access token create owner 2>/dev/null)
   install -o $node_user -g $node_user -m 600 /dev/null "$tls/owner.token"
   echo "$token" >"$tls/owner.token"
-  # Every node must know this user before monitoring is switched on. It may read one ledger, which nothing uses.
+  # This user may read one ledger, which nothing uses.
   quietly access cert user prometheus --role reader --ledgers 4294967295 --names prometheus --days 3650
-  for volume in /volumes/*; do
-    quietly node --id "${volume##*/}" --format --data "$volume" --timeout 10ms
-  done
-  echo "Created a new cluster"
+  echo "Created the certificates. Next: docker compose run --rm cli cluster init --record cluster.id"
 }
 
 distribute() {
@@ -66,10 +62,12 @@ chmod 700 "$admin" /volumes/*
 
 case $1 in
   nodes)
-    if is_new; then create_cluster; fi
+    if is_new; then create_certificates; fi
     for volume in /volumes/*; do
       node=${volume##*/}
-      [ -d "$volume/$node" ] || echo "warning: $node has lost its volume; see \"Replace a lost volume\" in docs/guides/containers.md"
+      if [ -e "$admin/cluster.id" ] && [ ! -d "$volume/$node" ]; then
+        echo "warning: $node has lost its volume; see \"Replace a lost volume\" in docs/guides/containers.md"
+      fi
     done
     distribute
     ;;

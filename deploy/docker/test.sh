@@ -66,6 +66,15 @@ addresses() {
     "$engine" inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$(container "$node")"
   done
 }
+init() { compose run --rm -T cli cluster init --record cluster.id "$@"; }
+recorded_id() { compose run --rm -T --entrypoint cat cli cluster.id; }
+founders_wait() {
+  local node
+  for node in n1 n2 n3; do
+    eventually "$node waits" prints "$node has no data, and waits" compose exec -T $node drachma-ready
+    compose exec -T $node bash -c "test ! -e $node" || fail "$node has created a data directory"
+  done
+}
 query() { curl -sS "http://127.0.0.1:$PROMETHEUS_PORT/api/v1/$1"; }
 
 # A copy, so that owner.pem does not land in the repository. Users in the containers must be able to read it.
@@ -124,11 +133,15 @@ if works env -u DRACHMA_IDENTITY "$binary" balance alice --ledger test; then fai
 prints '^10001' compose exec -T n1 id -u
 prints 'Read-only file system' compose exec -T n1 touch /file
 
+step "Repeat init"
+cluster=$(recorded_id)
+prints "^$cluster +exists " init
+
 step "Pay over HTTP"
 if works type -P curl; then
   compose cp setup:/var/lib/drachma/tls/owner.token .
   http() { curl -sS "http://127.0.0.1:$1/v1/$2" -H "Authorization: Bearer $(cat owner.token)" -H 'Content-Type: application/json' "${@:3}"; }
-  prints '"scale":2' http "$N1_HTTP_PORT" ledgers/EUR -X PUT -d '{"number":978,"scale":2}'
+  prints '"scale":2' http "$N1_HTTP_PORT" ledgers/EUR -X PUT -d '{"scale":2}'
   prints '"outcome":"committed"' http "$N2_HTTP_PORT" transactions -H 'Idempotency-Key: first' -d '{
     "create":[{"ledger":"EUR","name":"bank","rule":"none"},{"ledger":"EUR","name":"alice"}],
     "transfers":[{"ledger":"EUR","from":"bank","to":"alice","amount":"5.00"}]}'
@@ -148,9 +161,9 @@ step "Replace a container whose volume is lost"
 compose rm --stop --force n2 setup
 "$engine" volume rm "${project}_n2" >/dev/null
 pay
-prints 'missing or empty' compose run --rm -T n2
-compose run --rm -T n2 node --id n2 --format --join --timeout 10s
 compose up --detach
+eventually "n2 runs without a vote" prints 'not_admitted' drachma cluster health
+prints "^$cluster +exists " init
 eventually "n2 is admitted" drachma group member replace-disk n2
 healthy
 pay
@@ -184,11 +197,9 @@ healthy
 pay
 
 step "Add a user"
-compose run --rm -T cli access cert user payments --role poster >/dev/null 2>&1 || fail "cannot add a user"
-compose run --rm -T setup
-compose run --rm -T setup-second-group
+compose run --rm -T cli access cert user payments --role poster
 compose cp setup:/var/lib/drachma/tls/payments.pem .
-eventually "all nodes know the user" drachma balance {101..120} --identity payments.pem
+drachma balance {101..120} --identity payments.pem --timeout 10s >/dev/null
 
 step "Monitor"
 if works type -P prometheus curl; then
@@ -219,6 +230,22 @@ step "Lose the volumes of all founders: no new cluster takes their place"
 everything down
 "$engine" volume rm "${project}_n"{1,2,3} >/dev/null
 prints 'n3 has lost its volume' compose run --rm -T setup
-prints 'missing or empty' compose run --rm -T --no-deps n1
+compose up --detach
+founders_wait
+exits 1 init
+# This client does not know the cluster's id, so it would accept an empty ledger.
+exits 3 drachma account create 1 --rule none
+compose restart n1 n2 n3
+founders_wait
+[ "$(recorded_id)" = "$cluster" ] || fail "the record has changed"
+
+step "Replace the cluster on purpose"
+prints ' created ' init --replace "$cluster"
+[ "$(recorded_id)" != "$cluster" ] || fail "the new cluster has the old id"
+
+step "Lose all volumes, including the record: the nodes still wait"
+everything down --volumes
+compose up --detach
+founders_wait
 
 step "Passed"

@@ -1,6 +1,6 @@
-# Drachma on Kubernetes 1.32 or later. docs/guides/kubernetes.md adds the ConfigMap and the Secret, and founds the cluster.
+# Drachma on Kubernetes 1.32 or later. docs/guides/kubernetes.md adds the ConfigMap and the Secret, and creates the cluster.
 #
-# Nothing here formats a volume, so applying this file again can never found a second, empty ledger.
+# Nothing here runs `drachma cluster init`, so applying this file again never creates a second, empty ledger.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -56,7 +56,6 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: drachma }
-      annotations: { kubectl.kubernetes.io/default-container: node }
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -81,24 +80,17 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: { app.kubernetes.io/name: drachma }
-      initContainers:
-        # An empty volume may belong to a founder, to a node that has lost its disk, or to a new node. Only an operator knows
-        # which, and prepares it in this container. The mark is on the volume, so it is lost with the data.
-        - name: prepare
-          image: &image localhost/drachma:0.4.0-dev
-          command:
-            - bash
-            - -c
-            - |
-              [ -e prepared ] && exit
-              trap 'exit 1' TERM
-              echo "The volume of n$INDEX is new. Waiting for an operator to prepare it; see docs/guides/kubernetes.md"
-              until [ -e prepared ]; do sleep 1; done
-              # Ending now could kill the command that has made the mark.
-              sleep 1
+      containers:
+        - name: node
+          image: localhost/drachma:0.4.0-dev
+          # On an empty volume, the node joins its cluster. If it finds none, it waits, and is alive but not ready.
+          args:
+            - node
+            - --id=n$(INDEX)
+            - --address=drachma-$(INDEX).drachma-nodes.$(NAMESPACE).svc:7101
           # The data goes into the directory `data` there, because a node refuses a volume that every user can write to.
           workingDir: /var/lib/drachma
-          env: &env
+          env:
             - name: INDEX
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" }
@@ -108,32 +100,18 @@ spec:
             - { name: DRACHMA_CONFIG, value: /etc/drachma/config/cluster.toml }
             - { name: DRACHMA_IDENTITY, value: "/etc/drachma/tls/n$(INDEX).pem" }
           # No subPath: such a mount would miss renewed certificates.
-          volumeMounts: &mounts
+          volumeMounts:
             - { name: data, mountPath: /var/lib/drachma }
             - { name: config, mountPath: /etc/drachma/config, readOnly: true }
             - { name: tls, mountPath: /etc/drachma/tls, readOnly: true }
-          securityContext: &restricted
+          securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
           # See docs/guides/deploy.md#size-the-machines. No CPU limit: a throttled leader misses its heartbeats.
-          resources: &resources
+          resources:
             requests: { cpu: "2", memory: 8Gi }
             limits: { memory: 8Gi }
-      containers:
-        - name: node
-          image: *image
-          # --join adds a new node to the running cluster. It refuses a known node without data, and does nothing if there is data.
-          args:
-            - node
-            - --id=n$(INDEX)
-            - --address=drachma-$(INDEX).drachma-nodes.$(NAMESPACE).svc:7101
-            - --join
-          workingDir: /var/lib/drachma
-          env: *env
-          volumeMounts: *mounts
-          securityContext: *restricted
-          resources: *resources
           ports:
             - { name: https, containerPort: 7100 }
             - { name: native, containerPort: 7101 }

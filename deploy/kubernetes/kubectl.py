@@ -48,14 +48,12 @@ class Pod:
         self.name, self.index = name, int(name.split("-")[-1])
         self.set = load("StatefulSet", "drachma")["spec"]
         self.spec = self.set["template"]["spec"]
-        (self.init,), (self.main,) = self.spec["initContainers"], self.spec["containers"]
+        (self.main,) = self.spec["containers"]
+        self.container = f"{NETWORK}-{name}"
         self.address = f"{SUBNET}.{100 + self.index}"
 
-    def container(self, name):
-        return f"{NETWORK}-{self.name}-{name}"
-
-    def state(self, container):
-        command = [ENGINE, "container", "inspect", self.container(container["name"])]
+    def state(self):
+        command = [ENGINE, "container", "inspect", self.container]
         found = subprocess.run(command, check=False, capture_output=True)
         return json.loads(found.stdout)[0]["State"] if found.returncode == 0 else None
 
@@ -75,8 +73,11 @@ class Pod:
             return False
         return True
 
+    def is_alive(self):
+        return self.passes("startupProbe") and self.passes("livenessProbe")
+
     def is_ready(self):
-        return all(map(self.passes, ["startupProbe", "livenessProbe", "readinessProbe"]))
+        return self.is_alive() and self.passes("readinessProbe")
 
     def volumes(self):
         """Creates or updates the volumes. Returns their directories, or None while a ConfigMap or Secret is missing."""
@@ -98,7 +99,8 @@ class Pod:
             project(files, path, source.get("defaultMode", 0o644) | 0o440, group)
         return found
 
-    def start(self, container, volumes):
+    def start(self, volumes):
+        container = self.main
         fields = {"metadata.namespace": NAMESPACE, "metadata.labels['apps.kubernetes.io/pod-index']": str(self.index)}
         env = {}
 
@@ -108,7 +110,7 @@ class Pod:
         for it in container["env"]:
             env[it["name"]] = expand(it["value"]) if "value" in it else fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
         pod, own = self.spec["securityContext"], container["securityContext"]
-        options = [f"--name={self.container(container['name'])}", f"--workdir={container['workingDir']}"]
+        options = [f"--name={self.container}", f"--workdir={container['workingDir']}"]
         options += [f"--user={pod['runAsUser']}:{pod['runAsGroup']}", f"--group-add={pod['fsGroup']}"]
         options += [f"--cap-drop={name}" for name in own["capabilities"]["drop"]]
         options += ["--read-only"] if own["readOnlyRootFilesystem"] else []
@@ -124,31 +126,24 @@ class Pod:
         if service.get("clusterIP") == "None" and service.get("publishNotReadyAddresses") and self.is_behind(service):
             peers = [Pod(f"drachma-{index}") for index in range(10)]
             options += [f"--add-host={peer.name}.{name}.{NAMESPACE}.svc:{peer.address}" for peer in peers]
-        command = container.get("command", [])
-        options += [f"--entrypoint={program}" for program in command[:1]]
-        engine("run", "--detach", *options, container["image"], *map(expand, command[1:] + container.get("args", [])))
+        engine("run", "--detach", *options, container["image"], *map(expand, container["args"]))
 
     def reconcile(self):
         volumes = self.volumes()
-        if volumes is None or self.state(self.main):
-            return
-        init = self.state(self.init)
-        if init is None:
-            self.start(self.init, volumes)
-        elif not init["Running"] and init["ExitCode"] == 0:
-            # Removing it frees the pod's address.
-            engine("rm", "--force", self.container(self.init["name"]))
-            self.start(self.main, volumes)
+        if volumes is not None and not self.state():
+            self.start(volumes)
 
     def delete(self):
-        for container in filter(self.state, [self.init, self.main]):
-            name = self.container(container["name"])
-            pause = container["lifecycle"]["preStop"]["sleep"]["seconds"] if "lifecycle" in container else 0
-            time.sleep(pause)
-            engine("stop", "-t", self.spec["terminationGracePeriodSeconds"] - pause, name)
-            if container is self.main and self.state(container)["ExitCode"] != 0:
-                sys.exit(f"{self.name} did not shut down gracefully")
-            engine("rm", name)
+        pause = self.main["lifecycle"]["preStop"]["sleep"]["seconds"]
+        time.sleep(pause)
+        engine("stop", "-t", self.spec["terminationGracePeriodSeconds"] - pause, self.container)
+        if self.state()["ExitCode"] != 0:
+            sys.exit(f"{self.name} did not shut down gracefully")
+        engine("rm", self.container)
+        # A claim is only deleted once no pod uses it.
+        for mark in STATE.glob(f"*-{self.name}.deleted"):
+            shutil.rmtree(mark.with_suffix(""))
+            mark.unlink()
 
 
 def project(files, directory, mode, group):
@@ -187,12 +182,18 @@ def read_files(options):
     return {file.name: file.read_bytes() for file in files}
 
 
-def forward(name, ports):
-    """Like the real command, it stays with one pod, which is the only one that the caller reaches."""
-    service = load("Service", name)["spec"]
-    pod = next(pod for pod in pods() if pod.is_behind(service) and pod.is_ready())
-    local, remote = map(int, ports.split(":"))
-    target = pod.port(next(port["targetPort"] for port in service["ports"] if port["port"] == remote))
+def forward(resource, ports):
+    """Like the real command, it stays with one pod, and ends when that pod refuses a connection."""
+    kind, name = resource.split("/")
+    local, target = map(int, ports.split(":"))
+    if kind == "pod":
+        pod = Pod(name)
+        if not pod.is_alive():
+            sys.exit(f"{name} is not running")
+    else:
+        service = load("Service", name)["spec"]
+        pod = next(pod for pod in pods() if pod.is_behind(service) and pod.is_ready())
+        target = pod.port(next(port["targetPort"] for port in service["ports"] if port["port"] == target))
 
     def copy(source, sink):
         with contextlib.suppress(OSError):
@@ -203,7 +204,12 @@ def forward(name, ports):
 
     class Relay(socketserver.BaseRequestHandler):
         def handle(self):
-            with socket.create_connection((pod.address, target)) as node:
+            try:
+                node = socket.create_connection((pod.address, target))
+            except OSError:
+                print(f"lost connection to {pod.name}", file=sys.stderr)
+                os._exit(1)
+            with node:
                 threading.Thread(target=copy, args=(node, self.request), daemon=True).start()
                 copy(self.request, node)
 
@@ -223,30 +229,22 @@ def main(words):
         case ["create", "secret", "generic", name, *options, "--dry-run=client", "-o", "yaml"]:
             data = {key: base64.b64encode(value).decode() for key, value in read_files(options).items()}
             print(yaml.dump({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data}))
-        case ["exec", name, *rest]:
-            reconcile()
-            pod, at = Pod(name), rest.index("--")
-            default = pod.set["template"]["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"]
-            container = pod.container(rest[1] if rest[0] == "-c" else default)
-            os.execvp(ENGINE, [ENGINE, "exec", container, *rest[at + 1 :]])
+        case ["exec", name, "--", *command]:
+            os.execvp(ENGINE, [ENGINE, "exec", Pod(name).container, *command])
         case ["wait", "--for=condition=Ready", "pod", "--all", timeout]:
             end = time.monotonic() + int(re.fullmatch(r"--timeout=(\d+)s", timeout)[1])
             while not all(pod.is_ready() for pod in pods()):
                 if time.monotonic() > end:
                     sys.exit("timed out waiting for the pods")
                 time.sleep(0.5)
-                reconcile()
-        case ["delete", "pod", name]:
-            Pod(name).delete()
-            # A claim is only deleted once no pod uses it.
-            for mark in STATE.glob(f"*-{name}.deleted"):
-                shutil.rmtree(mark.with_suffix(""))
-                mark.unlink()
+        case ["delete", "pod", *names]:
+            for name in names:
+                Pod(name).delete()
             reconcile()
         case ["delete", "pvc", name, "--wait=false"] if (STATE / name).is_dir():
             (STATE / f"{name}.deleted").touch()
-        case ["port-forward", service, ports]:
-            forward(service.removeprefix("service/"), ports)
+        case ["port-forward", resource, ports]:
+            forward(resource, ports)
         case _:
             sys.exit(f"the stand-in for kubectl does not know: {' '.join(words)}")
 

@@ -77,11 +77,12 @@ deadline=$((SECONDS + 900))
 
 # The guide's comments call the following functions.
 
-# waits NODE: its pod has not started a node, and nothing has formatted its volume.
-waits() {
-  eventually "the pod of n$1 waits" prints 'Waiting for an operator' "$engine" logs "$project-drachma-$1-prepare"
-  if works k exec "drachma-$1" -- drachma --version; then fail "n$1 runs on an empty volume"; fi
-  [ -z "$(ls -A "$STATE/data-drachma-$1")" ] || fail "something has written to the volume of n$1"
+founders_wait() {
+  local n
+  for n in 1 2 3; do
+    eventually "n$n waits" prints "n$n has no data, and waits" k exec drachma-$n -- drachma-ready
+    [ -z "$(ls -A "$STATE/data-drachma-$n")" ] || fail "something has written to the volume of n$n"
+  done
 }
 
 # The payments of the guide are on every replica.
@@ -96,12 +97,27 @@ has_books() {
   eventually "the audit is clean" prints "^clean +yes +$1 " k exec drachma-1 -- drachma cluster audit --timeout 30s
 }
 
-native_port=$(free_port $((20000 + RANDOM % 10000)))
-https_port=$(free_port $((native_port + 1)))
-script=$(commands "$root/docs/guides/kubernetes.md" | sed "s/\b7401\b/$native_port/g; s/\b7400\b/$https_port/g; s|~/|$work/home/|g")
+script=$(commands "$root/docs/guides/kubernetes.md" | sed "s|~/|$work/home/|g")
+port=$((20000 + RANDOM % 10000))
+for written in {7400..7403}; do
+  port=$(free_port $((port + 1)))
+  script=$(sed "s/\b$written\b/$port/g" <<<"$script")
+done
 cd "$root"
 set -x
 eval "$script"
 set +x
+
+step "Lose all volumes: neither the manifest nor init creates a new cluster"
+for n in {1..6}; do k delete pvc "data-drachma-$n" --wait=false; done
+k delete pod drachma-{1..6}
+k apply --server-side -f drachma.yaml
+founders_wait
+exits 1 init_cluster
+# An admin machine without the record is refused, too, because the ConfigMap has the id.
+rm cluster.id
+sed -i '0,/^id = /{//d}' cluster.toml
+prints 'the id of the existing cluster' init_cluster
+founders_wait
 
 step "Passed"

@@ -82,7 +82,7 @@ one_node() {
 { one_node "$port"; printf '[http]\naddress = "127.0.0.1:%s"\n' "$http_port"; } >cluster.toml
 "$prefix/bin/drachma" up --detach >/dev/null
 export DRACHMA_ENDPOINTS=127.0.0.1:$port DRACHMA_IDENTITY=$PWD/data/tls/owner.pem
-"$prefix/bin/drachma" ledger define EUR --number 978 --scale 2
+"$prefix/bin/drachma" ledger define EUR --scale 2
 "$prefix/bin/drachma" account create source --ledger EUR --rule none
 "$prefix/bin/drachma" account create tarball wheel npm --ledger EUR
 "$prefix/bin/drachma" pay source tarball 1.00 --ledger EUR --name tarball
@@ -117,9 +117,9 @@ test_deb() {
   # The command of the installed unit.
   line=$(sed -n 's/^ExecStart=//p' $unit | sed 's/${NODE}/n1/; s/$OPTIONS//')
   read -ra line <<<"setpriv --reuid drachma --regid drachma --clear-groups $line"
-  (cd / && "${line[@]}" --format)
   (cd / && exec "${line[@]}" 2>/run/node.log) &
   node=$!
+  drachma cluster init
   eventually "the node serves" drachma account create 1 2 --rule none
   drachma transfer 1 2 500 --id 1
 

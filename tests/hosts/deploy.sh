@@ -27,6 +27,29 @@ check_https() {
 
 lose_machine() { ssh "$1" 'kill -9 "$(cat /var/pid)"'; }
 
+# All machines restart without their volumes, and the first day's commands run again. Then the volumes come back.
+boot_without_volumes() {
+  local node
+  for node in n1 n2 n3; do
+    ssh $node "systemctl stop drachma && mount -t tmpfs -o mode=700 tmpfs /var/lib/drachma && chown drachma: /var/lib/drachma"
+  done
+  for node in n1 n2 n3; do ssh $node systemctl enable --now drachma; done
+  exits 1 drachma cluster init
+  # Neither this admin nor this client knows the cluster's id.
+  grep -vFf cluster.id cluster.toml >first-day.toml
+  exits 2 drachma --config first-day.toml cluster init
+  exits 3 drachma --config first-day.toml ledger define test --scale 2 --timeout 2s
+  for node in n1 n2 n3; do
+    prints "$node has no data, and waits" curl -sS http://$node:9100/ready
+    [ -z "$(ssh $node ls -A /var/lib/drachma)" ] || fail "$node has written to its mount point"
+    ssh $node "systemctl stop drachma && umount /var/lib/drachma"
+  done
+  for node in n1 n2 n3; do ssh $node systemctl start drachma; done
+  prints "^$(cat cluster.id) +exists " drachma cluster init
+  until drachma cluster health; do sleep 1; done
+  prints '^5.00$' drachma balance alice --ledger test
+}
+
 # prints PATTERN COMMAND...
 prints() {
   local output

@@ -18,6 +18,13 @@ skip() {
   exit 77
 }
 
+# exits STATUS COMMAND...: fails unless the command ends with that status.
+exits() {
+  local status=0
+  "${@:2}" || status=$?
+  [ $status -eq "$1" ] || fail "expected exit status $1, but got $status"
+}
+
 # isolate ARGUMENT...: runs the calling script again with its own mounts, network and processes, so that nothing outlasts it or
 # changes this machine. Only that run returns. The hosts' logs are kept if it fails.
 isolate() {

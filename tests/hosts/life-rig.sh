@@ -45,13 +45,6 @@ check() {
   echo "ok: $1"
 }
 
-# exits STATUS COMMAND...: fails unless the command ends with that status.
-exits() {
-  local status=0
-  "${@:2}" || status=$?
-  [ $status -eq "$1" ] || fail "expected exit status $1, but got $status"
-}
-
 # repeat COUNT LINE
 repeat() { awk -v count="$1" -v line="$2" 'BEGIN { while (count--) print line }'; }
 

@@ -28,14 +28,8 @@ drachma account create 1 2 --rule none
 open_shop n1 n2 n3
 shop serve 20
 json group list | check "one group has all shards" 'map([.group, .shards]) == [["g1", 64]]'
-
-# docs/guides/access-list.md#adopt-the-list. The owner becomes an admin, and each poster gets a bound.
-phase "Adopt the users" 3
-sed -i -E -e '/^roles = .*"operator"/s/]$/, "admin"]/' -e '/^roles = .*"(poster|manager)"/a max_amount = "1000000000000"' data/tls/access.toml
 json cluster config check | check "no poster is unbounded" '.[0].warnings == 0'
-for node in n1 n2 n3; do put $node data/tls/access.toml access.toml; done
-drachma access adopt --timeout 10s
-# From now on, only the list can admit a user.
+# The users are in the cluster, so no later phase may need this file's contents.
 : >data/tls/access.toml
 for node in n1 n2 n3; do put $node data/tls/access.toml access.toml; done
 json access status | check "all nodes have the list" 'length == 3 and all(.state == "newest")'
@@ -91,7 +85,7 @@ phase "Grow" 3
 for node in n5 n6 n7; do
   drachma access cert join $node
   install_node $node
-  ssh root@$node "echo 'OPTIONS=--join --address $node:7101' >> /etc/drachma/node.env && systemctl enable --now drachma"
+  ssh root@$node "echo 'OPTIONS=--address $node:7101' >> /etc/drachma/node.env && systemctl enable --now drachma"
   until is_up $node; do sleep 1; done
 done
 drachma group add g2 n5 n6 n7
@@ -200,7 +194,8 @@ month_is_closed rent-2
 # docs/guides/back-up.md. It continues the backup from before the upgrade.
 phase "Back up" 3
 acknowledged=$(shop totals | jq .committed)
-hash=$(json backup /mnt/backups/ledger --key backup.key | jq .hash)
+drachma access cert user backup --role backup
+hash=$(json backup /mnt/backups/ledger --key backup.key --identity data/tls/backup.pem | jq .hash)
 json backup verify /mnt/backups/ledger --key backup.key |
   check "the backup is complete, and its books are right" ".[0] | .hash == $hash and .checks > 0 and .transactions >= $acknowledged"
 
@@ -246,7 +241,6 @@ compare_books 3
 phase "Restore elsewhere" 120
 shop serve 5
 drachma reshard export hosts.txt
-drachma access export >access.toml
 # From now on nothing is acknowledged, so the last backup has all that was. Each till is left with a payment in doubt.
 drop_responses n5 n6 n7
 shop cut-off
@@ -255,7 +249,7 @@ for node in n5 n6 n7; do ssh root@$node systemctl disable --now drachma; done
 for node in n5 n6 n7; do ip link set $node down; done
 
 mkdir -m 700 ~/restored && cd ~/restored
-cp ~/ledger/{access.toml,backup.key,drachma.nft,hosts.txt,leaked.token,shop.token} .
+cp ~/ledger/{backup.key,drachma.nft,hosts.txt,leaked.token,shop.token} .
 issue_https n11 n12 n13
 cat >shape.toml <<'END'
 [cluster]
@@ -291,8 +285,7 @@ shop use n11 n12 n13
 shop totals | check "payments in doubt had committed, and their retries are replays" '.[0].replayed_after_cut_off > 0'
 
 phase "Carry on" 3
-# docs/guides/access-list.md#backups
-drachma access adopt
+# docs/guides/restore.md#the-users. The backup began before this token was revoked.
 refuse leaked.token n11 n12 n13
 month_is_closed rent-3
 json reshard apply hosts.txt | check "the accounts are together again" 'last | .moved > 0 and .skipped == 0'
