@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use drachma_client::{Client, Recorder, Status};
-use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{GroupId, ShardId, TransferId};
 use drachma_protocol::ledger::Limits;
 use drachma_protocol::message::operator::{KeysCall, NoArguments, OperatorAnswer, OperatorCall};
@@ -92,7 +91,6 @@ fn shape(rig: &Rig) -> Shape {
     let settings = rig.cluster.settings();
     let none = Span(0);
     Shape {
-        level: FORMAT,
         has_placement: false,
         zones: 0,
         witnesses: 0,

@@ -110,7 +110,7 @@ impl<'a> Timeline<'a> {
     /// # Errors
     /// If the group cannot take the fence.
     pub fn is_fenced(self, fence: Fence) -> Result<bool, Unfenced> {
-        let LedgerState { admission, moves, .. } = self.state;
+        let LedgerState { clock, admission, moves, .. } = self.state;
         if !admission.fences.has_room_for(&[fence]) {
             return Err(Unfenced::Full);
         }

@@ -56,7 +56,12 @@ fn condition() -> BoxedStrategy<Condition> {
         of_held().prop_map(Condition::PendingDebitsAtMost),
         account_id().prop_map(Condition::NoHolds),
         txn_name().prop_map(Condition::Committed),
-        one_of(Reason::ALL).prop_map(|reason| Condition::Never(reason.at(1))),
+        one_of(Reason::ALL).prop_map(|reason| match reason {
+            // A client may not give these.
+            Reason::HoldsLimit | Reason::Frozen | Reason::PeriodClosed | Reason::NoFloor =>
+                Condition::Never(Reason::Other),
+            reason => Condition::Never(reason),
+        }),
     ]
     .boxed()
 }

@@ -1,6 +1,5 @@
 //! Runs a script in the simulator: without random faults, and with clients that do what the script says.
 
-use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::ledger::Genesis;
 use drachma_protocol::rng::Rng;
@@ -42,7 +41,6 @@ pub fn swarm(script: &Script, shape: Shape, rng: &mut Rng) -> Swarm {
 /// ms, and transactions in doubt are inquired about after 300 ms.
 pub fn shape(groups: Vec<(GroupId, Vec<NodeId>)>, genesis: &Genesis, heartbeat: Span, leader_timeout: Span) -> Shape {
     Shape {
-        level: FORMAT,
         groups,
         // Scripts choose their victims by the data groups alone.
         has_placement: false,

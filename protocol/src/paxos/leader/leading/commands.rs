@@ -18,7 +18,7 @@ use crate::paxos::leader::common::Context;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Event};
 use crate::time::{Span, Time};
-use crate::wire::codec::{Encode, Nothing};
+use crate::wire::codec::Nothing;
 
 use super::acks::{AckLevel, PendingAcks};
 use super::batch::{Batch, ClientWork, Pending};

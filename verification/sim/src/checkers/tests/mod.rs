@@ -36,7 +36,6 @@ fn swarm() -> Swarm {
     let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
     let nodes = |first: u16| (first..first + 3).map(NodeId).collect();
     swarm.shape = Shape {
-        level: FORMAT,
         groups: vec![(G1, nodes(1)), (G2, nodes(4))],
         has_placement: false,
         zones: 0,
@@ -105,12 +104,7 @@ fn address(group: GroupId, node: u16, role: RoleKind) -> Address {
 /// An entry with these commands.
 fn entry(time: u64, commands: Vec<Command>) -> Bytes {
     let content = Content::Commands(commands);
-    Bytes::from(to_vec(&Entry {
-        format: drachma_protocol::format::FORMAT,
-        time: LogTime(time),
-        date: Date(time),
-        content,
-    }))
+    Bytes::from(to_vec(&Entry { format: FORMAT, time: LogTime(time), date: Date(time), content }))
 }
 
 type Check = Box<dyn Fn(&mut dyn Checker) -> Verdict>;
