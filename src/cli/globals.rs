@@ -34,17 +34,6 @@ pub struct Globals {
 }
 
 impl Globals {
-    /// The options that a suggested command needs to find the same cluster, each after a blank.
-    pub(crate) fn location(&self) -> String {
-        let mut options = String::new();
-        for (name, path) in [("config", &self.config), ("data", &self.data)] {
-            if let Some(path) = path {
-                options += &format!(" --{name} {}", path.display());
-            }
-        }
-        options
-    }
-
     /// The options as command-line arguments.
     pub(crate) fn arguments(&self) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = Vec::new();

@@ -436,9 +436,9 @@ fn replaces_a_disk(up: &Up) {
     let directory = std::path::Path::new(&up.data).join("n2");
     up.table(0, "node fail n2");
     std::fs::remove_dir_all(&directory).unwrap();
-    let started = up.run("node start n2");
-    assert_eq!(started.status.code(), Some(0));
-    assert!(text(&started.stderr).contains("drachma group member replace-disk n2"), "{}", text(&started.stderr));
+    let refused = up.run("node start n2");
+    assert_eq!(refused.status.code(), Some(2));
+    assert!(text(&refused.stderr).contains("drachma group member replace-disk n2"), "{}", text(&refused.stderr));
     let row = &up.rows(1, "group member replace-disk n2")[0];
     assert_eq!((&row["state"], &row["replica"]), (&"admitted".into(), &"r4".into()), "{row}");
     assert_eq!(up.rows(1, "group member replace-disk n2")[0]["state"], "already a member");

@@ -325,9 +325,9 @@ fn no_seed(error: ClientError) -> Failure {
 pub(super) fn failure(error: &NodeError) -> Failure {
     match error {
         NodeError::Listen { address, error } => cannot_listen(address, error),
-        NodeError::Serve { what, error: cause, .. } if cause.kind() == std::io::ErrorKind::AddrInUse => Failure::usage(
-            format!("{error}: another program uses that port; choose another with `[{what}] address` or --{what}"),
-        ),
+        NodeError::Serve { what, error: cause, .. } if cause.kind() == ErrorKind::AddrInUse => Failure::usage(format!(
+            "{error}: another program uses that port; choose another with `[{what}] address` or --{what}"
+        )),
         NodeError::Tls(error) => Failure::from(error.clone())
             .hint("a node needs its own identity file and access.toml; `drachma access cert create` creates them"),
         _ => Failure::usage(error),

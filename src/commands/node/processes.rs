@@ -104,6 +104,14 @@ pub(crate) async fn start_in(cluster: &mut LocalCluster, args: &TargetArgs, glob
 fn launch(cluster: &mut LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, Failure> {
     let nodes = select(cluster, args)?;
     for node in &nodes {
+        // It would start, but never catch up.
+        if !cluster.settings().groups_of(*node).is_empty() && data::is_empty(&data::directory(cluster.data(), *node))? {
+            return Err(Failure::usage(format!("{node} has no data")).hint(format!(
+                "mount its volume; if that is lost, `drachma group member replace-disk {node}` starts and admits it"
+            )));
+        }
+    }
+    for node in &nodes {
         cluster.start(*node)?;
     }
     Ok(nodes)

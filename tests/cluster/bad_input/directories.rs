@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use drachma::local::ports;
 
-use crate::support::{Scratch, command, content};
+use crate::support::{Running, Scratch, command, content, until};
 
 /// Two nodes with a group each. The port is not part of the shape.
 fn text(port: u16, name: &str, balance: u32) -> String {
@@ -89,7 +89,8 @@ fn g44_an_edited_configuration_shuts_nobody_out() {
     // A node whose disk was replaced gets the id of the others, and what was decided with it.
     output(&["node", "stop", "n1"]);
     std::fs::remove_dir_all(scratch.0.join("data/n1")).unwrap();
-    output(&["node", "start", "n1", "--timeout", "30s"]);
+    let _n1 = Running(command(&scratch.0, N1).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    until("n1 has a directory", || scratch.0.join("data/n1/identity").exists());
     let founded = |node: &str| {
         let text = std::fs::read_to_string(scratch.0.join("data").join(node).join("identity")).unwrap();
         let cluster = text.lines().find(|line| line.starts_with("cluster ")).unwrap().to_owned();
