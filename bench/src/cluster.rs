@@ -205,7 +205,7 @@ impl Cluster {
         let (roles, max_amount) = (vec![UserRole::Poster], None);
         let user = NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount };
         let file =
-            drachma::cli::users::change_local(local, |users| local.tls().add_user(users, &user, USER_DAYS)).await?;
+            cli::users::change_local(local, |users| local.tls().add_user(users, &user, USER_DAYS)).await?;
         Ok(local.client_options(Some(DEADLINE)).with_identity(file))
     }
 
