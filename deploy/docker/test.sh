@@ -66,6 +66,7 @@ addresses() {
     "$engine" inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$(container "$node")"
   done
 }
+# Callers check its output, because Podman 4 loses the exit status of `run --rm`.
 init() { compose run --rm -T cli cluster init --record cluster.id "$@"; }
 recorded_id() { compose run --rm -T --entrypoint cat cli cluster.id; }
 founders_wait() {
@@ -232,7 +233,7 @@ everything down
 prints 'n3 has lost its volume' compose run --rm -T setup
 compose up --detach
 founders_wait
-exits 1 init
+prints "^error: .* $cluster, but none of its nodes has data" init
 # This client does not know the cluster's id, so it would accept an empty ledger.
 exits 3 drachma account create 1 --rule none
 compose restart n1 n2 n3

@@ -115,9 +115,10 @@ k apply --server-side -f drachma.yaml
 founders_wait
 exits 1 init_cluster
 # An admin machine without the record is refused, too, because the ConfigMap has the id.
+cluster=$(cat cluster.id)
 rm cluster.id
-sed -i '0,/^id = /{//d}' cluster.toml
-prints 'the id of the existing cluster' init_cluster
+sed -i "/$cluster/d" cluster.toml
+prints "cluster $cluster" init_cluster
 founders_wait
 
 step "Passed"

@@ -37,7 +37,8 @@ boot_without_volumes() {
   exits 1 drachma cluster init
   # Neither this admin nor this client knows the cluster's id.
   grep -vFf cluster.id cluster.toml >first-day.toml
-  exits 2 drachma --config first-day.toml cluster init
+  if drachma --config first-day.toml cluster init 2>refusal.txt; then fail "init has succeeded without the volumes"; fi
+  grep -Ff cluster.id refusal.txt
   exits 3 drachma --config first-day.toml ledger define test --scale 2 --timeout 2s
   for node in n1 n2 n3; do
     prints "$node has no data, and waits" curl -sS http://$node:9100/ready
