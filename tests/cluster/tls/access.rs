@@ -97,7 +97,7 @@ fn a_new_cluster_with_the_same_certificates_keeps_their_revocations() {
 
 #[test]
 fn a_rescuer_replaces_a_first_list_that_all_nodes_have_lost() {
-    let mut rig = Rig::with_http("lost-first-list", &configuration(1, &[&[1]]));
+    let mut rig = Rig::with_http("lost-first-list", &configuration(1, &[&[1], &[1]]));
     rig.cluster.kill(N1).unwrap();
     for name in ["access", "twins/access"] {
         fs::remove_file(data::directory(rig.cluster.data(), N1).join(name)).unwrap();
