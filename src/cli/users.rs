@@ -1,5 +1,6 @@
 //! Reads and changes a cluster's access list, or the `access.toml` with which the cluster will be created.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -62,6 +63,18 @@ pub(crate) fn split_header(text: &str) -> (Option<&str>, &str) {
     parts.map_or((None, text), |(version, rest)| (Some(version.trim()), rest))
 }
 
+/// Names the direct revocations that a cluster with only this list would undo.
+pub(crate) fn warn_of_direct_revocations(list: &str, denials: impl IntoIterator<Item = String>) {
+    let is_admitted = |denial: &String| match denial.parse() {
+        Ok(Denial::Token(id)) => list.contains(&id),
+        Ok(Denial::Certificate(serial)) => !list.contains(serial.as_str()),
+        Err(_) => false,
+    };
+    for denial in denials.into_iter().filter(is_admitted).collect::<BTreeSet<_>>() {
+        output::remark(format!("warning: {denial} is only revoked directly, not in this list"));
+    }
+}
+
 /// Tells the founder of a new cluster if its users are not those of `access.toml`.
 pub(crate) fn remark_on_first_users(settings: &Settings, directory: &Directory) {
     let file = directory.access();
@@ -69,7 +82,7 @@ pub(crate) fn remark_on_first_users(settings: &Settings, directory: &Directory) 
     let is_used = settings.tls_mode() != TlsMode::Off && !settings.is_restored() && list.exists();
     if is_used && std::fs::read(&file).ok() != std::fs::read(&list).ok() {
         output::remark(format!(
-            "A new cluster keeps the users of the previous one, from {}. Without that file it would get those of {}",
+            "warning: a new cluster keeps the users of the previous one, from {}. Without that file it would get those of {}",
             list.display(),
             file.display()
         ));

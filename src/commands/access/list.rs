@@ -1,14 +1,14 @@
 //! Exports and replaces the cluster's access list, and shows where it is in force.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use drachma_actors::storage::{self, StoredAccess};
 use drachma_admin::Admin;
 use drachma_admin::access::{AccessList, AccessPage, AccessVersion};
+use drachma_backup::Backup;
 use drachma_protocol::ids::NodeId;
-use drachma_tls::{AccessText, Denial, Directory, FileError, LIST};
+use drachma_tls::{AccessText, Directory, FileError, LIST};
 
 use crate::cli::block_on;
 use crate::cli::exit::{Exit, Failure, Outcome};
@@ -27,6 +27,12 @@ pub(super) enum ListCommand {
         /// Read it from a node's data directory; the cluster need not run
         #[arg(long, value_name = "DIR", value_parser = crate::cli::files::local(), conflicts_with = "from")]
         offline: Option<PathBuf>,
+        /// Read the newest list of this backup; the cluster need not run
+        #[arg(long, value_name = "URL", value_parser = crate::cli::files::location, conflicts_with_all = ["from", "offline"])]
+        backup: Option<String>,
+        /// The file with that backup's encryption key
+        #[arg(long, value_name = "FILE", requires = "backup")]
+        key: Option<PathBuf>,
     },
     /// Replace the access list by an edited export; refused if the list has changed since
     Apply {
@@ -47,6 +53,13 @@ pub(super) fn run(command: ListCommand, dir: Option<PathBuf>, globals: &Globals)
         let StoredAccess { list, denials } = storage::stored_access(data).map_err(Failure::usage)?;
         let list = list.ok_or_else(|| Failure::failed(format!("{} has no intact access list", data.display())))?;
         return print(&list, denials);
+    }
+    if let ListCommand::Export { backup: Some(url), key, .. } = &command {
+        return block_on(async {
+            let saved = Backup::open(url, key.as_deref()).await?.users().await?;
+            let list = saved.list.ok_or_else(|| Failure::failed(format!("{url} has no access list")))?;
+            print(&list, saved.denials)
+        });
     }
     let (_, directory) = users::directory(dir, globals)?;
     block_on(async {
@@ -71,15 +84,7 @@ async fn export(admin: &Admin, from: Option<NodeId>) -> Outcome {
 
 fn print(list: &AccessList, denials: impl IntoIterator<Item = String>) -> Outcome {
     output::value(users::exported(list).trim_end().as_bytes())?;
-    // A cluster that begins with this text would admit them again.
-    let is_listed = |denial: &String| match denial.parse() {
-        Ok(Denial::Token(id)) => list.text.contains(&id),
-        Ok(Denial::Certificate(serial)) => !list.text.contains(serial.as_str()),
-        Err(_) => false,
-    };
-    for denial in BTreeSet::from_iter(denials.into_iter().filter(is_listed)) {
-        output::remark(format!("warning: {denial} is only revoked directly, not in this list"));
-    }
+    users::warn_of_direct_revocations(&list.text, denials);
     Ok(Exit::Done)
 }
 

@@ -90,9 +90,12 @@ pub(crate) fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
 
 async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
     let user_watch = UserWatch::new(context.client.clone());
-    let was_confirmed = user_watch.begin(context.timeout).await?;
-    let is_confirmed = watch::Sender::new(was_confirmed);
+    let mut was_confirmed = user_watch.begin(context.timeout).await?;
     let mut backup = Backup::create(&context.client, url, args.key.as_deref()).await?;
+    if user_watch.resume(backup.users().await?) && was_confirmed {
+        was_confirmed = user_watch.begin(context.timeout).await?;
+    }
+    let is_confirmed = watch::Sender::new(was_confirmed);
     if let Some(address) = args.metrics {
         let (activity, began) = (backup.activity(), SystemTime::now());
         let is_confirmed = is_confirmed.subscribe();

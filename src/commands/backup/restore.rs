@@ -9,7 +9,7 @@ use clap::Args;
 use drachma_admin::Admin;
 use drachma_backup::{Backup, KnownUsers, moment};
 use drachma_client::ClientError;
-use drachma_config::Settings;
+use drachma_config::{Settings, TlsMode};
 use drachma_formats::date;
 use drachma_formats::literals::not_an_option;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
@@ -266,6 +266,12 @@ async fn prepare(
         "Wrote {file}. Stop the old cluster, start the new one on empty data directories, and fill it:\n  \
          drachma --config {file} up --detach\n  drachma --config {file} backup restore {url}{key}{keys}"
     ));
+    if shape.tls_mode() != TlsMode::Off {
+        output::remark(
+            "That needs a user with the roles admin, operator and manager, such as owner. If the list has none, first add a \
+             rescue user to the nodes' access.toml; see docs/guides/restore.md",
+        );
+    }
     report(globals.output, ChangeCursor::before(backup.cluster(), cut), &replayed)
 }
 

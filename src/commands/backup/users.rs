@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use crate::cli::exit::Failure;
 use crate::cli::output;
-use crate::cli::users::without_header;
+use crate::cli::users::{warn_of_direct_revocations, without_header};
 
 /// The pause between two surveys of a running backup.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -59,6 +59,14 @@ impl UserWatch {
         Ok(true)
     }
 
+    /// Takes in the users that the backup has. Returns whether their list is later than the cluster's.
+    pub(super) fn resume(&self, stored: KnownUsers) -> bool {
+        let surveyed = self.known.send_replace(stored);
+        let list = surveyed.list.clone();
+        self.known.send_modify(|known| known.merge(surveyed));
+        self.known.borrow().list != list
+    }
+
     /// Asks the nodes once. Returns whether they have confirmed the list, or that there is none.
     ///
     /// # Errors
@@ -73,6 +81,8 @@ impl UserWatch {
         let survey = Survey::take(&self.admin, false).await;
         let held = self.known.borrow().list.clone();
         let list = match survey.newest() {
+            // The backup never goes back to an earlier list, so it must not look current if its own was forged.
+            Ok(newest) if held.as_ref().is_some_and(|held| held.version.rank() > newest.version.rank()) => None,
             Ok(newest) if held.as_ref().is_some_and(|held| held.version == newest.version) => held,
             // A node that has just withdrawn the right sends no text.
             Ok(_) => Survey::take(&self.admin, true).await.newest().ok().filter(|list| !list.text.is_empty()),
@@ -149,6 +159,7 @@ pub(super) fn choose(
             file.display(),
             describe(saved)
         ));
+        warn_of_direct_revocations(&users.text, saved.denials.iter().cloned());
         return Ok(Some(users));
     }
     let has_tls = shape.tls_mode() != TlsMode::Off;
@@ -158,7 +169,8 @@ pub(super) fn choose(
     };
     output::remark(format!("The new cluster gets {}. Repeat any later revocation there", describe(saved)));
     if revoked > 0 {
-        output::remark(format!("Its list also includes {}", count(revoked as u64, "direct revocation")));
+        let revocations = count(revoked as u64, "direct revocation");
+        output::remark(format!("Its list also includes {revocations}; see `drachma access export --backup URL`"));
     }
     if !has_tls {
         output::remark("warning: the new cluster has no TLS, so it admits every caller with all rights");
@@ -168,11 +180,18 @@ pub(super) fn choose(
 
 /// Refuses to fill a cluster whose users the backup has replaced since `--prepare`.
 pub(super) async fn check_unchanged(backup: &Backup, settings: &Settings) -> Result<(), Failure> {
+    let saved = backup.users().await?;
+    if settings.restored_users().is_none() && saved.list.is_some() {
+        output::remark(format!(
+            "warning: without the prepared configuration, the cluster's users are not checked. The backup now has {}: repeat \
+             any revocation since --prepare",
+            describe(&saved)
+        ));
+    }
     let is_enforced = settings.tls_mode() != TlsMode::Off;
     let Some(prepared) = settings.restored_users().filter(|users| is_enforced && !users.is_override) else {
         return Ok(());
     };
-    let saved = backup.users().await?;
     if effective(&saved, settings)?.is_some_and(|(text, _)| text.lines().ne(prepared.text.lines())) {
         let why = format!("the backup's users have changed since --prepare: it now has {}", describe(&saved));
         return Err(Failure::usage(why).hint(

@@ -131,6 +131,7 @@ impl Run {
                     self.write_record(charter.cluster)?;
                     if let Some(users) = &charter.users {
                         self.tls.remember_first(users);
+                        crate::cli::users::remark_on_first_users(&self.settings, &self.tls);
                     }
                     self.has_created = true;
                     orders

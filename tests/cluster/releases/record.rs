@@ -172,7 +172,7 @@ fn write(release: &Release, file: &str, steps: impl Iterator<Item = Step>) {
 /// Writes the requests and the two archives.
 fn record_cluster(release: &Release) {
     let mut rig = Rig::with_http("record", CLUSTER);
-    let api = Api::new(&rig).as_user(&access::adopt(&rig));
+    let api = Api::new(&rig).as_user(&access::add_users(&rig));
     for (ledger, number, scale) in [("EUR", 978, 2), ("PTS", 2, 0), ("JPY", YEN, 0)] {
         api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).is(201);
         api.put(&format!("/v1/ledgers/{ledger}/accounts/bank"), json!({"rule": "none"})).is(201);

@@ -58,6 +58,8 @@ fn a_restore_to_an_earlier_moment_has_the_newest_users_of_a_continuous_backup() 
     follower.kill().and_then(|()| follower.wait()).unwrap();
     assert!(objects().keys().all(|file| !String::from_utf8_lossy(&fs::read(file).unwrap()).contains("copier")));
 
+    old.expect(0, &format!("access export --backup {backup}"), "is only revoked directly");
+    assert!(prepare(&old, &format!("{backup} --access data/tls/access.last")).0.contains("is only revoked directly"));
     let (said, prepared) = prepare(&old, &format!("{backup} --before 7"));
     assert!(["g0/7, as of 20", " ago)", "1 direct revocation"].iter().all(|part| said.contains(part)), "{said}");
     let new = Rig::with_http("users-restored", &prepared.unwrap());

@@ -73,6 +73,9 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     let newest_found = users.list.as_ref().map(|list| list.version.rank());
     if let Some(lost) = newest_named.filter(|named| Some(named.rank()) > newest_found) {
         warnings.push(format!("access list {lost} is lost, and older ones may have revoked users: pass --access FILE"));
+        for denial in &users.denials {
+            warnings.push(format!("{} was revoked directly: revoke it in that file, too", output::visible(denial)));
+        }
         users.list = None;
     }
     let places = Vec::from_iter(files.iter().flat_map(|file| (0..file.salvages.len()).map(move |index| (file, index))));
@@ -124,10 +127,12 @@ struct Collected {
 fn open_all(directory: &Path) -> Result<Collected, Failure> {
     let mut users = KnownUsers::default();
     let mut named = BTreeMap::new();
+    let mut lists = BTreeMap::new();
     let (mut files, mut warnings, mut map) = (BTreeMap::new(), Vec::new(), None::<ClusterMap>);
     let mut dates = Vec::new();
     for path in file::all(directory)? {
         let (file, ((node, date, (list, denials)), known, unusable)) = SalvageFile::open(&path)?;
+        lists.insert(node, list.clone());
         users.merge(KnownUsers { list, confirmed: None, denials: denials.into_iter().collect() });
         named.extend(known.access.map(|version| (node, version)));
         if files.insert(node, file).is_some() {
@@ -155,7 +160,14 @@ fn open_all(directory: &Path) -> Result<Collected, Failure> {
     }
     // Only a majority of the placement group rules out a later list on the lost disks.
     let voters = map.access_sources();
-    if 2 * voters.iter().filter(|voter| named.contains_key(voter)).count() > voters.len() {
+    if users.list.is_some() && !voters.iter().any(|voter| lists.get(voter) == Some(&users.list)) {
+        let holders = lists.iter().filter(|(_, list)| **list == users.list).map(|(node, _)| *node);
+        warnings.push(format!(
+            "the newest access list is from {}, and no voter of the placement group confirms it. A stolen node could have \
+             forged it: read it with `drachma access export --offline DIR`",
+            output::list(holders)
+        ));
+    } else if 2 * voters.iter().filter(|voter| named.contains_key(voter)).count() > voters.len() {
         users.confirmed = first_collected.map(|(date, _)| date);
     }
     let newest_named = named.into_values().max_by_key(|version| version.rank());

@@ -7,7 +7,7 @@ use crate::releases::TOKEN;
 use crate::releases::step::Step;
 use crate::support::Rig;
 
-/// `access.toml` still has this token, but the list does not.
+/// An earlier list had this token.
 const REVOKED: &str = "revoked.token";
 /// The list still has this one, but each node was told to refuse it.
 const DENIED: &str = "denied.token";
@@ -24,10 +24,9 @@ fn add_user(rig: &Rig, file: &str, user: &str) -> String {
 }
 
 /// Returns the token of most requests, which only the list has.
-pub(super) fn adopt(rig: &Rig) -> String {
+pub(super) fn add_users(rig: &Rig) -> String {
     let [token] = rig.tokens(["former --role reader"]);
     rig.scratch.file(REVOKED, &token);
-    rig.says(0, "access adopt");
     rig.says(0, &format!("access token revoke {token}"));
     add_user(rig, TOKEN, "shop --role importer,manager,forcer --keys all")
 }
