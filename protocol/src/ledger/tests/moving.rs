@@ -15,7 +15,8 @@ pub(super) const S0: ShardId = ShardId(0);
 /// The same state from its snapshot.
 pub(super) fn reloaded(world: &mut World) -> Ledger {
     let genesis = genesis(world.ledger.shards.group(), world.ledger.limits);
-    let (mut encoder, mut decoder) = (world.ledger.snapshot().encoder(), SnapshotDecoder::with_parts(5, &genesis, 8));
+    let mut encoder = world.ledger.snapshot().encoder();
+    let mut decoder = SnapshotDecoder::with_parts(5, &genesis, 8).knowing(crate::format::NEXT);
     while let Some(chunk) = encoder.next_chunk() {
         decoder.push(&chunk).expect("the next chunk");
     }
