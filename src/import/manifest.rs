@@ -1,7 +1,8 @@
 //! The manifest of a run: the cluster's list of all rows that may have been sent under a run id.
 //!
 //! A run adds its rows to the manifest before it sends the first one, and only if it has every row that is listed
-//! already. So whenever it is killed, all that was sent is listed.
+//! already. So whenever it is killed, all that was sent is listed. Rows that were sent before there was a manifest are
+//! only known to be listed once some run has written its last page. Until then the manifest is incomplete.
 //!
 //! The pages of the list are the notes of transactions without operations, named `RUN:manifest:1`, `RUN:manifest:2` and
 //! so on. A name gets one record for good, so of two concurrent runs only one writes a page, and the other must check
@@ -20,6 +21,10 @@ use drachma_protocol::model::{Condition, Naming, Outcome, Reason, RecordReply, T
 use crate::cli::exit::Failure;
 
 const PAGE_HEADER: &str = "drachma manifest 1\n";
+/// The last line of a page after which its run has more rows to add.
+const CONTINUED: &str = "continued";
+/// Ends the generated id of a run that is sent without a manifest, so that a repeat knows this for certain.
+pub(crate) const UNRECORDED: &str = ".unrecorded";
 /// A page ends with the row that takes it to this size. That is far below the limit of a record.
 const PAGE_BYTES: usize = 64 * 1024;
 /// The number of rows that a refusal names.
@@ -30,6 +35,7 @@ const LOOKUP_ROWS: usize = 1000;
 const SEARCHED_TRANSACTIONS: u32 = 200;
 /// A run may give its rows a very short deadline, but cannot start without its manifest.
 const SHORTEST_TIMEOUT: Duration = Duration::from_secs(5);
+const NEEDED_RIGHTS: &str = "the user needs the role poster and a prefix of names; see `drachma access whoami`";
 const RACE_PAUSE: Duration = Duration::from_millis(20);
 
 /// A row as the manifest has it.
@@ -72,8 +78,18 @@ impl ManifestEntry {
     }
 }
 
-pub(super) fn decode_page(note: &[u8]) -> Option<Vec<ManifestEntry>> {
-    str::from_utf8(note).ok()?.strip_prefix(PAGE_HEADER)?.lines().map(ManifestEntry::decode).collect()
+#[derive(Debug, Eq, PartialEq)]
+pub(super) struct Page {
+    pub(super) entries: Vec<ManifestEntry>,
+    /// Whether all rows of the run that wrote it are listed now.
+    pub(super) is_last: bool,
+}
+
+pub(super) fn decode_page(note: &[u8]) -> Option<Page> {
+    let text = str::from_utf8(note).ok()?.strip_prefix(PAGE_HEADER)?;
+    let mut lines: Vec<&str> = text.lines().collect();
+    let is_last = lines.pop_if(|line| *line == CONTINUED).is_none();
+    Some(Page { entries: lines.into_iter().map(ManifestEntry::decode).collect::<Option<_>>()?, is_last })
 }
 
 /// A run that is about to send its rows.
@@ -101,16 +117,17 @@ pub(crate) async fn register(books: &Books, run: &PlannedRun<'_>, timeout: Durat
         prefix: page_prefix(books, run.id, timeout).await?,
         next_page: 1,
         last_page: None,
+        is_complete: false,
         is_listed: run.rows.iter().map(|(entry, _)| (entry.fingerprint, false)).collect(),
     };
     manifest.check_new_pages().await?;
-    if manifest.last_page.is_none()
+    if !manifest.is_complete
         && !run.adopt
         && let Some(unsent) = manifest.unsent_rows_of_earlier_run().await?
     {
         // The earlier run may be a concurrent one, which has written a manifest before it paid.
         manifest.check_new_pages().await?;
-        if manifest.last_page.is_none() {
+        if !manifest.is_complete {
             // A pure replay is harmless. It writes no manifest, because it may lack rows.
             return if unsent.is_empty() { Ok(()) } else { Err(manifest.cannot_compare(&unsent).await) };
         }
@@ -118,16 +135,23 @@ pub(crate) async fn register(books: &Books, run: &PlannedRun<'_>, timeout: Durat
     manifest.append().await
 }
 
-/// The name of a page, without its number.
+/// The name of a page, without its number. It depends only on the run id, so that every user finds the same manifest.
 async fn page_prefix(books: &Books, run_id: &str, timeout: Duration) -> Result<String, Failure> {
-    let grant = books.client().grant(timeout).await?;
+    // The run id of a scenario may begin as no name does. No run id has a `=`, so these pages are its own.
     let usual = format!("{run_id}:manifest:");
-    if usual.parse().is_ok_and(|name| grant.may_use(&name)) {
-        return Ok(usual);
+    let prefix = if usual.parse::<TxnName>().is_ok() { usual } else { format!("run:={usual}") };
+    let grant = books.client().grant(timeout).await?;
+    if grant.may_use(&prefix.parse().map_err(Failure::usage)?) {
+        return Ok(prefix);
     }
-    // The run id of a scenario need not be a name of its user. No run id has a `=`, so these pages are its own.
-    let allowed = grant.names().and_then(|prefixes| prefixes.iter().min()).map_or("run", String::as_str);
-    Ok(format!("{allowed}:={usual}"))
+    let failure = Failure::failed(format!("denied: the user may not use the run id {run_id}; nothing was paid"));
+    Err(match grant.names().and_then(<[String]>::first) {
+        Some(allowed) => failure.hint(format!(
+            "for new payments, pass `--run-id {allowed}:NAME`. If this run has been started before, repeat it as a \
+             user who may use its id, because another id pays its rows again"
+        )),
+        None => failure.hint(NEEDED_RIGHTS),
+    })
 }
 
 struct Manifest<'a> {
@@ -139,6 +163,8 @@ struct Manifest<'a> {
     next_page: u64,
     /// The last page that has committed.
     last_page: Option<TxnName>,
+    /// Whether the last page of some run has been read or written.
+    is_complete: bool,
     /// For the fingerprint of each row of the run, whether a page that was read has it.
     is_listed: HashMap<u128, bool>,
 }
@@ -152,8 +178,9 @@ impl<'a> Manifest<'a> {
     async fn check_new_pages(&mut self) -> Result<(), Failure> {
         let mut missing = Vec::new();
         let mut missing_count = 0;
-        while let Some(entries) = self.read_page().await? {
-            for entry in entries {
+        while let Some(page) = self.read_page().await? {
+            self.is_complete |= page.is_last;
+            for entry in page.entries {
                 if let Some(is_listed) = self.is_listed.get_mut(&entry.fingerprint) {
                     *is_listed = true;
                     continue;
@@ -174,27 +201,29 @@ impl<'a> Manifest<'a> {
             self.run.id
         ));
         Err(failure.hint(
-            "restore these rows and the earlier options, and add corrections as new rows. Do not just change \
-             --run-id: that pays the unchanged rows again",
+            "restore these rows and the earlier options. An added row is another payment, so before you add a \
+             corrected one, block the wrong one with `drachma txn cancel`, or if it has committed, undo it with \
+             `drachma txn reverse` (in a scenario, with the opposite transfer). Another --run-id pays the unchanged \
+             rows again",
         ))
     }
 
-    /// The rows of the next page, if there is one.
-    async fn read_page(&mut self) -> Result<Option<Vec<ManifestEntry>>, Failure> {
+    /// The next page, if there is one.
+    async fn read_page(&mut self) -> Result<Option<Page>, Failure> {
         let name = self.next_name()?;
         let replies = self.books.client().records(&[self.books.txn(&name)], Some(self.timeout)).await;
-        let entries = match replies.map_err(|status| self.not_started(status))?.pop() {
+        let page = match replies.map_err(|status| self.not_started(status))?.pop() {
             Some(RecordReply::Absent) => return Ok(None),
             Some(RecordReply::Found(record, _)) if record.decision.outcome == Outcome::Committed => {
                 self.last_page = Some(name.clone());
                 decode_page(&record.note)
             }
             // No run has relied on a page that was cancelled.
-            Some(RecordReply::Found(..)) => Some(Vec::new()),
+            Some(RecordReply::Found(..)) => Some(Page { entries: Vec::new(), is_last: false }),
             Some(RecordReply::Hidden) | None => None,
         };
         self.next_page += 1;
-        entries.map(Some).ok_or_else(|| {
+        page.map(Some).ok_or_else(|| {
             Failure::usage(format!("nothing was paid, because the transaction {name} is not a readable manifest"))
                 .hint("find out which rows have been paid, and run only the others under a new run id")
         })
@@ -214,11 +243,16 @@ impl<'a> Manifest<'a> {
                     note += &entry.encode();
                 }
             }
-            if note == PAGE_HEADER {
+            if note == PAGE_HEADER && (self.is_complete || self.run.rows.is_empty()) {
                 return Ok(());
+            }
+            let is_last = rows.as_slice().is_empty();
+            if !is_last {
+                note += CONTINUED;
             }
             let page = self.next_page;
             if self.write_page(note).await? {
+                self.is_complete |= is_last;
                 rest = rows.as_slice();
             } else {
                 tokio::time::sleep(RACE_PAUSE).await;
@@ -252,7 +286,7 @@ impl<'a> Manifest<'a> {
 
     /// If there are signs that the run id has been used: the rows that have no outcome.
     async fn unsent_rows_of_earlier_run(&self) -> Result<Option<Vec<&'a ManifestEntry>>, Failure> {
-        let mut is_used = false;
+        let mut is_used = self.run.id.ends_with(UNRECORDED);
         let mut unsent = Vec::new();
         for rows in self.run.rows.chunks(LOOKUP_ROWS) {
             let outcomes = self.have_outcomes(rows).await.map_err(|status| self.not_started(status))?;
@@ -318,8 +352,8 @@ impl<'a> Manifest<'a> {
     async fn cannot_compare(&self, unsent: &[&ManifestEntry]) -> Failure {
         let rows = self.describe(unsent.iter().copied(), unsent.len()).await;
         let failure = Failure::usage(format!(
-            "nothing was paid, because the run {} was started without a manifest, as by Drachma 0.3.0. These rows may \
-             be new, or edited versions of rows that were paid:{rows}",
+            "nothing was paid, because the run {} was started without a manifest, in an outage or by Drachma 0.3.0. \
+             These rows may be new, or edited versions of rows that were paid:{rows}",
             self.run.id
         ));
         failure.hint("if no row and no option has changed since then, repeat the command with --adopt")
@@ -361,8 +395,7 @@ impl<'a> Manifest<'a> {
         let run_id = self.run.id;
         let message = format!("cannot record the rows of the run {run_id}");
         match status {
-            Status::Denied => Failure::failed(format!("{message}: denied"))
-                .hint("the user needs the role poster and a prefix of names; see `drachma access whoami`"),
+            Status::Denied => Failure::failed(format!("{message}: denied")).hint(NEEDED_RIGHTS),
             Status::Rejected(reason) => Failure::failed(format!("{message}: {reason}")),
             _ => Failure::unavailable(format!("{message}: a group does not respond"))
                 .hint(format!("nothing was sent; repeat the run with --run-id {run_id}")),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use drachma_formats::run_file::PaymentOptions;
 
 use super::files::TransactionFiles;
-use super::manifest::{ManifestEntry, decode_page};
+use super::manifest::{ManifestEntry, Page, decode_page};
 use super::*;
 use crate::cli::exit::Failure;
 
@@ -83,7 +83,10 @@ fn a_page_has_its_stored_form_and_other_notes_are_not_pages() {
     ];
     let rows = "000000000000000000000000000000ab 2 name order-1\n000000000000000000000000000000cd 3 id \n";
     assert_eq!(entries.iter().map(ManifestEntry::encode).collect::<String>(), rows);
-    assert_eq!(decode_page(format!("drachma manifest 1\n{rows}").as_bytes()), Some(entries));
+    for (end, is_last) in [("", true), ("continued", false)] {
+        let note = format!("drachma manifest 1\n{rows}{end}");
+        assert_eq!(decode_page(note.as_bytes()), Some(Page { entries: entries.clone(), is_last }));
+    }
     for note in [&b""[..], b"\xff", b"drachma manifest 2\n", b"drachma manifest 1\nab 2\n"] {
         assert_eq!(decode_page(note), None);
     }

@@ -7,7 +7,6 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use drachma_admin::audit::{AuditReport, Verdict};
-use drachma_client::books::Books;
 use drachma_client::{Client, Level, Session, Status};
 use drachma_formats::run_file::{Action, Row, Set};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId};
@@ -18,27 +17,33 @@ use super::ask::{Answered, Asked, Outcome, Reply};
 use super::cluster::Cluster;
 use super::expect::ActualRow;
 use super::plan::Plan;
+use super::register::{choose_id_and_register, register};
 use super::report::{Report, RowLine};
 use super::step::Choice;
 use super::summary::Stats;
 use crate::cli::exit::{self, Exit, Failure};
 use crate::cli::output;
-use crate::import::manifest::{self, PlannedRun};
 use crate::shell::Shell;
 
 /// Maximum number of printed differences from the expectation.
 const DIFFERENCES_SHOWN: usize = 20;
 /// Timeout for finding out where the accounts of a set are.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout of each request for the manifest, if rows have no deadline.
-const MANIFEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs a plan.
 ///
 /// # Errors
 /// If it cannot be started.
-pub(super) async fn run(plan: &Plan) -> exit::Outcome {
-    let mut engine = Engine::open(plan).await?;
+pub(super) async fn run(mut plan: Plan) -> exit::Outcome {
+    let cluster = Cluster::open(&plan)?;
+    let link = if plan.embedded {
+        None
+    } else {
+        let client = cluster.connect().await?;
+        choose_id_and_register(&client, &mut plan).await?;
+        Some(Link::new(client, &plan))
+    };
+    let mut engine = Engine::new(&plan, cluster, link);
     let shell_has_ctrl_c = Cell::new(false);
     let ended = tokio::select! {
         biased;
@@ -72,6 +77,14 @@ pub(super) struct Link {
     session: Option<Session>,
 }
 
+impl Link {
+    fn new(client: Client, plan: &Plan) -> Link {
+        let client = plan.recorder.as_ref().map(|recorder| client.recorded(recorder)).unwrap_or(client);
+        let session = plan.scenario.has_levels().then(|| client.session());
+        Link { client, session }
+    }
+}
+
 /// A run in progress.
 pub(super) struct Engine<'a> {
     pub(super) plan: &'a Plan,
@@ -98,12 +111,10 @@ pub(super) struct Engine<'a> {
 }
 
 impl<'a> Engine<'a> {
-    /// Connects to the cluster, if it exists already, and starts the report.
-    async fn open(plan: &'a Plan) -> Result<Engine<'a>, Failure> {
-        let cluster = Cluster::open(plan)?;
-        let link = if plan.embedded { None } else { Some(connect(&cluster, plan).await?) };
+    /// Starts the report. An embedded cluster has no connection yet.
+    fn new(plan: &'a Plan, cluster: Cluster, link: Option<Link>) -> Engine<'a> {
         let report = Report::new(plan);
-        Ok(Engine {
+        Engine {
             plan,
             cluster,
             link,
@@ -118,7 +129,7 @@ impl<'a> Engine<'a> {
             paid: Exit::Done,
             actual: Vec::new(),
             skipped_sets: false,
-        })
+        }
     }
 
     /// The connection.
@@ -136,14 +147,14 @@ impl<'a> Engine<'a> {
         let plan = self.plan;
         if plan.embedded && !plan.isolate {
             self.cluster.start().await?;
-            self.link = Some(connect(&self.cluster, plan).await?);
+            self.link = Some(connect_embedded(&self.cluster, plan).await?);
         }
         let sets = plan.scenario.sets();
         let mut shell = None;
         for (position, set) in sets.iter().enumerate() {
             if plan.isolate {
                 self.cluster.renew().await?;
-                self.link = Some(connect(&self.cluster, plan).await?);
+                self.link = Some(connect_embedded(&self.cluster, plan).await?);
             }
             if let Some(live) = self.live_nodes(set) {
                 self.cluster.arrange(&live).await?;
@@ -375,34 +386,13 @@ impl<'a> Engine<'a> {
     }
 }
 
-async fn connect(cluster: &Cluster, plan: &Plan) -> Result<Link, Failure> {
+async fn connect_embedded(cluster: &Cluster, plan: &Plan) -> Result<Link, Failure> {
     let client = cluster.connect().await?;
     // A run cannot be repeated on data that is deleted.
     if !plan.is_temporary() && !plan.isolate {
         register(&client, plan).await?;
     }
-    let client = plan.recorder.as_ref().map_or(client.clone(), |recorder| client.recorded(recorder));
-    let session = plan.scenario.has_levels().then(|| client.session());
-    Ok(Link { client, session })
-}
-
-/// Checks the transfers against the run's manifest, and adds them to it.
-async fn register(client: &Client, plan: &Plan) -> Result<(), Failure> {
-    let rows = plan.identities.manifest_rows(&plan.scenario);
-    let is_new = !plan.repeats;
-    if is_new && rows.iter().all(|(entry, _)| entry.own.is_some()) {
-        return Ok(());
-    }
-    let run =
-        PlannedRun { id: &plan.identities.run_id, rows: &rows, sample_accounts: &[], adopt: plan.adopt || is_new };
-    match manifest::register(&Books::new(client.clone()), &run, plan.deadline.unwrap_or(MANIFEST_TIMEOUT)).await {
-        // A new run id cannot pay twice yet, and a scenario may be meant to show an outage.
-        Err(failure) if is_new => {
-            output::remark(format!("warning: {}. Only repeat it unchanged, and with --adopt", failure.message));
-            Ok(())
-        }
-        result => result,
-    }
+    Ok(Link::new(client, plan))
 }
 
 fn line<'r>(row: &Row<'r>) -> RowLine<'r> {

@@ -10,6 +10,7 @@ mod engine;
 mod expect;
 mod identity;
 mod plan;
+mod register;
 mod report;
 mod settle;
 mod step;
@@ -29,5 +30,5 @@ pub(crate) fn run(args: &RunArgs, globals: &Globals) -> exit::Outcome {
         .enable_all()
         .build()
         .map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
-    runtime.block_on(engine::run(&plan))
+    runtime.block_on(engine::run(plan))
 }

@@ -231,7 +231,7 @@ impl Report {
         if format == Format::Table {
             output::remark(format!(
                 "standard output was closed before the end of the report ({error}); the run continued.\nTo see every \
-                 row, repeat it with `--run-id {}`: no payment is made twice.",
+                 row, repeat it with `--run-id {}` and the same files; then no payment is made twice.",
                 summary.run_id
             ));
         }

@@ -120,7 +120,8 @@ impl Engine<'_> {
         if !self.plan.is_rehearsal() && open.len() > 0 {
             let run_id = &self.plan.identities.run_id;
             output::remark(format!(
-                "to pay the open rows, repeat the run with --run-id {run_id}; nothing is paid twice"
+                "to pay the open rows, repeat the run with --run-id {run_id} and the same files; then nothing is paid \
+                 twice"
             ));
             return Ok(open.collect());
         }

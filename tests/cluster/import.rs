@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use drachma_protocol::ids::NodeId;
+use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::{RecordReply, TxnName};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -60,6 +60,9 @@ fn a_corrected_word_or_another_mapping_is_refused() {
     import(&rig, 0, "two", "from,to,amount,reference\nbank,b,310.00,wagse\n");
     let corrected = "from,to,amount,reference\nbank,c,1.00,new\nbank,b,310.00,wages\n";
     assert_refused(&rig, "two", corrected, "committed, 310.00 EUR from bank to b, reference \"wagse\"");
+    for advice in ["An added row is another payment", "`drachma txn cancel`", "`drachma txn reverse`"] {
+        assert_refused(&rig, "two", corrected, advice);
+    }
     assert_balances(&rig, "310.00, 310.00, 0.00");
 }
 
@@ -172,8 +175,22 @@ fn a_user_with_few_rights_is_protected_too() {
     assert_refused(&rig, "shop:may", "bank,a,2.00\n", CHANGED);
     for (status, rows, part) in [(1, "1,2,1\n100001,2,1\n", "1 committed"), (2, "1,2,2\n100001,2,1\n", CHANGED)] {
         rig.scratch.file("rows.csv", rows);
-        rig.expect(status, &format!("run rows.csv --deadline 60s --run-id may {identity}"), part);
+        rig.expect(status, &format!("run rows.csv --deadline 60s --run-id shop:raw {identity}"), part);
     }
+
+    // No user gets a second manifest for a run id.
+    import(&rig, 0, "june", "id,from,to,amount\nshop:007,bank,b,1.00\n");
+    let output = import(&rig, 1, &format!("june {identity}"), "id,from,to,amount\nshop:7,bank,b,1.00\n");
+    assert!(output.contains("--run-id shop:NAME"), "{output}");
+    assert_balances(&rig, "1.00, 1.00, 0.00");
+    rig.expect(1, &format!("run rows.csv --deadline 60s --run-id june {identity}"), "may not use the run id");
+
+    rig.scratch.file("rows.csv", "id,from,to,amount\na1,3,4,1\n");
+    let output = rig.says(0, &format!("run rows.csv --deadline 60s {identity}"));
+    let run_id = output.split_whitespace().nth(1).unwrap();
+    assert!(run_id.starts_with("shop:"), "{output}");
+    rig.scratch.file("rows.csv", "id,from,to,amount\na2,3,4,1\n");
+    rig.expect(2, &format!("run rows.csv --deadline 60s --run-id {run_id}"), CHANGED);
 }
 
 #[test]
@@ -242,4 +259,46 @@ fn an_edited_scenario_is_refused_also_under_a_generated_run_id() {
     }
     assert_refused(&rig, run_id, "bank,a,1.00\n", CHANGED);
     assert_eq!(rig.says(0, "balance 1"), "7\n");
+}
+
+#[test]
+fn a_run_that_could_not_be_recorded_is_only_continued_with_adopt() {
+    let mut rig = Rig::start("import-unrecorded", &configuration(2, &[&[1, 2]]).replace("g2", "g1"));
+    rig.cluster.kill(NodeId(2)).unwrap();
+    rig.scratch.file("rows.csv", "1,2,1\n");
+    let output = rig.says(3, "run rows.csv --deadline 1s");
+    let run_id = output.split_whitespace().nth(1).unwrap();
+    assert!(output.contains("--adopt"), "{output}");
+    rig.start_all();
+    rig.scratch.file("edited.csv", "1,2,2\n");
+    rig.expect(2, &format!("run edited.csv --deadline 60s --run-id {run_id}"), "without a manifest");
+    rig.says(0, &format!("run rows.csv --deadline 60s --run-id {run_id} --adopt"));
+    rig.expect(2, &format!("run edited.csv --deadline 60s --run-id {run_id}"), CHANGED);
+    assert_eq!(rig.says(0, "balance 1").lines().next(), Some("9"));
+}
+
+#[test]
+fn the_first_page_of_a_manifest_does_not_vouch_for_later_rows() {
+    let mut rig = Rig::start("import-partial", &configuration(2, &[&[1], &[2]]));
+    let client = rig.connect(0, Some(PATIENCE));
+    let group_of_page = |run_id: &str, page: u16| {
+        let name: TxnName = format!("{run_id}:manifest:{page}").parse().unwrap();
+        client.group_of(name.txn(&client.map().map).first).unwrap()
+    };
+    let mut run_ids = (0..1000).map(|number| format!("r{number}"));
+    let run_id = run_ids.find(|id| (1..=2).all(|page| group_of_page(id, page) == GroupId(page))).unwrap();
+    // A run without a manifest has paid the first row and the last one.
+    for transfer in ["transfer 1 2 1", "transfer 3 4 1"] {
+        let id = xxh3_128(format!("{run_id}\0{transfer};1 1 0 0 0\0\0\0\0\0").as_bytes());
+        rig.says(0, &format!("{transfer} --id {id:032x}"));
+    }
+    let rows = "1,2,1\n".repeat(1700);
+    rig.scratch.file("rows.csv", &format!("{rows}3,4,1\n"));
+    rig.cluster.kill(NodeId(2)).unwrap();
+    rig.expect(3, &format!("run rows.csv --run-id {run_id} --adopt"), "nothing was sent");
+    rig.start_all();
+    rig.expect(0, &format!("txn show {run_id}:manifest:1"), "committed");
+    rig.scratch.file("rows.csv", &format!("{rows}3,4,2\n"));
+    rig.expect(2, &format!("run rows.csv --deadline 60s --run-id {run_id}"), "without a manifest");
+    assert_eq!(rig.says(0, "balance 3"), "9\n");
 }

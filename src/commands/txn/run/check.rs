@@ -41,8 +41,10 @@ pub(super) async fn check(
             Failure::usage("--run-id begins the name of each payment, so it must not begin with `.` or `:`")
         })?;
         if !grant.may_use(&name) {
-            let failure = Failure::failed(format!("denied: the user may not use the name {name}"))
-                .hint("names and --run-id must begin with a prefix that `drachma access whoami` shows, and a colon");
+            let failure = Failure::failed(format!("denied: the user may not use the name {name}")).hint(
+                "names and --run-id must begin with a prefix that `drachma access whoami` shows, and a colon. Do \
+                 not rename a run that has been started, because that pays its rows again",
+            );
             return Err(row.position.blame(failure));
         }
         if row.name.is_some() {
