@@ -83,7 +83,7 @@ pub(crate) enum KeyCommand {
         #[command(flatten)]
         request: ReadArgs,
     },
-    /// Set several keys atomically
+    /// Set several keys atomically, if all conditions hold
     Mput {
         #[command(flatten)]
         puts: MputArgs,
@@ -180,6 +180,12 @@ pub(crate) struct MputArgs {
     /// A key and its value, any number of times
     #[arg(required = true, num_args = 2.., value_name = "KEY VALUE")]
     pairs: Vec<String>,
+    /// Only if this key has this value; may be repeated
+    #[arg(long = "if", num_args = 2, value_names = ["KEY", "VALUE"])]
+    expected: Vec<String>,
+    /// Only if this key does not exist; may be repeated
+    #[arg(long, value_name = "KEY", value_parser = bytes::key)]
+    if_absent: Vec<Key>,
     /// The values are given as hexadecimal digits
     #[arg(long)]
     hex: bool,
@@ -205,7 +211,10 @@ impl KeyCommand {
             KeyCommand::Add { key, number, .. } => operations.push(Operation::Add(Add { key, delta: number })),
             KeyCommand::Scan { scan, .. } => operations.push(Operation::Scan(scan.scan()?)),
             KeyCommand::Mget { keys, .. } => operations.extend(keys.into_iter().map(Operation::Get)),
-            KeyCommand::Mput { puts, .. } => operations.extend(puts.puts()?),
+            KeyCommand::Mput { puts, .. } => {
+                transaction.conditions.extend(puts.conditions()?);
+                operations.extend(puts.puts()?);
+            }
             KeyCommand::Swap { left, right, .. } => operations.push(Operation::Swap(Swap { left, right })),
         }
         Ok(())
@@ -241,6 +250,15 @@ impl ScanArgs {
 }
 
 impl MputArgs {
+    fn conditions(&self) -> Result<Vec<Condition>, String> {
+        let mut expected = Vec::new();
+        for pair in self.expected.chunks_exact(2) {
+            expected.push(KeyIs { key: bytes::key(&pair[0])?, value: Some(value(&pair[1], self.hex)?) });
+        }
+        expected.extend(self.if_absent.iter().map(|key| KeyIs { key: key.clone(), value: None }));
+        Ok(expected.into_iter().map(Condition::Is).collect())
+    }
+
     fn puts(&self) -> Result<Vec<Operation>, String> {
         if !self.pairs.len().is_multiple_of(2) {
             return Err("`kv mput` takes KEY VALUE, any number of times; the last key has no value".to_owned());

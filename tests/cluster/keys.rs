@@ -5,7 +5,7 @@ use drachma_protocol::ids::GroupId;
 use drachma_protocol::model::Key;
 use serde_json::{Value, json};
 
-use crate::support::{Rig, text};
+use crate::support::{Rig, configuration, text, until};
 
 /// The first key with this prefix that belongs to the group, in its own part.
 pub(crate) fn key_of(rig: &Rig, group: GroupId, beginning: &str) -> String {
@@ -213,4 +213,24 @@ fn the_sample_transactions_of_keys_commit_once() {
     }
     rig.expect(2, "txn run old.txn", "cannot be written in TOML");
     rig.expect(2, "txn run missing.json", "missing.json: No such file");
+}
+
+#[test]
+fn several_keys_change_together_under_conditions_at_every_level() {
+    let rig = Rig::start("conditional-keys", &configuration(2, &[&[1], &[2]]));
+    for level in ["linearizable", "all", "session", "any"] {
+        let a = key_of(&rig, GroupId(1), level);
+        // The level `any` works only within one group.
+        let b = if level == "any" { format!("{a}/b") } else { key_of(&rig, GroupId(2), level) };
+        let values = || rig.says(0, &format!("kv get {a}")) + &rig.says(0, &format!("kv get {b}"));
+        rig.says(0, &format!("kv mput {a} 1 {b} 2 --if-absent {a} --if-absent {b}"));
+        // At the level `any`, a write may be acknowledged before it has an outcome.
+        let deciding = if level == "any" { "linearizable" } else { level };
+        for unmet in [format!("--if {b} 1"), format!("--if-absent {b}")] {
+            rig.expect(1, &format!("kv mput {a} 0 {b} 0 --if {a} 1 {unmet} --level {deciding}"), "condition");
+        }
+        assert_eq!(values(), "1\n2\n");
+        rig.says(0, &format!("kv mput --if {a} 31 --if {b} 32 {a} 33 {b} 34 --hex --level {level}"));
+        until("both keys have changed", || values() == "3\n4\n");
+    }
 }
