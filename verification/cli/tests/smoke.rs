@@ -1,4 +1,4 @@
-//! `drachma chaos` and `drachma sim verify` from a user's point of view.
+//! `drachma chaos` and `drachma sim` from a user's point of view.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -123,4 +123,16 @@ fn a_model_passes_only_if_its_search_has_seen_enough() {
         let report = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.code() == Some(status) && report.contains(part), "{arguments}: {report}");
     }
+}
+
+#[test]
+fn a_shortened_page_and_its_remark_agree_on_how_much_was_kept() {
+    let scratch = tempfile::tempdir().unwrap();
+    let short_run = "drachma sim --seed 1 --with size=small,groups=1,clients=1,safety=100ms";
+    let output = bash(scratch.path(), &format!("{short_run} --trace t.html --trace-limit 16KiB"));
+    let remark = String::from_utf8_lossy(&output.stderr);
+    let (_, rest) = remark.split_once("the last ").unwrap_or_else(|| panic!("{output:?}"));
+    let (kept, _) = rest.split_once(" kept").unwrap();
+    let page = std::fs::read_to_string(scratch.path().join("t.html")).unwrap();
+    assert!(kept != "0" && page.contains(&format!("the last {kept} are here")), "{remark}");
 }

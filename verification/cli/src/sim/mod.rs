@@ -206,11 +206,13 @@ fn one(args: &SimArgs, plan: &Plan, format: Format, stop: &AtomicBool) -> Outcom
     };
     let mut run = REAL.run_plan(plan, keep, u64::MAX);
     if let Some((path, file)) = file {
+        // Writing a page takes the lines out of the run.
+        let remark = (run.left_out > 0).then(|| report::left_out(&run, args.trace_limit));
         let written =
             if is_page { write_page(file, plan, &mut run) } else { write_trace(file, plan, &run, args.trace_limit) };
         written.map_err(|error| cannot_write(path, &error))?;
-        if run.left_out > 0 {
-            eprintln!("{}: {}", path.display(), report::left_out(&run, args.trace_limit));
+        if let Some(remark) = remark {
+            eprintln!("{}: {remark}", path.display());
         }
     }
     let Some(violation) = run.ending.violation() else {
