@@ -12,6 +12,9 @@ use drachma_tls::files::{self, Protection};
 
 use super::{LocalCluster, LocalError, data, tls};
 
+/// Precedes the id in the shape that a node reports if its configuration has one.
+pub(crate) const CONFIGURED_ID: &str = "the id of the existing cluster ";
+
 /// The file outside the nodes' directories which says that a cluster was created.
 #[derive(Clone, Debug)]
 pub(crate) struct Record(pub(crate) PathBuf);
@@ -76,7 +79,7 @@ impl<'a> Founder<'a> {
 
     /// The same, but if the configuration names an existing cluster, its shape says so, and `init` refuses it.
     pub(crate) fn with_configured_id(mut self) -> Founder<'a> {
-        self.shape.extend(self.settings.known_id().map(|id| format!("the id of the existing cluster {id}\n")));
+        self.shape.extend(self.settings.known_id().map(|id| format!("{CONFIGURED_ID}{id}\n")));
         self
     }
 

@@ -18,8 +18,9 @@ use super::format::{BOOTSTRAP, format_with_users, sync_entry};
 use super::joining::settings_file;
 use super::{Identity, StorageError, identity, private};
 
-/// What an interrupted formatting can leave, without extensions.
-const LEFTOVERS: [&str; 9] = ["lock", "map", "access", "twins", "log", "promises", "snapshots", "identity", "cluster"];
+/// What an interrupted formatting can leave.
+const LEFTOVERS: [&str; 10] =
+    [BOOTSTRAP, "lock", "map", "access", "twins", "log", "promises", "snapshots", "identity", "cluster.toml"];
 
 /// Whether a directory is missing or empty, or its creation is unfinished.
 ///
@@ -34,9 +35,15 @@ pub fn is_vacant(data: &Path) -> Result<bool, StorageError> {
     if !entries.contains(&path) {
         return Ok(entries.iter().all(|entry| *entry == path.with_extension("next")));
     }
-    // Every node that runs writes its process id there.
-    if fs::metadata(Layout::new(data).lock()).is_ok_and(|lock| lock.len() > 0) {
-        return Err(StorageError::BadBinding { path, what: "it lies beside the data of a node that has run" });
+    let layout = Layout::new(data);
+    let is_leftover = |entry: &PathBuf| {
+        LEFTOVERS.iter().map(|name| data.join(name)).any(|own| *entry == own || *entry == own.with_extension("next"))
+    };
+    // Every node that runs writes its process id into the lock.
+    let is_used = fs::metadata(layout.lock()).is_ok_and(|lock| lock.len() > 0)
+        || identity::is_empty(&layout.snapshots()).is_ok_and(|is_empty| !is_empty);
+    if is_used || !entries.iter().all(is_leftover) {
+        return Err(StorageError::BadBinding { path, what: "other data was put beside it" });
     }
     Ok(true)
 }
@@ -101,7 +108,7 @@ impl Vacant {
     /// Formats the directory. A founder has the cluster's first `users`, and a node without a configuration has `settings`.
     ///
     /// # Errors
-    /// If the directory has files of another program, or an operation fails.
+    /// If an operation fails.
     pub fn format(
         self,
         identity: &Identity,
@@ -113,9 +120,8 @@ impl Vacant {
         if !mark.exists() {
             self.write(None)?;
         }
-        files::remove_file(&mark.with_extension("next"))?;
         for path in identity::entries(&self.data).map_err(StorageError::io(&self.data))? {
-            if path.file_stem().is_some_and(|stem| LEFTOVERS.iter().any(|name| stem == *name)) {
+            if path != mark {
                 if path.is_dir() { files::remove_directory(&path) } else { files::remove_file(&path) }?;
             }
         }
@@ -151,8 +157,11 @@ mod tests {
             fs::write(data.join(BOOTSTRAP), &mark).unwrap();
         }
         assert!(matches!(binding(&data, NodeId(2)), Err(StorageError::OtherNode { .. })));
-        fs::write(data.join("lock"), "42\n").unwrap();
-        assert!(matches!(format(), Err(StorageError::BadBinding { .. })) && data.join("identity").exists());
+        for foreign in ["lock", "summary", "log.bak", "snapshots/g1-1.snapshot"] {
+            fs::write(data.join(foreign), "42").unwrap();
+            assert!(matches!(format(), Err(StorageError::BadBinding { .. })) && data.join("identity").exists());
+            fs::remove_file(data.join(foreign)).unwrap();
+        }
         for length in 0..mark.len() {
             fs::write(data.join(BOOTSTRAP), &mark[..length]).unwrap();
             assert!(binding(&data, NodeId(1)).is_err());

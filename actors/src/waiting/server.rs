@@ -168,7 +168,9 @@ impl Server {
         if !(hello.lowest..=hello.highest).contains(&NEWEST) {
             return Err(goodbye(Refusal::Version, "`cluster init` must have the same version as the nodes"));
         }
-        let Some((security, proof)) = self.security.as_ref().zip(proof) else { return Ok(()) };
+        let Some(security) = &self.security else { return Ok(()) };
+        // Even where plain connections are allowed, because such a caller brings no users.
+        let proof = proof.ok_or_else(|| goodbye(Refusal::Stranger, TLS_REQUIRED))?;
         let why = match security.rules().file.access().identify(proof) {
             Ok(Principal::User(grant)) if grant.has(UserRole::Admin) && grant.has(UserRole::Operator) => return Ok(()),
             Ok(_) => {

@@ -19,7 +19,7 @@ use crate::cli::output::{self, Cell};
 use crate::cli::startup::READY;
 use crate::cli::survey::Survey;
 use crate::cli::{block_on, connect, data_dir, identity, settings};
-use crate::local::bootstrap::{Record, explain};
+use crate::local::bootstrap::{CONFIGURED_ID, Record, explain};
 use crate::local::{DirectoryLock, tls};
 
 /// The pause before nodes that were not ready are asked again.
@@ -165,9 +165,16 @@ impl Run {
                 Err(CallError::Refused(why)) => refusal = Some(Failure::usage(format!("{address}: {why}"))),
             }
         }
-        // A node that has lost its disk may have lost its access.toml, too.
-        let exists = answers.values().any(|answer| matches!(answer, Answer::Member(_)));
-        refusal.filter(|_| !exists).map_or(Ok((answers, errors)), Err)
+        let is_member = |node: &NodeId| matches!(answers.get(node), Some(Answer::Member(_)));
+        if self.settings.nodes().iter().any(|founder| is_member(&founder.id)) {
+            // Refusals do not matter then: a node that has lost its disk may have lost its access.toml, too.
+            return Ok((answers, errors));
+        }
+        if let Some(node) = answers.keys().find(|node| is_member(node)) {
+            return Err(Failure::failed(format!("{node} belongs to a cluster, but no node of the configuration does"))
+                .hint("mount the volumes of those nodes, and start them"));
+        }
+        refusal.map_or(Ok((answers, errors)), Err)
     }
 
     async fn wait_for_groups(&mut self, id: ClusterId) -> Result<(), Failure> {
@@ -180,7 +187,8 @@ impl Run {
                         "cluster {id} exists, but the first election of {groups} needs all members"
                     ))
                     .hint(format!(
-                        "{REPEAT}. If one was emptied since, it has no vote: empty all nodes, and add --replace {id}"
+                        "{REPEAT}. If one was emptied since, it has no vote: mount its old volume. If that is lost, only \
+                         --replace {id} on emptied nodes helps, which loses all payments that other groups have taken"
                     ))
                 }
                 Err(failure) if failure.exit == Exit::Unavailable => failure,
@@ -224,6 +232,13 @@ impl Run {
         let refusal = match (refusal, self.settings.known_id()) {
             // Nodes with this configuration report its id as a part of their shape.
             (Refusal::OtherShape(..), Some(id)) => Refusal::Recorded(id),
+            (Refusal::OtherShape(node, shape), None) => match shape.split_once(CONFIGURED_ID) {
+                Some((_, id)) => {
+                    return Failure::failed(format!("{node} is configured for cluster {}, but has no data", id.trim()))
+                        .hint("mount the nodes' volumes. If the data is lost, see docs/guides/restore.md");
+                }
+                None => Refusal::OtherShape(node, shape),
+            },
             (refusal, _) => refusal,
         };
         let why = explain(&refusal, &self.settings, &self.record.0);

@@ -113,7 +113,7 @@ fn a_configured_id_rules_out_a_new_cluster_from_any_machine() {
     site.refuses("up --detach", 2, "cluster.toml records cluster");
     let _node = site.boot(1, "data");
     site.refuses("cluster init", 1, "cluster.toml records cluster");
-    site.refuses("cluster init --config old.toml", 2, "+ the id of the existing cluster");
+    site.refuses("cluster init --config old.toml", 1, "mount the nodes' volumes");
 }
 
 #[test]
@@ -127,6 +127,16 @@ fn up_finishes_an_interrupted_creation_and_creates_nothing_when_the_directories_
     site.shell("mv cluster.id data && drachma up --detach && drachma down && rm -r data/n?");
     site.refuses("up --detach", 2, &format!("records cluster {id}"));
     site.run("up --detach --fresh");
+}
+
+#[test]
+fn a_node_that_has_joined_later_rules_out_a_second_cluster() {
+    let site = Site::new("grown", &[1], "");
+    let n1 = site.node("n1");
+    let _n2 = site.node("n2 --address @2");
+    drop(n1);
+    let _n1 = site.boot(1, "mount-points");
+    site.refuses("cluster init --endpoints @1,@2", 1, "n2 belongs to a cluster");
 }
 
 #[test]
@@ -160,7 +170,7 @@ fn bound_founders_finish_a_killed_run_after_a_crash_but_an_emptied_one_gets_no_v
 
 #[test]
 fn only_an_administrator_with_the_same_configuration_and_a_record_creates_a_cluster() {
-    let site = Site::empty("rights", &[1], TLS);
+    let site = Site::empty("rights", &[1], &TLS.replace("required", "both"));
     site.run("access cert user ops --role operator");
     site.shell("sed 's/initial_balance = 10/initial_balance = 11/' cluster.toml > other.toml");
     site.shell("sed '/^.tls/,$d' cluster.toml > plain.toml; drachma access cert create --data foreign");
