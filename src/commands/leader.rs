@@ -45,7 +45,8 @@ impl LeaderArgs {
 /// # Errors
 /// If standard output fails. The exit status is 3 if a group has no leader.
 pub(crate) async fn leader(context: &Context) -> Outcome {
-    let (mut rows, mut exit) = (Vec::new(), Exit::Done);
+    let mut rows = Vec::new();
+    let mut exit = Exit::Done;
     for group in &context.topology().groups {
         let row = match context.leader(group.id).await {
             Some((node, status)) => vec![

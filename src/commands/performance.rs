@@ -16,7 +16,8 @@ const HEADERS: [&str; 8] = ["node", "kind", "count", "per_s", "refused", "p50_us
 /// # Errors
 /// If standard output fails. The exit status is 3 if a node does not respond.
 pub(crate) async fn performance(context: &Context) -> Outcome {
-    let (mut rows, mut exit) = (Vec::new(), Exit::Done);
+    let mut rows = Vec::new();
+    let mut exit = Exit::Done;
     let nodes = &context.topology().nodes;
     let call = |node: &Node| (node.id, GroupId::NONE, OperatorCall::Performance(NoArguments {}));
     let answers = context.ask_all(nodes.iter().map(call).collect());

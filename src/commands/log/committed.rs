@@ -20,7 +20,8 @@ const HEADERS: [&str; 9] = ["node", "group", "id", "debit", "credit", "amount", 
 /// Exit status 2 if the target does not exist. The exit status is 3 if a node does not respond.
 pub(crate) async fn committed(context: &Context, target: &str) -> Outcome {
     let replicas = target::replicas(target, &context.topology()).map_err(Failure::usage)?;
-    let (mut rows, mut exit) = (Vec::new(), Exit::Done);
+    let mut rows = Vec::new();
+    let mut exit = Exit::Done;
     for (group, node) in replicas {
         let mut from = 0;
         loop {

@@ -17,7 +17,8 @@ const HEADERS: [&str; 6] = ["node", "address", "state", "round_trip_us", "proces
 /// # Errors
 /// If standard output fails. The exit status is 3 if a node does not respond.
 pub(crate) async fn ping(context: &Context) -> Outcome {
-    let (mut rows, mut exit) = (Vec::new(), Exit::Done);
+    let mut rows = Vec::new();
+    let mut exit = Exit::Done;
     let nodes = &context.topology().nodes;
     let call = || OperatorCall::NodeStatus(NoArguments {});
     let awake = context.ask_all(nodes.iter().map(|node| (node.id, GroupId::NONE, call())).collect()).await;

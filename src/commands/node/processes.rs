@@ -122,7 +122,8 @@ async fn catch_up(cluster: &mut LocalCluster, nodes: &[NodeId], globals: &Global
         cluster.wait_ready(*node, READY).await?;
     }
     let end = Instant::now() + globals.timeout.unwrap_or(CAUGHT_UP);
-    let (mut rows, mut exit) = (Vec::new(), Exit::Done);
+    let mut rows = Vec::new();
+    let mut exit = Exit::Done;
     for node in nodes {
         let left = end.saturating_duration_since(Instant::now());
         let state = if cluster.wait_caught_up(*node, left).await {
