@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::process::Command;
 
-use drachma_client::books::{Books, Create, LedgerDefinition, Leg, Payment, Rule};
+use drachma_client::books::{Books, Create, Leg, Payment, Rule};
 use drachma_client::{Client, Options};
 
 const DRACHMA: &str = crate::support::BINARY;
@@ -39,7 +39,7 @@ impl Drop for Node {
 #[tokio::test]
 async fn a_repeated_top_up_pays_once() -> Result<(), Box<dyn Error>> {
     let (_node, books) = Node::start().await?;
-    books.define(&LedgerDefinition { name: "EUR".parse()?, number: 978, scale: 2 }, None).await?;
+    books.define_ledger(&"EUR".parse()?, 2, None).await?;
     books.create(&Create { rule: Rule::None, ..Create::new("EUR".parse()?, "bank".parse()?) }, None).await?;
     books.create(&Create::new("EUR".parse()?, "alice".parse()?), None).await?;
     for _ in 0..2 {

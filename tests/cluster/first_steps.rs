@@ -261,7 +261,7 @@ fn the_usual_mistakes_say_what_to_do() {
         "--timeout",
         "100ms",
     ];
-    desk.0.refused(&words, 3, &["cannot look up the ledger EUR", "A number, such as 978, needs none"]);
+    desk.0.refused(&words, 3, &["cannot look up the ledger EUR", "needs the running cluster"]);
     assert_eq!(access(), before);
     let words = words.map(|word| if word == "EUR" { "978" } else { word });
     desk.0.refused(&words, 3, &["cannot reach the cluster's access list"]);
@@ -269,7 +269,8 @@ fn the_usual_mistakes_say_what_to_do() {
 
 #[test]
 fn the_page_on_testing_an_application_has_the_rust_code_that_runs_here() {
-    let (page, code) = (include_str!("../../docs/guides/test-an-application.md"), include_str!("application.rs"));
+    let page = include_str!("../../docs/guides/test-an-application.md");
+    let code = include_str!("application.rs");
     let code = code.split_once("\n\n").unwrap().1.replace("crate::support::BINARY", "\"drachma\"");
     assert!(page.contains(&format!("```rust\n{code}```")), "the page and application.rs differ");
 }
