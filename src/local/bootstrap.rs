@@ -149,6 +149,13 @@ impl LocalCluster {
         let nodes: Vec<NodeId> = self.settings.nodes().iter().map(|node| node.id).collect();
         self.complete_tls_of(&nodes)?;
         self.complete_tls()?;
+        if !self.http.is_empty() {
+            // A founder without a group has no directory yet, so it has not counted as local. Like a node that joins,
+            // it does without HTTP if its port is taken.
+            for node in &nodes {
+                let _ = self.assign_http(*node);
+            }
+        }
         let users = tls::first_users(&self.settings, &self.tls()).map_err(LocalError::data)?;
         let record = self.record();
         let founders = nodes.iter().map(|node| Founder::new(&self.settings, &self.data, *node));
