@@ -137,7 +137,8 @@ fn b32_an_unreadable_transaction_is_reported_and_can_be_skipped() {
 #[test]
 fn b15_a_cursor_beyond_the_restored_cut_is_refused() {
     let [cut, beyond] = [10, 11].map(|timestamp| ChangeCursor::before(ClusterId(7), Timestamp(timestamp)));
-    let restore = format!("[restore]\ncut = \"{cut}\"\nancestors = []\nnonce = \"a\"\n");
+    let users = "[[user]]\nname = 'owner'\nroles = ['operator', 'admin']";
+    let restore = format!("[restore]\nusers = {users:?}\ncut = \"{cut}\"\nancestors = []\nnonce = \"a\"\n");
     let rig = Rig::with_http("http-diverged", &(configuration(1, &[&[1], &[1]]) + &restore));
     let resumed = ChangeCursor { cluster: rig.client.cluster(), ..cut };
     Api::new(&rig).get(&format!("/v1/changes?from={beyond}")).fails(409, "cursor_diverged").says(&resumed.to_string());

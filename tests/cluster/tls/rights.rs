@@ -114,7 +114,9 @@ fn every_call_by_every_role() {
     assert_eq!(rig.count(N1, "requests_denied"), denied);
     let log = rig.log(N1);
     assert!(log.lines().any(|line| line.contains("denied a request") && line.contains("reader")), "{log}");
-    assert_eq!(log.lines().filter(|line| line.contains("changes the cluster")).count(), 3, "{log}");
+    let changes = log.lines().filter(|line| line.contains("changes the cluster"));
+    // The owner has added the users.
+    assert_eq!(changes.filter(|line| !line.contains(r#"user="owner" group=g0 call="SetAccess""#)).count(), 3, "{log}");
     a_restore_needs_an_operator_who_manages_everything(&rig);
 }
 
