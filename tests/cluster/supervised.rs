@@ -46,7 +46,7 @@ impl Site {
                 config.replace(&format!("id = \"n{node}\"\n"), &format!("id = \"n{node}\"\naddress = \"@{node}\"\n"));
         }
         site.scratch.file("cluster.toml", &site.fill(&config));
-        if more.contains(TLS) {
+        if more.contains("[tls]") {
             site.run("access cert create");
         }
         fs::create_dir(site.scratch.0.join("elsewhere")).unwrap();
@@ -298,8 +298,10 @@ fn a_node_whose_output_is_not_read_serves_and_ends() {
     };
     let (mut node, mut unknown) = (start("n1"), start("n7"));
     site.pay(1, "");
+    // Only the running cluster can tell n7 that it is unknown.
+    assert_eq!(unknown.status(), Some(2));
     node.signal(Signal::TERM);
-    assert_eq!((node.status(), unknown.status()), (Some(0), Some(2)));
+    assert_eq!(node.status(), Some(0));
 }
 
 #[test]
