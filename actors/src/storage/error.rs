@@ -98,8 +98,8 @@ pub enum StorageError {
     /// Version 0.3.0 or an earlier one has written it.
     #[error(
         "{path}: written by Drachma 0.3.0 or earlier, whose data directories this version cannot use. The data is \
-         unchanged. To keep it, start the cluster with 0.3.0 and run its `drachma upgrade finish` and `drachma \
-         backup`; then run `drachma backup restore` with this version. See docs/guides/upgrade.md"
+         unchanged. To keep it, start the cluster with 0.3.0 and run its commands `upgrade finish` and \
+         `backup`; then run `drachma backup restore` with this version. See docs/guides/upgrade.md"
     )]
     EarlierVersion {
         /// The identity file.

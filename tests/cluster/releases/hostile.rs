@@ -49,8 +49,8 @@ fn play(rig: &Rig, hostile: &mut Hostile<'_>) -> Vec<TxnName> {
     names
 }
 
-/// Reads all pages of every resource that shows rows.
-fn read_over_http(api: &Api, names: &[TxnName]) {
+/// Reads all pages of every resource that shows rows. Changes of keys only exist from the cursor `restored` on.
+fn read_over_http(api: &Api, names: &[TxnName], restored: &str) {
     let get = |target: &str| {
         let reply = api.get(target).is(200);
         assert_obeys(target, &reply);
@@ -62,12 +62,12 @@ fn read_over_http(api: &Api, names: &[TxnName]) {
             page = get(&format!("{path}?cursor={next}"));
         }
     };
-    let mut page = get("/v1/changes?keys=");
-    while page["has_more"] == true {
-        page = get(&format!("/v1/changes?keys=&from={}", page["cursor"].as_str().unwrap()));
+    for (keys, from) in [("", "start"), ("&keys=", restored)] {
+        let mut page = get(&format!("/v1/changes?from={from}{keys}"));
+        while page["has_more"] == true {
+            page = get(&format!("/v1/changes?from={}{keys}", page["cursor"].as_str().unwrap()));
+        }
     }
-    // The old rows are in ledger 1.
-    api.put("/v1/ledgers/old", json!({"number": 1, "scale": 0})).is(201);
     let own = (hostile::definition().name.to_string(), hostile::accounts().map(|(_, name)| name.to_string()).to_vec());
     for (ledger, accounts) in [own, ("old".to_owned(), vec!["~1".to_owned(), "~11".to_owned()])] {
         let sums = get(&format!("/v1/ledgers/{ledger}/trial-balance"));
@@ -140,8 +140,12 @@ fn every_reader_copes_with_what_a_hostile_client_has_committed() {
     let (map, mut rng) = (rig.cluster.settings().shard_map(), rig.rng.fork());
     let mut below = |bound| rng.below(bound);
     let mut hostile = Hostile::new(&map, 1 << 64, &mut below);
+    let api = Api::new(&rig);
+    // The old rows are in ledger 1.
+    api.put("/v1/ledgers/old", json!({"number": 1, "scale": 0})).is(201);
+    let now = api.without("Prefer").get("/v1/changes?from=now").is(200).json;
     let names = play(&rig, &mut hostile);
-    read_over_http(&Api::new(&rig), &names);
+    read_over_http(&api, &names, now["cursor"].as_str().unwrap());
     read_with_commands(&rig);
 
     let restored = restore(&rig.scratch.path("saved"), &shape);
