@@ -58,7 +58,10 @@ impl Settings {
     fn checked_again(self, option: &str) -> Result<Settings, SettingsError> {
         let origin = self.origin_with(option);
         // The user has never seen this text, so a position in it would mislead.
-        Settings::parse(&shape::to_toml(&self, &self.read_only), &origin).map_err(|it| SettingsError { at: None, ..it })
+        let checked = Settings::parse(&shape::to_toml(&self, &self.read_only), &origin)
+            .map_err(|error| SettingsError { at: None, ..error })?;
+        // The text lacks the users, because nodes must not pass them on.
+        Ok(Settings { restored_users: self.restored_users, ..checked })
     }
 }
 
@@ -67,7 +70,7 @@ mod tests {
     use drachma_protocol::ids::NodeId;
 
     use super::*;
-    use crate::SAMPLE;
+    use crate::{RestoredUsers, SAMPLE};
 
     fn with_all_ports() -> Settings {
         let text = SAMPLE.replace("# address = \"127.0.0.1:9100\"", "address = \"127.0.0.1:9100\"");
@@ -97,6 +100,13 @@ mod tests {
         assert_eq!(sample.endpoints(), ["127.0.0.1:8001"]);
         assert_eq!(sample.origin(), "the built-in sample with --single --port 8000");
         assert!(sample.is_sample());
+    }
+
+    #[test]
+    fn the_users_of_a_restore_stay() {
+        let users = RestoredUsers { text: "[[user]]".to_owned(), is_override: true };
+        let prepared = Settings { restored_users: Some(users.clone()), ..Settings::sample() };
+        assert_eq!(prepared.single().unwrap().at_port(8000).unwrap().restored_users(), Some(&users));
     }
 
     #[test]
