@@ -10,6 +10,7 @@ use drachma_http::json::requests::FileItem;
 use drachma_http::parse_body;
 use serde::de::IgnoredAny;
 
+use super::DistinctFiles;
 use crate::cli::exit::Failure;
 
 /// Where a row begins.
@@ -54,16 +55,24 @@ impl TransactionFiles {
     /// Reads the files; `-` is standard input.
     pub(crate) fn read(paths: &[PathBuf], options: &PaymentOptions) -> Result<TransactionFiles, Failure> {
         let mut files = TransactionFiles::default();
+        let mut distinct = DistinctFiles::default();
         for path in paths {
-            if path.as_os_str() == "-" {
-                files.add("stdin", text_file::read_input("stdin")?, options)?;
+            let (name, text) = if path.as_os_str() == "-" {
+                ("stdin".to_owned(), text_file::read_input("stdin")?)
             } else if path.extension().is_some_and(|extension| extension == "txn" || extension == "toml") {
                 let failure = Failure::usage(format!("{}: transactions cannot be written in TOML", path.display()));
                 return Err(
                     failure.hint("write the JSON body of the HTTP API; `drachma txn run --help` has an example")
                 );
             } else {
-                files.add(&path.display().to_string(), text_file::read_large(path)?, options)?;
+                (path.display().to_string(), text_file::read_large(path)?)
+            };
+            let uniqueness = distinct.add(&name, &text);
+            files.add(&name, text, options)?;
+            // The exports of two days without payments are equal, and harmless.
+            let is_empty = matches!(files.0.last(), Some((_, Content::Csv(csv))) if csv.rows().next().is_none());
+            if !is_empty {
+                uniqueness?;
             }
         }
         Ok(files)

@@ -203,8 +203,8 @@ impl<'a> Manifest<'a> {
         Err(failure.hint(
             "restore these rows and the earlier options. An added row is another payment, so before you add a \
              corrected one, block the wrong one with `drachma txn cancel`, or if it has committed, undo it with \
-             `drachma txn reverse` (in a scenario, with the opposite transfer). Another --run-id pays the unchanged \
-             rows again",
+             `drachma txn reverse` (in a scenario, with the opposite transfer). Keep the wrong row in the file, even \
+             after reversing it. Another --run-id pays the unchanged rows again",
         ))
     }
 

@@ -14,6 +14,8 @@ use std::collections::HashMap;
 use drachma_formats::literals::not_an_option;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::cli::exit::Failure;
+
 const RUN_ID_LIMIT: usize = 64;
 /// Maximum number of rows in flight.
 pub(crate) const CLIENTS_LIMIT: usize = 10_000;
@@ -36,6 +38,19 @@ pub(crate) fn row_id(run_id: &str, content: &str, equal_before: u32) -> u128 {
 /// The fingerprint of a row that has a name or an id of its own.
 pub(crate) fn own_fingerprint(own: &str, content: &str) -> u128 {
     xxh3_128(&[b"\0", own.as_bytes(), b"\0", content.as_bytes()].concat())
+}
+
+/// The names of a run's files, by the hash of their content.
+#[derive(Default)]
+pub(crate) struct DistinctFiles(HashMap<u128, String>);
+
+impl DistinctFiles {
+    /// Refuses a copy of an earlier file, whose rows would count as further payments.
+    pub(crate) fn add(&mut self, name: &str, text: &str) -> Result<(), Failure> {
+        let Some(earlier) = self.0.insert(xxh3_128(text.as_bytes()), name.to_owned()) else { return Ok(()) };
+        Err(Failure::usage(format!("nothing was paid, because {earlier} and {name} have the same content"))
+            .hint("name only one of them. If every row really is to be paid twice, write it twice in one file"))
+    }
 }
 
 /// Counts equal rows.

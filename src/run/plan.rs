@@ -162,9 +162,14 @@ fn check(args: &RunArgs) -> Result<(), Failure> {
 
 fn read(args: &RunArgs) -> Result<Scenario, Failure> {
     let mut scenario = Scenario::new(args.ledger_number, args.code);
+    let mut distinct = crate::import::DistinctFiles::default();
     for file in &args.files {
+        let name = file.display().to_string();
         let text = text_file::read_large(file).map_err(Failure::usage)?;
-        scenario.add(&file.display().to_string(), text).map_err(|error| Failure::usage(error).hint(ONLY_SCENARIOS))?;
+        if args.run_id.is_some() {
+            distinct.add(&name, &text)?;
+        }
+        scenario.add(&name, text).map_err(|error| Failure::usage(error).hint(ONLY_SCENARIOS))?;
     }
     Ok(scenario)
 }

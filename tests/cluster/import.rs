@@ -60,7 +60,9 @@ fn a_corrected_word_or_another_mapping_is_refused() {
     import(&rig, 0, "two", "from,to,amount,reference\nbank,b,310.00,wagse\n");
     let corrected = "from,to,amount,reference\nbank,c,1.00,new\nbank,b,310.00,wages\n";
     assert_refused(&rig, "two", corrected, "committed, 310.00 EUR from bank to b, reference \"wagse\"");
-    for advice in ["An added row is another payment", "`drachma txn cancel`", "`drachma txn reverse`"] {
+    for advice in
+        ["An added row is another payment", "Keep the wrong row", "`drachma txn cancel`", "`drachma txn reverse`"]
+    {
         assert_refused(&rig, "two", corrected, advice);
     }
     assert_balances(&rig, "310.00, 310.00, 0.00");
@@ -83,15 +85,29 @@ fn rows_may_be_added_moved_and_saved_differently_but_not_removed() {
 }
 
 #[test]
+fn a_copy_of_a_file_is_refused() {
+    let rig = books("import-copy", "");
+    import(&rig, 0, "r", "bank,a,5.00\n");
+    rig.scratch.file("copy", "bank,a,5.00\n");
+    for other in ["./pay", "copy"] {
+        rig.expect(2, &format!("txn run pay {other} --ledger EUR --run-id r"), "have the same content");
+    }
+    assert_balances(&rig, "5.00, 0.00, 0.00");
+    rig.scratch.file("scenario", "1,2,1\n");
+    rig.expect(2, "run scenario ./scenario --run-id s", "have the same content");
+}
+
+#[test]
 fn edited_names_and_rejected_rows_count_too() {
     let rig = books("import-names", "");
     import(&rig, 0, "named", "id,from,to,amount\n007,bank,a,1.00\n");
     for file in ["id,from,to,amount\n7,bank,a,1.00\n", "id,from,to,amount\n007,bank,a,2.00\n", "bank,a,1.00\n"] {
         assert_refused(&rig, "named", file, "line 2: 007, committed");
     }
-    import(&rig, 1, "poor", "a,b,10.00\n");
+    assert!(import(&rig, 1, "poor", "a,b,10.00\n").contains("add another one"));
     assert_refused(&rig, "poor", "a,b,1.00\n", "rejected, 10.00 EUR from a to b");
-    import(&rig, 1, "poor", "a,b,10.00\na,b,1.00\n");
+    let output = import(&rig, 1, "poor", "a,b,10.00\na,b,1.00\n");
+    assert!(output.contains("may have been replaced") && !output.contains("add another one"), "{output}");
     assert_balances(&rig, "0.00, 1.00, 0.00");
 }
 

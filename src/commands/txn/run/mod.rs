@@ -19,7 +19,7 @@ use crate::import::manifest::{self, PlannedRun};
 use crate::import::{self, CLIENTS_LIMIT};
 use report::Report;
 
-const HELP: &str = r#"CSV has one payment in each row:
+const HELP: &str = r#"CSV has one payment in each row, and may have its name in the column `id`:
   from,to,amount,reference
   bank,alice,310.00,wages
 
@@ -38,7 +38,7 @@ pub(crate) struct RunArgs {
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Names this import, such as salaries-november. Repeating it pays only rows that were added, and is refused if one
-    /// was changed or removed. Required unless every row has a name
+    /// was changed or removed. Required unless every row has a name in `id`
     #[arg(long, value_name = "ID", value_parser = import::run_id, allow_hyphen_values = true)]
     run_id: Option<String>,
     /// Ledger of CSV rows that name none, such as EUR

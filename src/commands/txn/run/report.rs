@@ -19,6 +19,7 @@ struct Totals {
     committed: usize,
     replayed: usize,
     rejected: usize,
+    rejected_earlier: usize,
     refused: usize,
     conflicts: usize,
     unknown: usize,
@@ -48,6 +49,7 @@ impl Report {
         let total = match &result {
             Ok(receipt) if receipt.replayed => &mut self.totals.replayed,
             Ok(_) => &mut self.totals.committed,
+            Err(Error::Rejected(receipt)) if receipt.replayed => &mut self.totals.rejected_earlier,
             Err(Error::Rejected(_)) => &mut self.totals.rejected,
             Err(Error::Refused(_)) => &mut self.totals.refused,
             Err(Error::Conflict(_)) => &mut self.totals.conflicts,
@@ -69,11 +71,11 @@ impl Report {
     /// Prints the totals, and returns the exit status.
     pub(super) fn finish(self) -> Outcome {
         self.progress.finish_and_clear();
-        let Totals { committed, replayed, rejected, refused, conflicts, unknown } = self.totals;
+        let Totals { committed, replayed, rejected, rejected_earlier, refused, conflicts, unknown } = self.totals;
         let totals = [
             (committed + replayed, "committed"),
             (replayed, "of them replayed"),
-            (rejected, "rejected"),
+            (rejected + rejected_earlier, "rejected"),
             (refused, "refused"),
             (conflicts, "in conflict"),
             (unknown, "unknown"),
@@ -84,8 +86,14 @@ impl Report {
         if self.format == Format::Json || output::line(&summary).is_err() || output::is_closed() {
             output::remark(summary);
         }
+        if rejected_earlier > 0 {
+            output::remark(
+                "A replayed rejection is from an earlier run or attempt, and its row may have been replaced since. \
+                 Keep the row, and check that no replacement was paid before you add one.",
+            );
+        }
         if rejected > 0 {
-            output::remark("A rejection is final. To try again, keep that row and add another one.");
+            output::remark("A new rejection is final. To try again, keep that row and add another one.");
         }
         if unknown > 0 {
             output::remark("To finish the run, repeat the command with the same files; then nothing is paid twice.");
@@ -95,7 +103,7 @@ impl Report {
         } else if let Some(error) = self.write_error {
             Err(Failure::failed(format!("cannot write the results: {error}")).hint("repeat the command to see them"))
         } else {
-            Ok(if rejected + refused > 0 { Exit::Failed } else { Exit::Done })
+            Ok(if rejected + rejected_earlier + refused > 0 { Exit::Failed } else { Exit::Done })
         }
     }
 }
