@@ -252,6 +252,15 @@ impl Access {
         }
     }
 
+    /// Names the users, tokens and certificates that this list admits, and `other` does not.
+    pub fn admitted_beyond(&self, other: &Access) -> Vec<String> {
+        let users = self.users.keys().filter(|user| !other.has(user)).map(|user| format!("user {user}"));
+        let tokens = self.tokens().filter(|(_, hash)| !other.tokens.contains_key(hash));
+        let tokens = tokens.map(|(user, hash)| format!("token {} of {user}", hash.id()));
+        let certificates = other.revoked.difference(&self.revoked).map(|serial| format!("certificate {serial}"));
+        users.chain(tokens).chain(certificates).collect()
+    }
+
     /// Whether a user is listed.
     pub fn has(&self, user: &UserName) -> bool {
         self.users.contains_key(user)

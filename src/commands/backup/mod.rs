@@ -5,7 +5,7 @@ mod restore;
 mod users;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
@@ -26,6 +26,12 @@ use crate::cli::globals::Globals;
 use crate::cli::metrics::{metrics_page, serve_metrics};
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::{Context, ask, block_on};
+
+/// Words that are more likely a guess at a subcommand than the name of a new directory.
+const GUESSED_COMMANDS: [&str; 16] = [
+    "check", "create", "delete", "follow", "info", "init", "inspect", "list", "ls", "prune", "remove", "run", "show",
+    "start", "status", "stop",
+];
 
 /// The arguments of `drachma backup`.
 #[derive(Args, Debug)]
@@ -76,6 +82,11 @@ enum BackupCommand {
 pub(crate) fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
     let has_write_options = args.follow || args.metrics.is_some();
     match (&args.command, &args.url) {
+        (None, Some(word)) if GUESSED_COMMANDS.contains(&word.as_str()) && !Path::new(word).is_dir() => {
+            Err(Failure::usage(format!("`backup` has no subcommand `{word}`")).hint(format!(
+                "`drachma backup verify URL` shows what a backup has. To back up into a new directory, write ./{word}"
+            )))
+        }
         (None, Some(url)) => ask(globals, async |context| context.with_data(write(url, &args, context)).await),
         (Some(BackupCommand::Restore(args)), None) if !has_write_options => restore::restore(args, globals),
         (Some(BackupCommand::Recover(args)), None) if !has_write_options => recover::recover(args, globals),
@@ -177,6 +188,7 @@ fn print(backup: &Backup, verified: &Verified, saved: &KnownUsers, format: Forma
         return Ok(Exit::Done);
     }
     output::line(format!("The backup of cluster {} is intact, and its books are right.", backup.cluster()))?;
+    output::line("Ledgers are shown by number, and amounts in their smallest unit, such as cents.")?;
     output::print(format, &headers, &rows)?;
     let contents = [count(objects, "object"), count(transactions, "transaction"), count(checks, "check")];
     let mut lines = vec![format!("contents    {}", contents.join(", "))];

@@ -27,7 +27,8 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
 use crate::cli::progress::Progress;
-use crate::cli::{Context, block_on, configured, settings};
+use crate::cli::{Context, block_on, configured, data_dir, settings};
+use crate::local::tls;
 
 /// Messages that are sent at once. Two waves of pieces may be under way.
 const WAVE: usize = 64;
@@ -250,6 +251,9 @@ async fn prepare(
     let shape = settings(globals)?;
     let mut text = shape.for_restore((backup.cluster(), cut), backup.origin(), crate::id::random()?);
     if let Some(users) = users::choose(saved, args.access.as_deref(), &shape)? {
+        if !users.is_override {
+            users::warn_of_later_revocations(&users, &tls::directory(&shape, &data_dir(globals, &shape)))?;
+        }
         text = users.add_to(&text);
     }
     // The cut cannot be changed after the founding, so it must be known to be restorable now.
@@ -263,7 +267,8 @@ async fn prepare(
     let keys = [(args.without_keys, " --without-keys"), (args.without_lost_keys, " --without-lost-keys")];
     let keys = keys.into_iter().find(|(is_set, _)| *is_set).map_or("", |(_, flag)| flag);
     output::remark(format!(
-        "Wrote {file}. Stop the old cluster, start the new one on empty data directories, and fill it:\n  \
+        "Wrote {file}. Stop the old cluster. On the same machine, set another data_dir under [cluster] in {file}.\n\
+         Then start the new cluster on empty data directories, and fill it:\n  \
          drachma --config {file} up --detach\n  drachma --config {file} backup restore {url}{key}{keys}"
     ));
     if shape.tls_mode() != TlsMode::Off {

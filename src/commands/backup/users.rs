@@ -12,7 +12,7 @@ use drachma_config::{RestoredUsers, Settings, TlsMode};
 use drachma_formats::date;
 use drachma_protocol::time::Date;
 use drachma_tls::files::{self, Protection};
-use drachma_tls::{AccessText, Domain};
+use drachma_tls::{AccessText, Directory, Domain};
 use tokio::sync::watch;
 
 use crate::cli::exit::Failure;
@@ -176,6 +176,24 @@ pub(super) fn choose(
         output::remark("warning: the new cluster has no TLS, so it admits every caller with all rights");
     }
     Ok(Some(RestoredUsers { text, is_override: false }))
+}
+
+/// Names what the backup's list admits, but the list that this machine last saw does not. This is only a warning,
+/// because that copy has no version: it may be older, or belong to another cluster.
+pub(super) fn warn_of_later_revocations(users: &RestoredUsers, directory: &Directory) -> Result<(), Failure> {
+    let file = directory.last_list();
+    let Ok(last_seen) = directory.read_file(&file) else { return Ok(()) };
+    let restored = AccessText::parse(users.text.clone(), Path::new("the backup's access list"), directory.domain())?;
+    let revived = restored.access().admitted_beyond(last_seen.access());
+    if !revived.is_empty() {
+        let file = file.display();
+        output::remark(format!(
+            "warning: the new cluster will admit these, although {file} does not: {}. If they were revoked after \
+             the backup, prepare again with --access {file}",
+            revived.join(", ")
+        ));
+    }
+    Ok(())
 }
 
 /// Refuses to fill a cluster whose users the backup has replaced since `--prepare`.

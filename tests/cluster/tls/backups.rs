@@ -77,7 +77,11 @@ fn a_restore_to_an_earlier_moment_has_the_newest_users_of_a_continuous_backup() 
 #[test]
 fn a_file_overrides_the_list_and_is_required_for_a_backup_without_one() {
     let plain = Rig::start("users-none", &configuration(1, &[&[1], &[1]]));
+    plain.expect(2, "backup list", "./list");
+    plain.says(0, "backup ./list");
+    plain.says(0, "backup list");
     plain.says(0, "backup saved");
+    plain.expect(0, "backup verify saved", "smallest unit");
     plain.expect(0, "backup verify saved", "no access list");
     let (said, prepared) = prepare(&plain, "saved");
     assert!(prepared.is_none() && said.contains("--access FILE"), "{said}");
@@ -100,7 +104,13 @@ fn a_file_overrides_the_list_and_is_required_for_a_backup_without_one() {
 fn a_recovery_takes_the_newest_users_that_survive_and_never_an_outdated_list() {
     let (mut rig, tokens) = cluster("users-recovered");
     rig.says(0, "backup earlier");
+    assert!(!prepare(&rig, "earlier").0.contains("will admit these"));
     revoke(&rig, &tokens);
+    let said = prepare(&rig, "earlier").0;
+    let revoked = tokens[1].parse::<drachma_tls::Token>().unwrap().digest().id();
+    for part in [revoked.as_str(), "access.last", "--access", "another data_dir"] {
+        assert!(said.contains(part), "{said}");
+    }
     // The recovery must not depend on the rights of any listed user.
     rig.edit_access(|list| list.replace("\"manager\", ", ""));
     rig.cluster.stop_all().unwrap();
