@@ -183,6 +183,7 @@ impl Cluster {
         };
         Client::connect(reach).await.map_err(|error| match error {
             ClientError::Identity(_) | ClientError::Protocol(_) => Failure::usage(error),
+            ClientError::Waiting(_) => Failure::unavailable(error),
             ClientError::Unreachable(_) if self.local.is_some() => Failure::unavailable(error),
             ClientError::Unreachable(_) => Failure::unavailable(error).hint(format!(
                 "is a cluster running at {}? Start one with `drachma up --detach`, or measure a temporary one:\n  \
@@ -204,8 +205,7 @@ impl Cluster {
         let (name, local) = (name.parse().map_err(Failure::usage)?, self.local()?);
         let (roles, max_amount) = (vec![UserRole::Poster], None);
         let user = NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount };
-        let file =
-            cli::users::change_local(local, |users| local.tls().add_user(users, &user, USER_DAYS)).await?;
+        let file = cli::users::change_local(local, |users| local.tls().add_user(users, &user, USER_DAYS)).await?;
         Ok(local.client_options(Some(DEADLINE)).with_identity(file))
     }
 

@@ -84,6 +84,7 @@ impl Context {
             }
         };
         let client = connected.map_err(|error| match error {
+            ClientError::Waiting(_) => Failure::unavailable(error),
             ClientError::Unreachable(_) => {
                 let hint = match globals.endpoints.is_empty() {
                     true => format!("the addresses are from {}; name others with --endpoints", settings.origin()),

@@ -127,6 +127,7 @@ impl Cluster {
     /// needs its own client.
     pub(super) async fn connect(&self) -> Result<Client, Failure> {
         connect(&self.settings, self.endpoints.clone(), self.identity(), None).await.map_err(|error| match error {
+            ClientError::Waiting(_) => Failure::unavailable(error),
             ClientError::Unreachable(_) => Failure::unavailable(format!(
                 "no cluster: {error}\nstart one with `drachma up`, or run with --embedded"
             )),

@@ -43,6 +43,8 @@ const KEEP_BUFFER: usize = 1024 * 1024;
 pub(crate) enum ConnectionError {
     /// The node is unreachable, or closed the connection.
     Unreachable(String),
+    /// The node has no data, and waits for its cluster.
+    Waiting(String),
     /// The node accepted the connection, but does not respond.
     Silent(String),
     /// The node refuses this client, or does not speak the protocol.
@@ -54,16 +56,21 @@ pub(crate) enum ConnectionError {
 impl ConnectionError {
     /// The same error, with the node's address.
     pub(crate) fn at(mut self, address: &str) -> ConnectionError {
-        let (Self::Unreachable(text) | Self::Silent(text) | Self::Protocol(text) | Self::Identity(text)) = &mut self;
+        let (Self::Unreachable(text)
+        | Self::Waiting(text)
+        | Self::Silent(text)
+        | Self::Protocol(text)
+        | Self::Identity(text)) = &mut self;
         *text = format!("{address}: {text}");
         self
     }
 }
 
-/// The most informative of several errors: a refusal, or else the last one.
+/// The most informative of several errors: a refusal, a waiting node's reason, or else the last one.
 pub(crate) fn worst(mut errors: Vec<ConnectionError>) -> Option<ConnectionError> {
     let refusal = errors.iter().find(|it| matches!(it, ConnectionError::Protocol(_) | ConnectionError::Identity(_)));
-    refusal.cloned().or_else(|| errors.pop())
+    let waiting = errors.iter().find(|error| matches!(error, ConnectionError::Waiting(_)));
+    refusal.or(waiting).cloned().or_else(|| errors.pop())
 }
 
 impl From<ReadError> for ConnectionError {
@@ -74,9 +81,10 @@ impl From<ReadError> for ConnectionError {
             // Frames have a length, so TLS needs no final message to reveal a truncated one.
             ReadError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => ReadError::Closed.into(),
             ReadError::Goodbye(Goodbye { refusal: Refusal::Stranger, text }) => ConnectionError::Identity(text),
+            ReadError::Goodbye(Goodbye { refusal: Refusal::Waiting, text }) => ConnectionError::Waiting(text),
             ReadError::Io(_) | ReadError::Closed => ConnectionError::Unreachable(text),
             ReadError::Goodbye(Goodbye {
-                refusal: Refusal::Stopping | Refusal::Overloaded | Refusal::Unreachable | Refusal::Waiting,
+                refusal: Refusal::Stopping | Refusal::Overloaded | Refusal::Unreachable,
                 ..
             }) => ConnectionError::Unreachable(text),
             _ => ConnectionError::Protocol(text),

@@ -267,6 +267,9 @@ pub enum ClientError {
     /// No endpoint responded in time.
     #[error("no node responded: {0}")]
     Unreachable(String),
+    /// A node is running, but has no data, and waits for its cluster. A later attempt may succeed.
+    #[error("{0}")]
+    Waiting(String),
     /// A node sent an unexpected response, or refused the connection.
     #[error("{0}")]
     Protocol(String),
@@ -279,6 +282,7 @@ impl From<ConnectionError> for ClientError {
     fn from(trouble: ConnectionError) -> ClientError {
         match trouble {
             ConnectionError::Unreachable(text) | ConnectionError::Silent(text) => ClientError::Unreachable(text),
+            ConnectionError::Waiting(text) => ClientError::Waiting(text),
             ConnectionError::Protocol(text) => ClientError::Protocol(text),
             ConnectionError::Identity(text) => ClientError::Identity(text),
         }
@@ -650,7 +654,7 @@ async fn search(options: &Options, dialer: &Dialer, last: &mut ClientError) -> O
             Ok(found) => return Some(found),
             Err(troubles) => *last = connection::worst(troubles)?.into(),
         }
-        if !matches!(last, ClientError::Unreachable(_)) {
+        if !matches!(last, ClientError::Unreachable(_) | ClientError::Waiting(_)) {
             return None;
         }
         // A slow node continues to connect meanwhile, and the next round waits longer for its response.

@@ -203,7 +203,9 @@ impl Run {
         let settings = self.settings.clone().with_id(id);
         let connected = connect(&settings, self.addresses.clone(), self.identity.clone(), Some(RESPONSE)).await;
         let client = connected.map_err(|error| match error {
-            drachma_client::ClientError::Unreachable(_) => Failure::unavailable(error).hint(REPEAT),
+            drachma_client::ClientError::Unreachable(_) | drachma_client::ClientError::Waiting(_) => {
+                Failure::unavailable(error).hint(REPEAT)
+            }
             _ => Failure::usage(error),
         })?;
         let survey = Survey::take(&client, RESPONSE).await?;

@@ -316,7 +316,7 @@ fn cannot_listen(address: &str, error: &io::Error) -> Failure {
 
 fn no_seed(error: ClientError) -> Failure {
     match error {
-        ClientError::Unreachable(_) => Failure::unavailable(error),
+        ClientError::Unreachable(_) | ClientError::Waiting(_) => Failure::unavailable(error),
         ClientError::Protocol(_) | ClientError::Identity(_) => Failure::usage(error),
     }
 }

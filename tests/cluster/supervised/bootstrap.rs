@@ -89,6 +89,16 @@ fn the_commands_of_the_first_day_create_no_second_ledger_when_no_volume_is_mount
 }
 
 #[test]
+fn a_waiting_node_is_reported_although_another_is_down() {
+    let site = Site::empty("waiting-and-down", &ALL, "");
+    let _nodes = [1, 2].map(|node| site.boot(node, "volumes"));
+    let output = site.scratch.run(&["status", "--timeout", "3s"]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(3), "{said}");
+    assert!(said.contains(WAITS) && !said.contains("drachma up") && !said.contains("no node responded"), "{said}");
+}
+
+#[test]
 fn a_majority_without_its_volumes_has_no_vote_even_if_the_record_is_lost() {
     let site = Site::empty("majority", &ALL, "");
     let nodes = ALL.map(|node| site.boot(node, "volumes"));
