@@ -137,11 +137,12 @@ pub(crate) async fn pay(context: &Context, name: &TxnName, payment: &Payment) ->
     Ok(exit(status))
 }
 
-/// What to do about a rejection by an account's controls or by a closing.
+/// What to do about a rejection, if its reason does not make that obvious.
 fn advice(reason: Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::NoFloor => "Only an account that was created with the rule no_overdraft can have an overdraft limit",
         Reason::Frozen => "`drachma account updates` shows the freeze; a manager ends it with `drachma account update`",
+        Reason::NotReversible => "If it is a hold, end it with `drachma txn release`, or reverse its capture",
         Reason::PeriodClosed => "A closed period cannot be opened again; use an effective date after the closing",
         _ => return None,
     })

@@ -186,7 +186,10 @@ impl LocalCluster {
             Err(LocalError::State(message))
         };
         let Some(state) = state::load(&data)? else {
-            return wrong("`drachma up` has not started this cluster", "start it with `drachma up`");
+            return wrong(
+                "`drachma up` has not started this cluster",
+                "start it with `drachma up`. A node that was started by hand stops on Ctrl-C or SIGTERM",
+            );
         };
         match data::joined_by_intact(&settings, &data)? {
             settings if !state.is_from(&settings) => wrong(
@@ -208,7 +211,10 @@ impl LocalCluster {
     pub fn started_in(data: PathBuf) -> Result<LocalCluster, LocalError> {
         if state::load(&data)?.is_none() {
             let place = data.display();
-            let message = format!("no cluster was started with `drachma up` in {place} (see --data)");
+            let message = format!(
+                "no cluster was started with `drachma up` in {place} (see --data). A node that was started by hand \
+                 stops on Ctrl-C or SIGTERM"
+            );
             return Err(LocalError::State(message));
         }
         let config = data.join("cluster.toml");

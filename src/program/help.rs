@@ -14,7 +14,8 @@ const TOOLS: &str = "Test tools";
 /// The first steps. `tests/cluster/first_steps.rs` runs them.
 const EXAMPLE: &str = "  drachma up --single --detach                           # start one node
   drachma ledger define EUR --scale 2                    # euros, with two decimals
-  drachma account create bank ada --ledger EUR --rule none
+  drachma account create bank --ledger EUR --rule none   # may go below zero
+  drachma account create ada --ledger EUR                # cannot overdraw
   drachma pay bank ada 20.00 --ledger EUR --name top-up  # a name never pays twice
   drachma balance ada --ledger EUR                       # prints 20.00";
 

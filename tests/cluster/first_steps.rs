@@ -88,15 +88,18 @@ pub(crate) fn row_of_ports(count: usize) -> (ports::Ports, u16) {
 fn the_example_in_the_help_works_beside_another_cluster() {
     let (desk, other) = (Desk::new("example"), Desk::new("other"));
     let help = text(&desk.0.run(&["--help"]).stdout);
-    let lines = help.lines().take(10).filter_map(|line| line.strip_prefix("  drachma "));
+    let lines = help.lines().take(11).filter_map(|line| line.strip_prefix("  drachma "));
     let example: Vec<(&str, &str)> = lines.map(|line| line.split_once("# ").unwrap_or((line, ""))).collect();
-    let [(up, _), (define, _), (create, _), (pay, _), (balance, expected)] = example[..] else { panic!("{help}") };
+    let [(up, _), (define, _), (bank, _), (customer, _), (pay, _), (balance, expected)] = example[..] else {
+        panic!("{help}")
+    };
     assert!(desk.says(&format!("{up} --port 0")).contains("up: 1 node, 3 groups"));
     let [port] = other.up("--single --port 0")[..] else { panic!("one node") };
-    for line in [define, create, pay, pay] {
+    for line in [define, bank, customer, pay, pay] {
         desk.says(line);
     }
     assert_eq!(format!("prints {}", desk.says(balance).trim()), expected);
+    assert!(!customer.contains("--rule"), "a customer must not be able to overdraw");
     other.refuses(balance, 2, "no ledger is named EUR");
     assert!(other.get(port, "/").contains("<title>") && other.get(port, "/v1/whoami").contains(r#""owner""#));
 }

@@ -144,6 +144,7 @@ fn holds_and_reverses(rig: &Rig) {
     prints(rig, 0, "account holds --ledger EUR", json!([first, {"transaction": "auth-2", "expires_at": null}]));
     prints(rig, 0, "account holds seller:bob --ledger EUR", json!([first]));
     prints(rig, 0, "txn capture auth-1 12.00 --name capture-1", json!([{"transfers": [{"amount": "12.00"}]}]));
+    rig.expect(1, "txn reverse auth-2 --full --name undo-2", "`drachma txn release`");
     rig.says(0, "txn release auth-2 --name release-2");
     prints(rig, 1, "txn capture auth-2 --full --name capture-2", json!([{"code": "pending_already_voided"}]));
     let captured =

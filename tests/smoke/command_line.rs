@@ -103,6 +103,9 @@ fn a_cluster_that_up_has_not_started_is_neither_stopped_nor_started() {
     let scratch = Scratch::new("down");
     refused(&scratch, "down", 3, "no cluster was started with `drachma up`");
     refused(&scratch, "node stop n1", 3, "start it with `drachma up`");
+    for line in ["down", "node stop n1"] {
+        refused(&scratch, line, 3, "Ctrl-C or SIGTERM");
+    }
     refused(&scratch, "node start all", 3, "start it with `drachma up`");
 }
 

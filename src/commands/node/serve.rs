@@ -31,7 +31,7 @@ pub(crate) const FIRST_START: &str = "\
   drachma access cert create
   drachma node --id n1
   drachma cluster init
-Repeat the second command for every other node, each in its own terminal. It is the same after a restart, on an empty
+Repeat the second command for every other node, each in its own terminal. It is the same after a restart, on an empty \
 disk and for a new node: a node without data asks its peers, or those of --endpoints, and joins their cluster.";
 
 /// `drachma node`.
