@@ -23,7 +23,9 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
         return Ok(Exit::Done);
     }
     while let Some(request) = review.event(name, plan) {
-        let (id, arrived, mut last) = (request.id, review.arrived, None);
+        let id = request.id;
+        let arrived = review.arrived;
+        let mut last = None;
         let keep = |event: &Event| {
             last = Some(event.clone());
             Ok(())
@@ -43,7 +45,7 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
         };
         // A large plan takes several events, and an event may have skipped what can move by now.
         let is_called_off =
-            event.steps.iter().filter_map(|it| it.stage.skip()).any(|it| it.cause == SkipCause::Cancelled);
+            event.steps.iter().filter_map(|step| step.stage.skip()).any(|skip| skip.cause == SkipCause::Cancelled);
         let has_chance = review.arrived > arrived || event.request.id != id;
         if event.state == EventState::Cancelled || is_called_off || !has_chance {
             review.give_up(&event);

@@ -236,7 +236,11 @@ pub(crate) const IMPORTED_LATER: &str = "hint: nothing was posted then, but tran
 /// Prints each piece of advice once, on standard error.
 pub(crate) fn print_hints<'a>(advice: impl Iterator<Item = &'a str>) {
     let mut seen = BTreeSet::new();
-    advice.filter(|it| seen.insert(*it)).for_each(|it| output::remark(format!("hint: {}", output::visible(it))));
+    for hint in advice {
+        if seen.insert(hint) {
+            output::remark(format!("hint: {}", output::visible(hint)));
+        }
+    }
 }
 
 /// The hint for a cluster in which a node knows a higher level than a group has.

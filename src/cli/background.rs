@@ -19,8 +19,9 @@ pub(crate) async fn moves(admin: &Admin) -> BTreeMap<(NodeId, GroupId), Vec<Stri
 pub(crate) async fn background_work(context: &Context) -> Vec<String> {
     let admin = &context.admin();
     let (groups, moves) = tokio::join!(replicas::of_all_groups(admin), moves(admin));
-    let moves =
-        moves.into_iter().flat_map(|((_, group), moves)| moves.into_iter().map(move |it| format!("{group}: {it}")));
+    let moves = moves
+        .into_iter()
+        .flat_map(|((_, group), moves)| moves.into_iter().map(move |description| format!("{group}: {description}")));
     let learners = groups.iter().flat_map(|group| {
         let joining = group.replicas.iter().filter(|replica| matches!(replica.standing, Standing::Joining(_)));
         joining.map(|replica| match group.lag(replica.node) {

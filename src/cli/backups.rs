@@ -30,7 +30,9 @@ pub(crate) async fn shown<T>(
 
 /// Shows the progress of work on a backup until it ends.
 pub(crate) async fn progress<T>(activity: Receiver<Activity>, verb: &str, work: impl Future<Output = T>) -> T {
-    let (mut progress, began, mut told) = (Progress::in_parts(), Instant::now(), [None, None]);
+    let mut progress = Progress::in_parts();
+    let began = Instant::now();
+    let mut told = [None, None];
     let show = async {
         loop {
             tokio::time::sleep(Duration::from_millis(200)).await;

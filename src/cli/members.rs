@@ -42,12 +42,14 @@ pub(crate) async fn execute(context: &Context, plan: Plan, options: &ChangeOptio
         output::remark(format!("Nothing to do: {group} has the voters {voters}{others}"));
     }
     let Some(request) = plan.event() else { return Ok(Exit::Done) };
-    let (admin, mut rows) = (&context.admin(), Vec::new());
+    let admin = &context.admin();
+    let mut rows = Vec::new();
     for step in plan.steps() {
         let copy = step.estimate(admin).await?;
         let is_refused = step.crowding.is_some() && !options.event.force;
         if !options.dry_run && !is_refused && !copy.nodes.is_empty() {
-            let (size, time) = (output::bytes(copy.bytes), watch::time(copy.seconds));
+            let size = output::bytes(copy.bytes);
+            let time = watch::time(copy.seconds);
             output::remark(format!(
                 "Copying {} to {}: about {size}, {time}",
                 step.goal.group,
@@ -59,7 +61,9 @@ pub(crate) async fn execute(context: &Context, plan: Plan, options: &ChangeOptio
     if options.dry_run {
         output::print(context.format, &["group", "add", "remove", "bytes", "seconds"], &rows)?;
         let crowded = plan.steps().iter().filter_map(|step| step.crowding.as_ref());
-        crowded.for_each(|why| output::remark(format!("warning: {why}; that needs --force")));
+        for why in crowded {
+            output::remark(format!("warning: {why}; that needs --force"));
+        }
         output::remark("Dry run: nothing has changed; bytes and seconds are estimates");
         return Ok(Exit::Done);
     }

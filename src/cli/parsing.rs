@@ -59,7 +59,9 @@ pub fn command_line<P: Parser>(example: Option<String>) -> Result<P, ExitCode> {
             return Failure::from(error).report(format).into();
         }
         // The parser would echo them unescaped, and a script may pass on a customer's text.
-        if error.use_stderr() && !std::env::args_os().all(|it| it.to_string_lossy().chars().all(output::is_visible)) {
+        if error.use_stderr()
+            && !std::env::args_os().all(|argument| argument.to_string_lossy().chars().all(output::is_visible))
+        {
             return Failure::from(error).report(Format::Table).into();
         }
         error.exit()

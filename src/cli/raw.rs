@@ -12,7 +12,8 @@ use super::{Context, output, text};
 
 /// Reports the outcome, and how to get a final answer if it is unknown.
 pub(crate) async fn told(context: &Context, requests: &Requests<'_>, txn: TxnId, done: &WithLevel<Answer>) -> Outcome {
-    let (TxnId { id, first }, exit) = (txn, exit(done.answer.status));
+    let TxnId { id, first } = txn;
+    let exit = exit(done.answer.status);
     let blame = blame(context, txn, done.answer.status).await;
     output::outcome(context.format, [json::Outcome { blame, ..row(id, &done.answer, requests.met(done.level_met)) }])?;
     explain_conflict(id, done.answer.status);
@@ -85,13 +86,16 @@ pub(crate) async fn outcome(
     reply: Option<&Reply>,
 ) -> Result<Exit, Failure> {
     let done = &leveled.answer;
-    let (id, exit) = (transaction.id, exit(done.status));
+    let id = transaction.id;
+    let exit = exit(done.status);
     let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
     let mut row = row(id, &answer, requests.met(leveled.level_met));
     if matches!(done.status, Status::Rejected(_)) {
         row.blame = blame(context, transaction.txn(&context.client.map().map), done.status).await;
     }
-    reply.into_iter().for_each(|reply| row.add_reply(reply));
+    if let Some(reply) = reply {
+        row.add_reply(reply);
+    }
     output::outcome(context.format, [row])?;
     explain_conflict(id, done.status);
     if exit == Exit::Unavailable {

@@ -26,10 +26,11 @@ pub(crate) struct Survey {
 impl Survey {
     /// Asks all nodes.
     pub(crate) async fn take(client: &Client, timeout: Duration) -> Result<Survey, Failure> {
-        let mut nodes: Vec<NodeId> = client.map().nodes.iter().map(|it| it.node).collect();
+        let mut nodes: Vec<NodeId> = client.map().nodes.iter().map(|known| known.node).collect();
         nodes.sort_unstable();
         let asked = nodes.iter().map(|node| (*node, GroupId::NONE, OperatorCall::Cluster(NoArguments {}))).collect();
-        let (mut maps, mut last) = (Vec::new(), String::new());
+        let mut maps = Vec::new();
+        let mut last = String::new();
         for (node, answer) in nodes.iter().zip(client.operators(asked, timeout).await) {
             match answer.map_err(Failure::unavailable).and_then(valid_map) {
                 Ok(theirs) => maps.push((*node, theirs)),

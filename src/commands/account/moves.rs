@@ -44,7 +44,9 @@ pub(crate) async fn move_accounts(context: &Context, args: &MoveArgs) -> Outcome
             Target::Named(ledger, name) => context.books.account(&ledger, &name, Some(context.timeout)).await?.raw.id,
         });
     }
-    let (present, to, host) = (reshard::present(&context.admin()).await?, args.group, args.host);
+    let present = reshard::present(&context.admin()).await?;
+    let to = args.group;
+    let host = args.host;
     let line = |account: &AccountId| PlannedMove {
         account: *account,
         from: present.group_of(*account).unwrap_or(to),

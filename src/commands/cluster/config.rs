@@ -45,11 +45,12 @@ pub(crate) fn check(globals: &Globals) -> Outcome {
     let users = crate::cli::users::last_seen(&directory);
     let users = users
         .iter()
-        .flat_map(|it| [crate::cli::grants::shared_names(it), crate::cli::grants::unbounded_posters(it)])
+        .flat_map(|list| [crate::cli::grants::shared_names(list), crate::cli::grants::unbounded_posters(list)])
         .flatten();
     let memory = settings.memory();
     let small = memory.budget.filter(|budget| *budget < MemorySettings::RECOMMENDED).map(|budget| {
-        let (budget, least) = (budget >> 20, MemorySettings::RECOMMENDED >> 20);
+        let budget = budget >> 20;
+        let least = MemorySettings::RECOMMENDED >> 20;
         format!("`memory` is {budget} MiB; below {least} MiB, `drachma cluster health` reports memory_low")
     });
     let users = users.chain(small).chain(settings.unused_http(true));
@@ -76,7 +77,10 @@ pub(crate) fn check(globals: &Globals) -> Outcome {
         ("nodes", Cell::number(settings.nodes().len())),
         ("groups", Cell::number(settings.groups().len())),
         ("placement", Cell::text(mode)),
-        ("placement_nodes", Cell::list(settings.cluster_map().placement_group().iter().flat_map(|it| &it.voters))),
+        (
+            "placement_nodes",
+            Cell::list(settings.cluster_map().placement_group().iter().flat_map(|group| &group.voters)),
+        ),
         ("shards", Cell::number(map.owners.len())),
         ("accounts", Cell::number(settings.accounts())),
         ("initial_balance", Cell::number(settings.initial_balance())),

@@ -74,24 +74,28 @@ pub(crate) async fn placement(context: &Context, args: &PlacementArgs, globals: 
 fn show(context: &Context, page: &PlacementPage) -> Outcome {
     let configuration = page.configuration.clone().unwrap_or_default();
     let open = configuration.groups.iter().filter(|fact| fact.stage == GroupStage::Open);
-    let (mut columns, mut rows) =
-        (GROUPS.to_vec(), Vec::from_iter(open.clone().map(|fact| group_row(fact, &configuration))));
+    let mut columns = GROUPS.to_vec();
+    let mut rows = Vec::from_iter(open.clone().map(|fact| group_row(fact, &configuration)));
     // The load belongs to the present.
     let is_newest = configuration.number == page.newest;
     if is_newest {
         columns.extend(outlook::COLUMNS);
-        rows.iter_mut().zip(open.clone()).for_each(|(row, fact)| row.extend(outlook::cells(&page.outlook, fact.group)));
+        for (row, fact) in rows.iter_mut().zip(open.clone()) {
+            row.extend(outlook::cells(&page.outlook, fact.group));
+        }
     }
-    let marked =
-        |wanted| Vec::from_iter(page.marks.iter().filter(|(_, mark)| *mark == wanted).map(|it| it.0.to_string()));
-    let (spares, maintenance) = (marked(Mark::Spare), marked(Mark::Maintenance));
+    let marked = |wanted| {
+        Vec::from_iter(page.marks.iter().filter(|(_, mark)| *mark == wanted).map(|(node, _)| node.to_string()))
+    };
+    let spares = marked(Mark::Spare);
+    let maintenance = marked(Mark::Maintenance);
     if context.format == Format::Json {
         let object = |headers: &[&str], row: &[Cell]| serde_json::from_str(&output::object(headers, row)).ok();
         let groups: Vec<Option<serde_json::Value>> = rows.iter().map(|row| object(&columns, row)).collect();
         let date: Option<serde_json::Value> = object(&["date"], &[Cell::moment(configuration.date)]);
         let settings = BTreeMap::from_iter(settings().map(|name| (name.name(), value(name, &page.policy))));
         output::json_line(&json!({
-            "configuration": configuration.number, "date": date.map(|it| it["date"].clone()),
+            "configuration": configuration.number, "date": date.map(|object| object["date"].clone()),
             "oldest": page.oldest.max(1), "newest": page.newest, "groups": groups,
             "settings": settings, "spares": spares, "maintenance": maintenance,
             "outlook": is_newest.then(|| outlook::object(&page.outlook)),
@@ -111,7 +115,11 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
             output::line(format!("{title}: {}", output::list(nodes)))?;
         }
     }
-    outlook::lines(&page.outlook).into_iter().filter(|_| is_newest).try_for_each(output::line)?;
+    if is_newest {
+        for line in outlook::lines(&page.outlook) {
+            output::line(line)?;
+        }
+    }
     Ok(Exit::Done)
 }
 
@@ -123,7 +131,9 @@ fn headline(page: &PlacementPage, number: u64) -> String {
 }
 
 fn group_row(fact: &GroupFact, configuration: &Configuration) -> Vec<Cell> {
-    let shards = Vec::from_iter(configuration.owners.iter().filter(|it| it.owner == fact.group).map(|it| it.shard));
+    let shards = Vec::from_iter(
+        configuration.owners.iter().filter(|ownership| ownership.owner == fact.group).map(|ownership| ownership.shard),
+    );
     vec![
         Cell::text(fact.group),
         Cell::list(fact.voters.iter().filter(|node| !fact.witnesses.contains(node))),
@@ -160,7 +170,13 @@ async fn reset(context: &Context, is_confirmed: bool, file: Option<&Path>, globa
     let directory = tls::directory(&context.settings, &data_dir(globals, &context.settings));
     let users = for_successor(admin, &directory, file).await?;
     let outcome = Watch::new(1).run(async |watch| {
-        reset.execute(admin, |now| now.waits().iter().for_each(|wait| watch.status(&wait.text))).await
+        reset
+            .execute(admin, |now| {
+                for wait in now.waits() {
+                    watch.status(&wait.text);
+                }
+            })
+            .await
     });
     if watch::conclude(outcome.await)? == Exit::Interrupted {
         return Ok(Exit::Interrupted);
@@ -178,7 +194,7 @@ async fn reset(context: &Context, is_confirmed: bool, file: Option<&Path>, globa
     context.client.refresh_map(context.timeout).await;
     users::seed(admin, &directory, users)
         .await
-        .map_err(|it| it.hint("finish with `drachma access export` and `drachma access apply`"))
+        .map_err(|failure| failure.hint("finish with `drachma access export` and `drachma access apply`"))
 }
 
 fn settings() -> impl Iterator<Item = Setting> {
@@ -206,7 +222,7 @@ fn setting(text: &str) -> Result<(Setting, u64), String> {
         Unit::Duration(least, most) => {
             let [least, most] = [least, most].map(|micros| units::show_span(Span(micros)));
             (
-                units::parse(text).ok().map(|it| units::span(it).0),
+                units::parse(text).ok().map(|duration| units::span(duration).0),
                 format!("a duration with a unit, from {least} to {most}"),
             )
         }
