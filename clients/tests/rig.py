@@ -100,10 +100,10 @@ class Cluster:
         self.command("access", "cert", "create")
         access = self.tls / "access.toml"
         access.write_text(re.sub('max_amount = ".*"', 'max_amount = "unlimited"', access.read_text()))
-        self.tokens["owner"] = self.command("access", "token", "create", "owner").strip()
         for node in NODES:
             self.nodes.append(self._spawn(node))
         self.command("cluster", "init")
+        self.tokens["owner"] = self.command("access", "token", "create", "owner").strip()
         assert self.request("PUT", "/ledgers/EUR", {"number": 978, "scale": 2})[0] in (200, 201)
 
     def _spawn(self, node: int) -> subprocess.Popen[bytes]:

@@ -203,7 +203,7 @@ async def test_a_batch_has_a_result_for_each_payment(books: Books) -> None:
 
 def test_the_blocking_client_iterates(node: Node) -> None:
     with drachma.Client(node.url, node.token, tls=node.ca, timeout=60) as client:
-        client.books.define("SEK", scale=2)
+        ledger = client.books.define("SEK", scale=2)
         create, stream = [Create("SEK", f"a{one}", "none") for one in range(100)], client.changes(ledger="SEK")
         client.books.pay("many", create=create)
         client.books.pay("large", [Leg("SEK", "a0", "z", Decimal("1" * 35 + ".01"))], create=[Create("SEK", "z")])
@@ -213,7 +213,7 @@ def test_the_blocking_client_iterates(node: Node) -> None:
         event = next(it for it in commits.events() if it.transaction == "large")
         assert event.receipt == client.books.get("large").receipt
         posted = next(it for it in stream.transactions() if it.name == "large").changes[-1]
-        assert (posted.credit, posted.amount) == (client.books.number(752, "z"), int("1" * 35 + "01"))
+        assert (posted.credit, posted.amount) == (client.books.number(ledger.number, "z"), int("1" * 35 + "01"))
         assert str(client.books.account("SEK", "z").balance) == "1" * 35 + ".01"
         assert client.whoami()["user"] == "owner"
 

@@ -31,7 +31,7 @@ def test_the_code_in_the_installation_guide(node: Node, tmp_path: Path) -> None:
     code = (ROOT / "docs/guides/install.md").read_text(encoding="utf-8").split("```python\n")[1].split("```")[0]
     program = tmp_path / "guide.py"
     program.write_text(code.replace("http://127.0.0.1:7100", node.url))
-    node.run("ledger", "define", "EUR", "--number", "978", "--scale", "2")
+    node.run("ledger", "define", "EUR", "--scale", "2")
     node.run("account", "create", "alice", "bob", "--ledger", "EUR", "--rule", "none")
     for _ in range(2):
         assert run(node, program) == "2.50\n"
