@@ -70,19 +70,30 @@ class Proxy:
 
     def _serve(self, client: socket.socket, source: Address, target: Address) -> None:
         with suppress(OSError), client, socket.create_connection(target) as node:
-            with self._lock:
-                pid = _owner(source[1], client.getsockname()[1], list(self._watched))
-                if pid is None:
-                    return
-                sockets = self._watched.get(pid, set())
-                sockets.add(client)
-                self.opened[pid] += 1
-                self.peak[pid] = max(self.peak[pid], len(sockets))
+            pid = self._register(client, source)
+            if pid is None:
+                return
+            sockets = self._watched.get(pid, set())
             responses = threading.Thread(target=self._pump, args=(node, client, pid, True), daemon=True)
             responses.start()
             self._pump(client, node, pid, False)
             responses.join()
             sockets.discard(client)
+
+    def _register(self, client: socket.socket, source: Address) -> int | None:
+        """Adds a connection to those of its process, and returns that as `_owner` does."""
+        ports = source[1], client.getsockname()[1]
+        # Other processes must not wait for the lock: `Loss.then` holds it, and may run a command.
+        if _owner(*ports, list(self._watched)) == 0:
+            return 0
+        with self._lock:
+            # The connection may have been closed meanwhile.
+            pid = _owner(*ports, list(self._watched))
+            if pid:
+                self._watched[pid].add(client)
+                self.opened[pid] += 1
+                self.peak[pid] = max(self.peak[pid], len(self._watched[pid]))
+            return pid
 
     def _pump(self, source: socket.socket, sink: socket.socket, pid: int, is_response: bool) -> None:
         with suppress(OSError):
