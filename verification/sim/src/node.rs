@@ -197,6 +197,8 @@ pub struct Node {
     pub copy: Option<Disk>,
     /// It runs on such a copy: the groups that must notice, with its replica id in the copy.
     pub outdated: BTreeMap<GroupId, ReplicaId>,
+    /// The groups whose log was possibly truncated at some start from that old copy.
+    pub outdated_in_doubt: Vec<GroupId>,
     /// Its disk is down to its reserve until the faults end, if the run has faults.
     pub is_tight: bool,
     /// A sync is in progress.
@@ -253,6 +255,7 @@ impl Node {
             old_disk: false,
             copy: None,
             outdated: BTreeMap::new(),
+            outdated_in_doubt: Vec::new(),
             is_tight: rng.clone().fork().below(24) == 0,
             syncing: false,
             in_sync: Vec::new(),

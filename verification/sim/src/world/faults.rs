@@ -281,6 +281,12 @@ impl World<'_> {
 
     /// Shows the checkers what a node has recovered from its disk.
     pub(super) fn show_start(&mut self, node: usize, found: &[(GroupId, Recovered)]) {
+        let host = &mut self.nodes[node];
+        for (group, recovered) in found {
+            if recovered.maybe_truncated && host.outdated.contains_key(group) {
+                host.outdated_in_doubt.push(*group);
+            }
+        }
         let (node, damaged) = (self.nodes[node].id, self.nodes[node].is_unsure());
         for (group, recovered) in found {
             let seen = Restarted { node, group: *group, recovered, damaged };

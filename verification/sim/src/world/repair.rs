@@ -116,6 +116,7 @@ impl World<'_> {
         let host = &mut self.nodes[node];
         copy.share_wounds(&host.disk);
         (host.disk, host.damaged, host.outdated) = (copy, true, outdated);
+        host.outdated_in_doubt.clear();
         self.count(Kind::Damage, "old copy put back");
         self.trace.event(self.now, b"copy", || TraceEvent::Node(id, "gets an old copy of its disk", String::new()));
     }
@@ -158,12 +159,19 @@ impl World<'_> {
     }
 
     /// A node that runs on an old copy of its disk, and a group that has not noticed.
+    ///
+    /// A group need not notice a copy whose log is also possibly truncated. That replica itself says that it may have
+    /// lost promises and entries, so a shorter log contradicts nothing, and it is in no quorum until a leader has
+    /// synchronised it. The planted bug `old-copy-votes` shows that other copies must still be noticed.
     pub(super) fn unnoticed(&self) -> Option<(NodeId, GroupId)> {
-        let healthy = self.nodes.iter().filter(|node| self.healthy.contains(&node.id));
-        let mut outdated =
-            healthy.flat_map(|node| node.outdated.iter().map(move |(group, was)| (node.id, *group, *was)));
-        let found = outdated.find(|(node, group, was)| self.replica_of(*group, *node) == Some(*was));
-        found.map(|(node, group, _)| (node, group))
+        for node in self.nodes.iter().filter(|node| self.healthy.contains(&node.id)) {
+            for (group, replica) in &node.outdated {
+                if self.replica_of(*group, node.id) == Some(*replica) && !node.outdated_in_doubt.contains(group) {
+                    return Some((node.id, *group));
+                }
+            }
+        }
+        None
     }
 
     /// Replaces a good disk by mistake.
