@@ -207,7 +207,8 @@ fn flood(
 pub(crate) async fn measure(options: &CostlyOptions) -> Outcome {
     let text = configuration(2, options.replicas, 30_000, PLACEMENT);
     let mut cluster = Cluster::of(&text, options.data.clone(), TlsMode::Required).await?;
-    let (reach, operator) = (cluster.add_poster("greedy").await?, cluster.connect().await?);
+    let reach = cluster.add_poster("greedy").await?;
+    let operator = cluster.connect().await?;
     let (greedy, (stored, kinds)) = (connect(&reach).await?, kinds(&operator.map().map));
     for (id, operations) in (1..).zip(stored) {
         let transaction = Transaction::new(TransferId(id), Vec::new(), operations);

@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn builds_are_compared_by_the_times_that_they_print() {
-        let outputs = |other| ["backup restore: 4.00 s, 1 MiB", other].map(|it| vec![output_with(it)]);
+        let outputs = |other| ["backup restore: 4.00 s, 1 MiB", other].map(|line| vec![output_with(line)]);
         let table = comparison(&outputs("backup restore: 6.0 s, 1 MiB")).unwrap();
         let row = |step, figures: [f64; 3]| format!("| {step} | {} |", figures.map(|it| spread(vec![it])).join(" | "));
         assert!(

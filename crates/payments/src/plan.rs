@@ -288,7 +288,7 @@ impl Plan {
             &payment.effective_at,
         ];
         let mut bytes = Vec::with_capacity(128);
-        // Updates count only if there are any, so that stored digests stay the same (hazard R24).
+        // Updates count only if there are any, so that stored digests stay the same.
         let updates = self.has_updates().then_some(&self.updates);
         encode_array_len(&mut bytes, 1 + rest.len() + usize::from(updates.is_some()));
         encode_array_len(&mut bytes, self.note.own().len());

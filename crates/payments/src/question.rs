@@ -33,7 +33,7 @@ pub enum Question<'a> {
     Holds(Vec<TxnId>),
     /// Read the [`title`](crate::title) of each of these transactions that has one.
     Titles(Vec<TxnId>),
-    /// Send a transaction. Report a denial as `Unknown` if an earlier copy went unanswered (hazard H26).
+    /// Send a transaction. Report a denial as `Unknown` if an earlier copy went unanswered: it may commit.
     Transact(&'a Transaction),
     /// Back off, because another transaction has won a race.
     Pause,

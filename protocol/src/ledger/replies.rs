@@ -20,7 +20,7 @@ pub(crate) struct StoredReplies {
     pub(crate) txn: TxnId,
     /// Empty if they have expired behind newer rows.
     pub(crate) replies: Vec<Reply>,
-    /// When they were first stored, in any group (hazard R23).
+    /// When they were first stored, in any group.
     pub(crate) at: Date,
 }
 wire_struct!(StoredReplies { txn, replies; at });

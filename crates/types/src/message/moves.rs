@@ -373,7 +373,7 @@ pub struct Seal {
     pub date: Date,
     /// The contents of the shard.
     pub summary: ShardSummary,
-    /// The source's fences, which the target takes over (hazard R10).
+    /// The source's fences, which the target takes over so that closed periods stay closed.
     pub fences: Vec<Fence>,
 }
 wire_struct!(Seal { attempt, date, summary; fences });

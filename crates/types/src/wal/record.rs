@@ -231,7 +231,7 @@ pub struct Recovered {
     pub tail: Vec<Bytes>,
     /// The log may be truncated (hazard S28).
     pub maybe_truncated: bool,
-    /// The log has provably lost synced records at its end (hazard D12). Implies `maybe_truncated`.
+    /// The log has provably lost synced records at its end. Implies `maybe_truncated`.
     pub lost_tail: bool,
     /// The damage among the chosen entries.
     pub damage: LogDamage,

@@ -166,7 +166,7 @@ impl Disk {
     }
 
     /// Whether a wound has only spoiled the end of a segment that the log has left since. A start cannot tell that from a torn write, so
-    /// the node rightly ignores these bytes for ever. If it does report them, `node disk check` fails until the segment is gone.
+    /// the node rightly keeps ignoring these bytes. If it does report them, `node disk check` fails until the segment is gone.
     fn is_like_torn(&self, spot: Spot, wound: &Wound) -> bool {
         let (Spot::File(File::Segment(segment)), Loss::Entries(all)) = (spot, &wound.loss) else { return false };
         wound.is_read && wound.risk > Risk::None && !self.is_last(segment) && !self.wants(all)
