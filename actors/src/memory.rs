@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, PoisonError};
 
 use drachma_config::MemorySettings;
 use drachma_protocol::message::memory::{MemoryStatus, is_near};
@@ -13,7 +14,7 @@ const HEADROOM: u64 = 64 << 20;
 /// Compares the node's memory with its budget, whenever it is asked.
 #[derive(Debug)]
 pub(crate) struct MemoryWatch {
-    settings: MemorySettings,
+    settings: Mutex<MemorySettings>,
     groups: u64,
     is_full: AtomicBool,
 }
@@ -21,30 +22,37 @@ pub(crate) struct MemoryWatch {
 impl MemoryWatch {
     /// `groups` share the budget.
     pub(crate) fn new(settings: MemorySettings, groups: u64) -> MemoryWatch {
-        MemoryWatch { settings, groups, is_full: AtomicBool::new(false) }
+        MemoryWatch { settings: Mutex::new(settings), groups, is_full: AtomicBool::new(false) }
     }
 
     pub(crate) fn settings(&self) -> MemorySettings {
-        self.settings
+        *self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adopts the present limit of the node's cgroup.
+    pub(crate) fn refresh(&self) {
+        let settings = self.settings().refreshed();
+        *self.settings.lock().unwrap_or_else(PoisonError::into_inner) = settings;
     }
 
     /// What roles are told.
     pub(crate) fn state(&self) -> MemoryState {
         let resident = anonymous();
-        let (is_low, is_full) = (is_near(resident, self.settings.bytes()), self.judge(resident));
-        MemoryState { is_low, is_full, backlog: self.settings.backlog(self.groups) }
+        let (is_low, is_full) = (is_near(resident, self.settings().bytes()), self.judge(resident));
+        MemoryState { is_low, is_full, backlog: self.settings().backlog(self.groups) }
     }
 
     /// What operators are told.
     pub(crate) fn status(&self) -> MemoryStatus {
         let resident = anonymous();
-        MemoryStatus { budget: self.settings.bytes(), resident, is_full: self.judge(resident) }
+        MemoryStatus { budget: self.settings().bytes(), resident, is_full: self.judge(resident) }
     }
 
     /// The node is full at 95 % of its budget, a small one from 85 % on. It stays full until it has 3 % less, so that writes do not
     /// stop and start with every measurement.
     fn judge(&self, resident: u64) -> bool {
-        let (budget, percent) = (self.settings.bytes(), self.settings.bytes() / 100);
+        let budget = self.settings().bytes();
+        let percent = budget / 100;
         let full = budget - HEADROOM.clamp(5 * percent, 15 * percent);
         let is_full = resident >= if self.is_full.load(Relaxed) { full - 3 * percent } else { full };
         self.is_full.store(is_full, Relaxed);

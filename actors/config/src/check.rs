@@ -357,7 +357,8 @@ fn timers(source: &Source<'_>, raw: &raw::Timers) -> Result<Timers, SettingsErro
         );
         return Err(source.error(at, message));
     }
-    Ok(Timers { heartbeat, leader_timeout, deadline })
+    let start_wait = source.span("start_wait", &raw.start_wait, ms(0), ms(0)..=ms(3_600_000))?;
+    Ok(Timers { heartbeat, leader_timeout, start_wait: raw.start_wait.is_some().then_some(start_wait), deadline })
 }
 
 /// The default of `scrub_every`.
@@ -426,6 +427,7 @@ fn memory(source: &Source<'_>, raw: &raw::Limits) -> Result<MemorySettings, Sett
         key_change_bytes: count("key_change_bytes", &raw.key_change_bytes)?,
         key_change_seconds: number("key_change_seconds", &raw.key_change_seconds, 1..=1 << 32)?,
         holds: count("holds", &raw.holds)?,
+        derived_from: None,
     })
 }
 
@@ -484,6 +486,11 @@ fn metrics(
 }
 
 fn warn(mut settings: Settings) -> Settings {
+    if settings.storage.fsync != Fsync::Always {
+        let why =
+            "a node loses its vote when its machine goes down, and a group that loses its majority needs a recovery";
+        settings.warnings.push(format!("[storage] fsync is not `always`: {why}"));
+    }
     if settings.chaos {
         let why = "any client can inject faults into the nodes; use this only for tests";
         settings.warnings.push(format!("[chaos] allowed is true: {why}"));

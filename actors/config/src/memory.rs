@@ -32,6 +32,8 @@ pub struct MemorySettings {
     pub(crate) key_change_bytes: Option<u64>,
     pub(crate) key_change_seconds: Option<u64>,
     pub(crate) holds: Option<u64>,
+    /// The configured budget and the number of nodes, if `budget` was derived from them and this machine.
+    pub(crate) derived_from: Option<(Option<u64>, u64)>,
 }
 
 impl MemorySettings {
@@ -41,8 +43,18 @@ impl MemorySettings {
     /// The settings for one of `nodes` nodes that share this machine. A budget never exceeds what the machine has.
     #[must_use]
     pub fn on_this_machine(self, nodes: u64) -> MemorySettings {
-        let Some(all) = available(Path::new("/")) else { return self };
-        MemorySettings { budget: Some(self.budget.unwrap_or(all / nodes.max(1)).min(all)), ..self }
+        MemorySettings { derived_from: Some((self.budget, nodes)), ..self }.refreshed()
+    }
+
+    /// The same settings with the memory that is available now, since a container's limit can change while it runs.
+    #[must_use]
+    pub fn refreshed(self) -> MemorySettings {
+        available(Path::new("/")).map_or(self, |all| self.within(all))
+    }
+
+    fn within(self, all: u64) -> MemorySettings {
+        let Some((configured, nodes)) = self.derived_from else { return self };
+        MemorySettings { budget: Some(configured.unwrap_or(all / nodes.max(1)).min(all)), ..self }
     }
 
     /// The budget in bytes; without one, more than any machine has.
@@ -100,7 +112,15 @@ impl MemorySettings {
 
     /// Writes the settings that are set. Earlier versions refuse keys that they do not know.
     pub(crate) fn write(self, out: &mut String) -> std::fmt::Result {
-        let MemorySettings { budget, accounts, key_bytes, key_change_bytes, key_change_seconds, holds } = self;
+        let MemorySettings {
+            budget,
+            accounts,
+            key_bytes,
+            key_change_bytes,
+            key_change_seconds,
+            holds,
+            derived_from: _,
+        } = self;
         let all = [
             ("memory", budget),
             ("accounts", accounts),
@@ -132,16 +152,19 @@ fn available(root: &Path) -> Option<u64> {
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let mut least = total.split_whitespace().next()?.parse::<u64>().ok()?.saturating_mul(1024);
     for line in read(Path::new("proc/self/cgroup")).unwrap_or_default().lines() {
-        let (mount, file, cgroup) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", cgroup] => ("sys/fs/cgroup", "memory.max", cgroup),
+        let (mount, files, cgroup): (_, &[&str], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            // Above `memory.high`, the kernel throttles a process until it is as good as dead.
+            [_, "", cgroup] => ("sys/fs/cgroup", &["memory.max", "memory.high"], cgroup),
             [_, controllers, cgroup] if controllers.split(',').any(|it| it == "memory") => {
-                ("sys/fs/cgroup/memory", "memory.limit_in_bytes", cgroup)
+                ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"], cgroup)
             }
             _ => continue,
         };
         // In a container, the mount's root may be the process's own cgroup, whatever its path.
-        let limit = |cgroup: &Path| read(&Path::new(mount).join(cgroup).join(file))?.trim().parse::<u64>().ok();
-        least = Path::new(cgroup.trim_start_matches('/')).ancestors().filter_map(limit).fold(least, u64::min);
+        for file in files {
+            let limit = |cgroup: &Path| read(&Path::new(mount).join(cgroup).join(file))?.trim().parse::<u64>().ok();
+            least = Path::new(cgroup.trim_start_matches('/')).ancestors().filter_map(limit).fold(least, u64::min);
+        }
     }
     Some(least)
 }
@@ -171,6 +194,16 @@ mod tests {
         assert_eq!(found("0::/a/b\n", &nested), 700);
         let container = [("sys/fs/cgroup/memory/memory.limit_in_bytes", "500\n")];
         assert_eq!(found("1:cpu:/\n4:memory:/docker/1\n0::/\n", &container), 500);
+        let throttled = [("sys/fs/cgroup/a/memory.max", "900\n"), ("sys/fs/cgroup/a/memory.high", "600\n")];
+        assert_eq!(found("0::/a\n", &throttled), 600);
+    }
+
+    #[test]
+    fn the_budget_follows_a_limit_down_and_up_but_not_beyond_its_setting() {
+        for (settings, expected) in [(MemorySettings::default(), [50, 2_000]), (budget(512), [100, 512])] {
+            let lowered = settings.on_this_machine(2).within(100 * MIB);
+            assert_eq!([lowered, lowered.within(4_000 * MIB)].map(|settings| settings.bytes() / MIB), expected);
+        }
     }
 
     #[test]
