@@ -52,7 +52,8 @@ pub enum Error {
     },
     /// The cluster was set back since it was backed up.
     #[error(
-        "the history in {0} differs from the cluster's, as after a return to old disks; start a new backup in another location"
+        "the history in {0} differs from the cluster's, as after a return to old disks; keep this backup, and see \
+         `writes_lost` in docs/guides/runbook.md"
     )]
     Diverged(String),
     /// The cut is beyond the end.
@@ -83,7 +84,8 @@ pub enum Error {
     },
     /// Every scan of the keys was overtaken by their changes.
     #[error(
-        "keys change faster than the backup reads them, so it lacks some or all of them; raise [limits] key_change_bytes"
+        "some keys change faster than the backup reads them; it has everything else, and restores with \
+         --without-lost-keys. Raise [limits] key_change_bytes"
     )]
     KeysTooFast,
     /// The cluster refuses the change stream.

@@ -264,6 +264,7 @@ async fn values_of_one_timestamp_that_exceed_a_part_become_a_gap_in_the_keys() {
         assert_eq!((window.trimmed, &window.rows[0]), (trimmed, &paid(5, 1, 1)));
         assert_eq!(window.rows.len(), if trimmed.is_some() { 1 } else { 1 + count });
         assert_eq!(backup.last.tip.next_scan().is_some(), trimmed.is_some());
+        assert!(trimmed.is_none() || window.lost.to_string() == "`large`", "other tenants' keys have no gap");
     }
 }
 

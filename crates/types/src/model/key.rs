@@ -15,7 +15,7 @@ pub const KEY_LIMIT: usize = 1024;
 pub const VALUE_LIMIT: usize = 256 * 1024;
 
 /// The maximum length of a counter's value in bytes.
-pub const NUMBER_LIMIT: usize = 20;
+const NUMBER_LIMIT: usize = 20;
 
 /// Ends the part of a key that determines its shard.
 const SEPARATOR: u8 = b'/';
@@ -106,8 +106,12 @@ impl Decode for Key {
 
 /// The keys whose changes were dropped: those with certain [parts](Key::part), or by default any.
 ///
-/// Rights are given by parts, so this tells a tenant whether a gap concerns it. Parts that are too many, or too long to be in a
-/// user's rights, count as any.
+/// Rights are given by parts and ledgers, so this tells a tenant whether a gap concerns it. A tenant can make any number
+/// of parts, so two kinds of entries stand for a whole *family*:
+///
+/// - The reserved start, a ledger's number and a `:` stand for the metadata of all its accounts.
+/// - The reserved start alone stands for all keys that belong to no ledger. It replaces parts that are too many, or too
+///   long to be in a user's rights.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct KeyParts(Vec<Key>); // Each part with its `/`, in order.
 
@@ -115,9 +119,22 @@ impl KeyParts {
     /// The maximum number of parts.
     pub const LIMIT: usize = 1024;
 
-    /// The part of a key.
+    /// The family of the keys that belong to no ledger.
+    fn unreserved() -> Key {
+        Key(Bytes::from_static(b"\xffdrachma:/"))
+    }
+
+    /// The entry of a key's family. A ledger's own keys, such as its chart, are one part, and their own family.
+    fn family(key: &Key) -> Key {
+        let Some(ledger) = key.ledger() else { return KeyParts::unreserved() };
+        let own = Key::of_ledger(ledger, "");
+        if key.part() == own.part() { own } else { Key([own.part(), b":/"].concat().into()) }
+    }
+
+    /// The part of a key, or its family if no right can name the part.
     pub fn of(key: &Key) -> KeyParts {
-        KeyParts(Vec::from_iter((key.part().len() <= NAME_LIMIT).then(|| Key::new(key.below_part())).flatten()))
+        let is_named = !key.is_reserved() && key.part().len() <= NAME_LIMIT;
+        KeyParts(vec![if is_named { Key(key.below_part().into()) } else { KeyParts::family(key) }])
     }
 
     /// The first key below each part; `None` for any.
@@ -127,34 +144,56 @@ impl KeyParts {
 
     /// Whether a key is among them.
     pub fn has(&self, key: &Key) -> bool {
-        self.listed().is_none_or(|parts| parts.binary_search_by(|part| part.part().cmp(key.part())).is_ok())
+        self.0.is_empty() || self.find(key).is_ok() || self.find(&KeyParts::family(key)).is_ok()
+    }
+
+    fn find(&self, key: &Key) -> Result<usize, usize> {
+        self.0.binary_search_by(|part| part.part().cmp(key.part()))
     }
 
     /// Whether a key with this prefix may be among them.
     pub fn has_prefix(&self, prefix: &[u8]) -> bool {
-        let meets = |part: &Key| part.0.starts_with(prefix) || prefix.starts_with(&part.0);
-        self.listed().is_none_or(|parts| parts.iter().any(meets))
+        let Some(start) = Key::new(prefix.to_vec()) else { return true };
+        let has_whole_ledger = start.is_reserved() && prefix[Key::RESERVED.len()..].contains(&b':');
+        let may_be_any_family = start.is_reserved() && !has_whole_ledger && !prefix.contains(&SEPARATOR);
+        let meets = |part: &Key| part.0.starts_with(prefix) || (may_be_any_family && part.is_reserved());
+        self.has(&start) || self.0.iter().any(meets)
     }
 
-    /// Adds other parts. More than `limit` count as any.
+    /// Adds other parts. More than `limit` are replaced by their families, and more than `limit` families count as any.
     pub fn add(&mut self, other: &KeyParts, limit: usize) {
         if self.0.is_empty() {
             return;
         }
         for part in &other.0 {
-            if let Err(place) = self.0.binary_search_by(|own| own.part().cmp(part.part())) {
-                self.0.insert(place, part.detached());
+            self.insert(part);
+        }
+        if self.0.len() > limit {
+            for part in std::mem::take(&mut self.0) {
+                self.insert(&KeyParts::family(&part));
             }
         }
         if other.0.is_empty() || self.0.len() > limit {
             *self = KeyParts::default();
         }
     }
+
+    fn insert(&mut self, part: &Key) {
+        if let Err(place) = self.find(part) {
+            self.0.insert(place, part.detached());
+        }
+    }
 }
 
 impl fmt::Display for KeyParts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = Vec::from_iter(self.0.iter().map(|part| format!("`{}`", part.part().escape_ascii())));
+        let name = |part: &Key| match part.ledger() {
+            Some(ledger) if *part == Key::of_ledger(ledger, "") => format!("the chart and totals in ledger {ledger}"),
+            Some(ledger) => format!("account metadata in ledger {ledger}"),
+            None if *part == KeyParts::unreserved() => "any part outside the ledgers".to_owned(),
+            None => format!("`{}`", part.part().escape_ascii()),
+        };
+        let names: Vec<String> = self.0.iter().map(name).collect();
         if names.is_empty() { f.write_str("any part") } else { f.write_str(&names.join(", ")) }
     }
 }

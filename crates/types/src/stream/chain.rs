@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
-use crate::ids::{ClusterId, ShardId};
+use crate::ids::{ClusterId, GroupId, ShardId};
 use crate::message::changes::{KeysQuestion, ShardKeys, StreamOrigin};
 use crate::message::command::FORMAT;
 use crate::message::cut::Check;
@@ -14,6 +14,7 @@ use crate::model::{Change, Changed, Key, KeyParts};
 use crate::placement::access::AccessList;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Timestamp};
+use crate::wal::lineage::LogMark;
 use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, from_stored, to_vec, wire_enum, wire_struct};
 
 use super::{Replay, ReplayError, Window};
@@ -157,8 +158,10 @@ pub struct Link {
     pub users_at: Option<UsersAt>,
     /// The users, if they have changed since the object before it.
     pub users: Option<SavedUsers>,
+    /// How far the log of each group had come. Only a writer that is an operator learns that.
+    pub marks: Vec<(GroupId, LogMark)>,
 }
-wire_struct!(Link { backup, number, previous, tip, parts; users_at, users });
+wire_struct!(Link { backup, number, previous, tip, parts; users_at, users, marks });
 
 /// A cluster's users. They belong to no cut: a restore to any moment takes the newest, so that it undoes no revocation.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -226,9 +229,14 @@ impl From<Window> for Part {
             && part.encoded_len() > PART_LIMIT as usize
             && let Part::Changes(stretch) = &mut part
         {
-            let keys = stretch.rows.extract_if(.., |row| matches!(row.what, Changed::Key(_)));
-            (stretch.trimmed, stretch.lost) =
-                (trimmed.max(keys.map(|row| row.at.timestamp).max()), KeyParts::default());
+            for row in stretch.rows.extract_if(.., |row| matches!(row.what, Changed::Key(_))) {
+                let Changed::Key((key, _)) = &row.what else { continue };
+                match stretch.trimmed {
+                    Some(_) => stretch.lost.add(&KeyParts::of(key), KeyParts::LIMIT),
+                    None => stretch.lost = KeyParts::of(key),
+                }
+                stretch.trimmed = stretch.trimmed.max(Some(row.at.timestamp));
+            }
         }
         part
     }

@@ -20,6 +20,7 @@ use crate::ledger::state::LedgerState;
 use crate::ledger::users::UserNumber;
 use crate::ledger::{Genesis, Ledger};
 use crate::lsm::attribute_index::Indexed;
+use crate::lsm::effort;
 use crate::lsm::row_log::{RowLog, Scan};
 use crate::message::changes::{
     ChangesAnswer, ChangesCall, KeysQuestion, PAGE_BYTES, ReplicaMark, RowsPage, RowsQuestion, ShardKeys, StreamOrigin,
@@ -68,6 +69,7 @@ impl Budget {
     }
 
     fn spend(&mut self, steps: usize, bytes: usize) {
+        effort::spend(steps * effort::ROW / RUNS_PER_ROW + bytes);
         (self.steps, self.bytes) = (self.steps.saturating_sub(steps), self.bytes.saturating_sub(bytes));
     }
 }
@@ -77,7 +79,7 @@ fn change(state: &LedgerState, (at, txn, by): (Moment, TxnId, UserNumber), what:
 }
 
 /// A change of a key as a row of the stream.
-pub(super) fn of_key(state: &LedgerState, KeyChange { stamp, key, value }: &KeyChange) -> Change {
+pub(in crate::ledger) fn of_key(state: &LedgerState, KeyChange { stamp, key, value }: &KeyChange) -> Change {
     change(state, (stamp.moment(), stamp.txn, stamp.by), Changed::Key((key.clone(), value.clone())))
 }
 
@@ -186,17 +188,6 @@ impl Ledger {
         genesis: &Genesis,
         rows: usize,
     ) -> Result<ChangesAnswer, Why> {
-        self.changes_withholding(call, by, genesis, (rows, &mut 0))
-    }
-
-    /// The same; also counts the rows of the window that were read, but are not in the answer.
-    pub(crate) fn changes_withholding(
-        &self,
-        call: &ChangesCall,
-        by: &Grant,
-        genesis: &Genesis,
-        (rows, withheld): (usize, &mut usize),
-    ) -> Result<ChangesAnswer, Why> {
         assert!(!self.is_busy(), "a mark is only valid between two entries");
         let (map, timeline) = (self.state.shards.map(), self.timeline());
         Ok(match call {
@@ -219,11 +210,11 @@ impl Ledger {
             }
             ChangesCall::Rows(question) => {
                 check_reached(self, question.epoch, question.until)?;
-                ChangesAnswer::Rows(page(&self.state, question, by, Budget::of(rows), withheld)?)
+                ChangesAnswer::Rows(page(&self.state, question, by, Budget::of(rows))?)
             }
             ChangesCall::Records(question) => {
                 check_reached(self, question.epoch, question.until)?;
-                ChangesAnswer::Records(super::records::page(&self.state.history, question, by, (rows, withheld))?)
+                ChangesAnswer::Records(super::records::page(&self.state.history, question, by, rows)?)
             }
             ChangesCall::Keys(_) if !by.reads_everything() => return Err(Why::Denied),
             ChangesCall::Keys(question) if !self.state.shards.own().has(question.shard) => return Err(Why::Moved),
@@ -250,13 +241,7 @@ fn check_reached(ledger: &Ledger, wanted: Epoch, until: Timestamp) -> Result<(),
     }
 }
 
-fn page(
-    state: &LedgerState,
-    question: &RowsQuestion,
-    by: &Grant,
-    mut budget: Budget,
-    withheld: &mut usize,
-) -> Result<RowsPage, Why> {
+fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Budget) -> Result<RowsPage, Why> {
     let position = question.position.as_ref().map(|it| from_slice::<Position>(it.as_bytes()));
     let Position { bookmark, next, queue } = position.transpose().map_err(|_| Why::Malformed)?.unwrap_or_default();
     let (next, shard, mut number) = next.unwrap_or((bookmark, ShardId(0), 0));
@@ -287,7 +272,6 @@ fn page(
     }
     // Only the reader can tell whether a commit belongs to a selected row, which may be in another group.
     let is_commit = |row: &Changed| matches!(row, Changed::Outcome(it) if it.outcome == Outcome::Committed);
-    let found = rows.len();
     rows.retain(|row| filter.selects(&row.what) || is_commit(&row.what));
     if !by.reads_everything() {
         rows.retain(|row| may_read(state, by, &row.what));
@@ -295,7 +279,6 @@ fn page(
         rows.iter_mut().filter(hides_author).for_each(|row| row.by = None);
         lost = None;
     }
-    *withheld = found - rows.len();
     let (next, queue) = if is_last { (None, 0) } else { (Some((reading.next, place.0, number)), place.1.0) };
     let position = cursor(&Position { bookmark: reading.bookmark, next, queue });
     let trimmed = planted!(Bug::TrimNotPassedOn => None, else trimmed);
@@ -310,9 +293,18 @@ fn page(
 fn misses(state: &LedgerState, (shard, lost): (ShardId, &KeyParts), prefix: &[u8], by: &Grant) -> bool {
     let is_here = |part: &Key| state.shards.map().shard_of_key(part) == shard && lost.has(part);
     let is_wanted = |part: &Key| is_here(part) && KeyParts::of(part).has_prefix(prefix);
+    // The readers of a ledger read its keys, whatever their parts are.
+    let is_read = |part: &Key| {
+        part.is_reserved() && by.has_for_key(UserRole::Reader, part) && KeyParts::of(part).has_prefix(prefix)
+    };
+    let misses_reserved = || lost.listed().is_none_or(|parts| parts.iter().any(is_read));
+    let is_unreserved = |part: &Key| part.ledger().is_none() && KeyParts::of(part).has_prefix(prefix);
+    let misses_unreserved = || lost.listed().is_none_or(|parts| parts.iter().any(is_unreserved));
+    let wants_reserved = Key::RESERVED.starts_with(prefix) || prefix.starts_with(Key::RESERVED);
     match Key::new(prefix.to_vec()).filter(|key| key.part().len() < prefix.len()) {
         Some(key) => is_here(&key) && by.has_for_key(UserRole::Reader, &key),
-        None => lost.has_prefix(prefix) && by.has_for_any_key(UserRole::Reader, is_wanted),
+        None if wants_reserved && misses_reserved() => true,
+        None => misses_unreserved() && by.has_for_any_key(UserRole::Reader, is_wanted),
     }
 }
 

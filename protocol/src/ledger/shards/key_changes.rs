@@ -34,8 +34,8 @@ const CHANGE_BYTES: u64 = 192;
 /// Changes that are dropped in one step of an entry.
 const DROPPED_PER_STEP: usize = 16;
 
-/// The parts that a queue remembers: as many as a user's rights can list.
-const LOST_PARTS: usize = 64;
+/// The parts that a queue remembers: the 64 that a user's rights can list, and two families for each of its 64 ledgers.
+const LOST_PARTS: usize = 3 * 64;
 
 /// The new value of a key.
 #[derive(Clone)]

@@ -88,6 +88,43 @@ fn a_flood_of_key_changes_drops_only_those_of_its_user() {
 }
 
 #[test]
+fn a_flood_of_metadata_or_of_parts_leaves_no_gap_in_other_ledgers() {
+    let manager = |name: &str, ledger, keys| {
+        Grant::new(name.parse().unwrap(), &[UserRole::Manager], Some(vec![ledger]), keys).unwrap()
+    };
+    let reserved = |rest: String| Key::new([Key::RESERVED, rest.as_bytes()].concat());
+    let floods: [&dyn Fn(usize) -> Option<Key>; 5] = [
+        &|number| Key::of_account(20, AccountId(number as u128), "tier"),
+        &|number| reserved(format!("20:{number:070}")),
+        &|number| reserved(format!("{}20/a", "0".repeat(1 + number % 900))),
+        &|number| Key::new(format!("order-{number}")),
+        &|number| Key::new(format!("{number:070}")),
+    ];
+    let map = map();
+    for flood in floods {
+        let keys: Vec<Key> = (0..).filter_map(flood).filter(|key| map.shard_of_key(key).0 == 0).take(300).collect();
+        let is_reserved = keys[0].is_reserved();
+        let greedy = manager("greedy", 20, None);
+        let mut world = World::new(G1);
+        world.lead_with(2, Capacity { key_change_bytes: 2_000, ..Capacity::default() });
+        for (id, key) in (1..).zip(&keys) {
+            assert_eq!(send(&mut world, &greedy, &of(id, &[put(key, "x")])).result, COMMITTED);
+        }
+        let ledger = reloaded(&mut world);
+        let lost = read_keys(&ledger, &Grant::UNRESTRICTED, b"").1.unwrap();
+        assert!(keys.iter().all(|key| lost.has(key)), "{lost}");
+        let first = keys[0].as_bytes();
+        assert!((0..=first.len()).all(|end| read_keys(&ledger, &greedy, &first[..end]).1.is_some()), "{lost}");
+        for kept in [Key::of_account(2, AccountId(1), "tier").unwrap(), Key::of_ledger(20, "chart")] {
+            assert!(!lost.has(&kept), "{lost}");
+        }
+        let has_gap = |number, keys| read_keys(&ledger, &manager("other", number, keys), b"").1.is_some();
+        assert!(!has_gap(2, Some(Vec::new())), "{lost}");
+        assert_eq!([has_gap(20, Some(Vec::new())), has_gap(2, None)], [is_reserved, !is_reserved], "{lost}");
+    }
+}
+
+#[test]
 fn a_gap_in_the_changes_without_a_user_only_concerns_its_shard() {
     let good = key("good", 0, "a");
     let idle = key("idle", 2, "a");
@@ -98,7 +135,8 @@ fn a_gap_in_the_changes_without_a_user_only_concerns_its_shard() {
         world.committed(&of(id, &[put(&key("evil", 0, "a"), &"x".repeat(2_000))]));
     }
     assert_eq!(read_keys(&world.ledger, &tenant("good", &good), b""), (Vec::new(), Some(KeyParts::default())));
-    assert_eq!(read_keys(&world.ledger, &tenant("idle", &idle), b""), (Vec::new(), None));
+    assert_eq!(read_keys(&world.ledger, &tenant("idle", &idle), b"idle"), (Vec::new(), None));
+    assert!(read_keys(&world.ledger, &tenant("idle", &idle), b"").1.is_some(), "its ledger has keys in every shard");
     assert_eq!(read_keys(&world.ledger, &Grant::UNRESTRICTED, idle.as_bytes()), (Vec::new(), None));
 }
 
@@ -126,7 +164,19 @@ fn a_user_leaves_half_of_the_queue_of_waiting_operations() {
             .flat_map(|id| [transfer(id), transfer(id), command(&of(id + 50, &[keys::pay(1, 2, 12)]))]);
         commands.filter(|it| waits(it.clone())).count()
     });
-    assert_eq!(waiting, [4, 2]);
+    assert_eq!(waiting, [4, 1]);
+}
+
+#[test]
+fn a_full_queue_of_waiting_operations_has_a_reserve_for_a_manager() {
+    let mut world = World::at_level(FORMAT, G1, Limits { waiting: 8, ..Limits::default() });
+    assert_eq!(world.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
+    let mut waits = |id: u128, role| {
+        let by = Grant::new(format!("user{id}").parse().unwrap(), &[role], None, None).unwrap();
+        keys::done(&world.one(sent_by(&by, command(&of(id, &[keys::pay(1, 2, 12)]))))).is_none()
+    };
+    assert_eq!((100..110).filter(|id| waits(*id, UserRole::Poster)).count(), 8);
+    assert!(waits(200, UserRole::Manager) && !waits(201, UserRole::Manager));
 }
 
 /// Two states of a group that differ in whether ledger 2 has an account with a name, and a name itself. Returns the two numbers, too.
