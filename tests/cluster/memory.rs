@@ -177,6 +177,7 @@ fn d18_a_flood_in_512_mib_gets_a_warning_and_then_refusals_and_ends_no_node() {
     for (what, operation, reason) in [
         ("holds", hold as fn(u128) -> Operation, Some(Reason::HoldsLimit)),
         ("keys", put::<1000>, Some(Reason::KeyBytesLimit)),
+        ("small keys", put::<1>, Some(Reason::KeyBytesLimit)),
         ("accounts", account, Some(Reason::AccountsLimit)),
         ("unlimited holds", hold, None),
         ("unlimited keys", put::<1000>, None),

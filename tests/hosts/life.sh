@@ -38,18 +38,14 @@ json access status | check "all nodes have the list" 'length == 3 and all(.state
 # disks are short.
 phase "Fill a group" 3
 restart='ssh root@{host} systemctl restart drachma'
-printf '\n[limits]\nholds = 250\n\n[storage]\nscrub_every = "10s"\n' >>cluster.toml
+printf '\n[limits]\nholds = 1500\n\n[storage]\nscrub_every = "10s"\n' >>cluster.toml
 for node in n1 n2 n3; do put $node cluster.toml cluster.toml; done
 drachma cluster rolling-restart --command "$restart"
 # Another program opens holds, and never ends them.
-new_holds() { seq -f "pay bank alice 0.01 --ledger test --hold forever --name payments:$(date +%s%N):%g" 300 >holds.txt; }
-shop group-is full
-until shop totals | jq -e '.rejected_holds > 0' >/dev/null; do
-  new_holds
-  exits 1 json shell --identity data/tls/payments.pem <holds.txt | check "the group is full" 'any(.code == "holds_limit")'
-  sleep 1
-done
-# Payments, captures and releases continue.
+new_holds() { seq -f "pay bank alice 0.01 --ledger test --hold forever --name payments:$(date +%s%N):%g" "$1" >holds.txt; }
+new_holds 1500
+exits 1 json shell --identity data/tls/payments.pem <holds.txt | check "its share is full" 'any(.code == "holds_limit")'
+# The shop has its own share, so even its new holds continue.
 shop serve 20
 # docs/guides/runbook.md#near_limit
 ledger=$(json ledger list | jq 'select(.name == "test").number')
@@ -60,8 +56,7 @@ json txn show "$hold" | check "that ledger's holds name their user" 'all(.hold.s
 sed -i 's/^holds = .*/holds = 100000/' cluster.toml
 for node in n1 n2 n3; do put $node cluster.toml cluster.toml; done
 drachma cluster rolling-restart --command "$restart"
-shop group-is roomy
-new_holds
+new_holds 300
 json shell --identity data/tls/payments.pem <holds.txt | check "all holds fit" 'map(select(.outcome == "committed")) | length == 300'
 
 # docs/guides/upgrade.md#upgrade

@@ -1,7 +1,7 @@
 // A shop that pays over HTTPS with the TypeScript client, and keeps its own books. life.sh controls it on port 8000.
 //
 // Each till has its own customers and seller, and makes one payment at a time. So the books alone decide the outcome of every
-// payment, unless its group is full. Any other outcome, or a payment without a final answer, ends the process.
+// payment. Any other outcome, or a payment without a final answer, ends the process.
 
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
@@ -22,8 +22,6 @@ const ATTEMPT_MS = 3000;
 const books = new Map();
 /** Every posted transfer, with its date. */
 const postings = [];
-/** Only then may a hold be rejected with `holds_limit`. */
-let isGroupFull = false;
 let isPaused = false;
 /** Only then may a payment go without an answer. */
 let isCutOff = false;
@@ -83,9 +81,8 @@ class Till {
       await this.pay(this.key(customer), [leg(customer, this.seller), leg(customer, friend), leg(customer, 'fees')]);
       await this.pay(this.key(friend), [leg(friend, customer)]);
       await this.payAndRefund(leg(friend, this.seller));
-      const isHeld = await this.hold(leg(customer, this.seller));
-      // Holds can end even in a full group.
-      if (this.holds.length > (isHeld ? OPEN_HOLDS : 0)) await this.endHold(round % 2 === 0);
+      await this.hold(leg(customer, this.seller));
+      if (this.holds.length > OPEN_HOLDS) await this.endHold(round % 2 === 0);
       await this.overdraw(customer);
       await this.repeat(this.journal[random(this.journal.length)]);
     }
@@ -110,15 +107,12 @@ class Till {
     post(refund, at);
   }
 
-  /** Returns whether the group had room for it. */
   async hold(held) {
     const of = this.key(held.from);
     const hold = { expires: false };
-    const { outcome } = await this.send('pay', of, { transfers: [transfer(held)], hold });
-    if (outcome !== 'committed') return false;
+    await this.send('pay', of, { transfers: [transfer(held)], hold });
     books.get(held.from).held += held.cents;
     this.holds.push({ of, ...held });
-    return true;
   }
 
   /** Releases the oldest hold, or captures a part of it and then fails to capture it again. */
@@ -165,8 +159,6 @@ class Till {
     const answer = await this.answer(payment);
     const gap = Math.round(performance.now() - this.answeredAt);
     console.log(new Date().toISOString(), payment.method, payment.key, answer.outcome, `${gap} ms`);
-    // The shop cannot know the holds of other programs. From now on, this outcome must never change.
-    if (isGroupFull && answer.outcome === 'holds_limit' && payment.request.hold && !payment.isRepeat) payment.expected = answer.outcome;
     assert.equal(answer.outcome, payment.expected, `${payment.key}: ${answer.outcome} instead of ${payment.expected}`);
     phase = { payments: phase.payments + 1, longest_gap_ms: Math.max(phase.longest_gap_ms, gap) };
     this.answeredAt = performance.now();
@@ -213,13 +205,6 @@ const commands = {
       [site, isCutOff] = [new AbortController(), false];
     }
     await commands.serve(2);
-  },
-
-  /** `full` or `roomy`. */
-  async 'group-is'(state) {
-    // A rejection may still be on its way.
-    await commands.serve(1);
-    isGroupFull = state === 'full';
   },
 
   /** Adds a transfer of another program to the books. */
@@ -297,7 +282,6 @@ const commands = {
     return {
       committed,
       rejected: all.length - committed,
-      rejected_holds: all.filter(payment => payment.expected === 'holds_limit').length,
       open_holds: tills.flatMap(till => till.holds).length,
       replayed_after_cut_off: inDoubt.filter(payment => payment.replayed && !payment.isRepeat).length,
     };

@@ -104,9 +104,10 @@ impl Error {
     /// The error of a creation that has not committed.
     pub fn of_creation(status: Status) -> Error {
         match status {
-            Status::Rejected(Reason::AccountsLimit) => {
-                Error::refused(Code::AccountsLimit, "the group is full: raise [limits] accounts, or add a group")
-            }
+            Status::Rejected(Reason::AccountsLimit) => Error::refused(
+                Code::AccountsLimit,
+                "the group or your share is full: raise [limits] accounts, or add a group",
+            ),
             Status::Rejected(Reason::NoSuchAccount) => Error::refused(
                 Code::Invalid,
                 "the number is reserved, or outside the ranges in [placement]; use a name",

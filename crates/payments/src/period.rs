@@ -256,7 +256,7 @@ impl PeriodMachine for TotalsKeeper {
             }
             PeriodAnswer::Transacted(Status::Committed) => Break(Ok(true)),
             PeriodAnswer::Transacted(Status::Rejected(Reason::KeyBytesLimit)) => {
-                refused(Code::Invalid, "the group is full: raise [limits] key_bytes")
+                refused(Code::Invalid, "the group or your share is full: raise [limits] key_bytes")
             }
             PeriodAnswer::Transacted(status) => Break(Err(status.into())),
             _ => Break(Err(UNKNOWN)),

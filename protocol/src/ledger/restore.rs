@@ -176,6 +176,7 @@ impl Restore {
             is_pinned: false,
             stay: 0,
             blame: decided.blame,
+            footprint: None,
         };
         self.push(shard, stamp.by, &ShardRow::Outcome((decided.id, row, decided.record.clone())));
     }
@@ -233,7 +234,7 @@ impl Restore {
             let row = PendingRow { pending, look_at: pending.expires_at, by: self.users.number(by) };
             TableRow::Pending((at, Some(row)))
         }));
-        let keys = keys.into_iter().map(|(key, value)| TableRow::Key((key.clone(), Some(value.clone()))));
+        let keys = keys.into_iter().map(|(key, value)| TableRow::key(key, Some(value), UserNumber::NONE));
         // The changes of keys are not restored, and readers must learn of that gap (hazard B9).
         let dropped = TableRow::KeyChange(KeyChangeRow::Dropped((1, Timestamp(self.cut.0.saturating_sub(1)))));
         // The seal is the summary of a copy that is made here from the same rows.

@@ -10,13 +10,18 @@ use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_newtype};
 
 /// A user's number in one group, from 1. Never reused.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct UserNumber(pub(crate) u32);
 wire_newtype!(UserNumber);
 
 impl UserNumber {
     /// No user: a connection without TLS, or the cluster's own work.
     pub(crate) const NONE: UserNumber = UserNumber(0);
+
+    /// The user whose share its data counts towards, unless it is [`NONE`](Self::NONE).
+    pub(crate) fn owner(&self) -> Option<&UserNumber> {
+        (*self != UserNumber::NONE).then_some(self)
+    }
 }
 
 /// The user of the command that is being applied.

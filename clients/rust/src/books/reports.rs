@@ -52,7 +52,9 @@ impl Books {
         let invalid = |detail: &str| Err(Error::refused(Code::Invalid, detail));
         match answer.status {
             Status::Committed => Ok(()),
-            Status::Rejected(Reason::KeyBytesLimit) => invalid("the group is full: raise [limits] key_bytes"),
+            Status::Rejected(Reason::KeyBytesLimit) => {
+                invalid("the group or your share is full: raise [limits] key_bytes")
+            }
             status => Err(status.into()),
         }
     }

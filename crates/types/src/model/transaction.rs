@@ -8,7 +8,7 @@
 //! A *named* transaction has its identity from its name alone, not from its first account. So all contents under one name meet
 //! in one log, and at most one of them commits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
 
@@ -27,7 +27,7 @@ use super::outcome::Reason;
 use super::pending::Pend;
 use super::record::{Blame, Naming, RECORD_LIMIT, Rejection};
 use super::reply::Reply;
-use super::terms::Update;
+use super::terms::{Freeze, Update};
 use super::transfer::{OPERATIONS_LIMIT, Transfer};
 
 /// The hash of derived ids is not cryptographic: with a crafted transaction id, two of them can be equal. That needs indexes that
@@ -97,6 +97,17 @@ impl Decode for Transaction {
     }
 }
 
+/// The bytes of metadata that a freeze may take into a full group: as much as one named transaction can set.
+const FREEZE_METADATA_LIMIT: usize = 4096;
+/// The number of its pairs.
+const FREEZE_PAIRS_LIMIT: usize = 128;
+
+/// Whether an operation adds no account, hold or key, and moves no money but what a hold has reserved.
+fn stores_nothing(operation: &Operation) -> bool {
+    use Operation::{Close, Delete, Get, Post, Read, Scan, Update, Void};
+    matches!(operation, Post(_) | Void(_) | Delete(_) | Close(_) | Get(_) | Scan(_) | Read(_) | Update(_))
+}
+
 impl Transaction {
     /// The names of the fields, in the order of their encoding.
     pub const FIELDS: &'static [&'static str] = &["id", "conditions", "operations", "labels", "naming"];
@@ -130,15 +141,33 @@ impl Transaction {
         Transaction { id, conditions, operations, labels: Vec::new(), naming: None }
     }
 
-    /// Whether a group that lacks memory delays it. It still takes one that ends holds and begins none, whatever else that does, and
-    /// one that only reads, deletes keys, or closes or updates accounts (hazard D18): a freeze cannot wait.
+    /// Whether a full group delays it. The group still takes a transaction that only ends holds, reads, deletes keys, or
+    /// closes or updates accounts, and a freeze with its metadata. Nothing else may ride along with those.
     pub fn takes_memory(&self) -> bool {
-        use Operation::{Close, Delete, Get, Read};
-        let any = |is: fn(&Operation) -> bool| self.operations.iter().any(is);
-        if any(|it| matches!(it, Operation::Post(_) | Operation::Void(_))) {
-            return any(|it| matches!(it, Operation::Pend(_)));
+        !self.operations.iter().all(stores_nothing) && !self.is_freeze()
+    }
+
+    /// Whether it freezes accounts, and stores nothing but a little of their metadata, such as the reason.
+    pub fn is_freeze(&self) -> bool {
+        let metadata_start = |operation: &Operation| match operation {
+            Operation::Update(Update { account, ledger, frozen: Some(Freeze::Debits | Freeze::All), .. }) => {
+                Key::of_account(*ledger, *account, "").map(|key| key.below_part())
+            }
+            _ => None,
+        };
+        let frozen: BTreeSet<Vec<u8>> = self.operations.iter().filter_map(metadata_start).collect();
+        if frozen.is_empty() {
+            return false;
         }
-        any(|it| !matches!(it, Delete(_) | Close(_) | Get(_) | Operation::Scan(_) | Read(_) | Operation::Update(_)))
+        let mut bytes = 0;
+        let mut pairs = 0;
+        for operation in self.operations.iter().filter(|operation| !stores_nothing(operation)) {
+            let Operation::Put(Put { key, value }) = operation else { return false };
+            let Some(start) = frozen.get(&key.below_part()) else { return false };
+            bytes += key.as_bytes().len().saturating_sub(start.len()) + value.as_bytes().len();
+            pairs += 1;
+        }
+        bytes <= FREEZE_METADATA_LIMIT && pairs <= FREEZE_PAIRS_LIMIT
     }
 
     /// The same transaction under a name, which replaces its id.

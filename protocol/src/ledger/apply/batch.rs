@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::decoded::{Decoded, Position};
+use super::room;
 use super::transfer::{AHEAD, Submitted};
 use super::{execute, prefetch};
 use crate::ids::{CommandRef, Session, TransferId, TxnId};
@@ -389,7 +390,7 @@ impl LedgerState {
         }
         match self.shards.lookup(new.id) {
             Lookup::Remote | Lookup::Unowned => CreateResult::Moved,
-            Lookup::NotFound if !self.has_room_for_accounts(1) || !self.shards.has_room_for([new.ledger]) => {
+            Lookup::NotFound if room::check_accounts(self, &[new.ledger], Some(&by.grant)).is_err() => {
                 CreateResult::Limit
             }
             Lookup::NotFound => {

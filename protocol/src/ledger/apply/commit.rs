@@ -10,14 +10,15 @@ use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAg
 use crate::ledger::admission::queue::QueuedKind;
 use crate::ledger::apply::needs::LockSetBuilder;
 use crate::ledger::apply::transfer::{OperationError, alone, stop_waiting};
-use crate::ledger::apply::{holds, names};
+use crate::ledger::apply::{names, room};
 use crate::ledger::commit::table::{self, BeginRow, CancelRow, DecideRow, HeldAttempt, PrepareRow, Record, ResolveRow};
-use crate::ledger::commit::{CoordinatorRecord, Participation};
+use crate::ledger::commit::{Claim, CoordinatorRecord, Participation};
+use crate::ledger::history::footprint::Footprint;
 use crate::ledger::history::outcomes::Known;
 use crate::ledger::shards::Shards;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::{
-    Evaluation, evaluate_new, evaluate_prepared, has_values_for, replies_of, replies_to, swapped_of,
+    Evaluation, evaluate_new, evaluate_prepared, has_values_for, key_growth, replies_of, replies_to, swapped_of,
 };
 use crate::ledger::shards::moves::{self, Closing};
 use crate::ledger::shards::reserve::check_action;
@@ -153,6 +154,7 @@ impl LedgerState {
             since: self.clock.next(),
             waiting: None,
             by: number,
+            claim: Claim::default(),
         };
         outputs.push(match self.evaluate_prepare(held, &by, deadline) {
             Some(vote) => self.voted(txn, attempt, vote),
@@ -179,7 +181,9 @@ impl LedgerState {
             let txn_age = TxnAge { age, txn };
             let (needs, since, waiting) = (LockSet::default(), self.clock.next(), None);
             let by = self.users.number(grant.user());
-            let new = Participation { txn, attempt, participants, txn_age, action, digest, needs, since, waiting, by };
+            let claim = Claim::default();
+            let new =
+                Participation { txn, attempt, participants, txn_age, action, digest, needs, since, waiting, by, claim };
             let vote = self.vote_on(row, new, &grant, self.clock.time + deadline);
             if vote.is_none() && matches!(row, PrepareRow::Fresh | PrepareRow::Replace) {
                 outputs.push(Output::Txn(TxnOutput::Queued { txn, attempt }));
@@ -234,7 +238,9 @@ impl LedgerState {
             _ if self.admission.read_is_ahead(&self.shards, needs, txn_age) => Some(VoteKind::Die),
             Fit::Now => Some(self.vote_now(held)),
             Fit::Later if !self.admission.may_wait(&self.shards, needs, txn_age) => Some(VoteKind::Die),
-            Fit::Later if !self.admission.may_queue(needs) => Some(VoteKind::Expired),
+            Fit::Later if self.admission.queue().is_full() || !self.admission.may_queue(needs) => {
+                Some(VoteKind::Expired)
+            }
             Fit::Later => {
                 let what = QueuedKind::Prepare(held.txn);
                 let turn = self.enqueue(PriorityClass::Prepare, (what, txn_age, Vec::new()), deadline, needs);
@@ -252,9 +258,11 @@ impl LedgerState {
             return VoteKind::Expired;
         }
         let mut examined = Evaluation::default();
-        let checked = transaction.map_or(Ok(()), |it| evaluate_new(scope, it, self.capacity.key_bytes, &mut examined));
+        let checked = transaction.map_or(Ok(()), |transaction| {
+            evaluate_new(scope, transaction, &mut examined)?;
+            room::check(self, scope, transaction, &examined, held.by)
+        });
         self.admission.budget.charge_bytes(held.by, examined.bytes);
-        let checked = checked.and_then(|()| transaction.map_or(Ok(()), |it| holds::check_room(self, scope, it)));
         if let Err(rejection) = check_action(scope, &self.history, &held.action, self.clock.date).and(checked) {
             return VoteKind::No(rejection);
         }
@@ -265,7 +273,11 @@ impl LedgerState {
         let here = |new: &&NewAccount| scope.lookup(new.id) == Lookup::NotFound;
         let created = transaction.into_iter().flat_map(Transaction::creations).filter(here);
         let ledgers: Vec<u32> = created.map(|new| new.ledger).collect();
-        ledgers.into_iter().for_each(|ledger| self.shards.add_ledger(ledger));
+        let growth = transaction.map_or(0, |transaction| key_growth(scope, transaction, &examined));
+        for ledger in &ledgers {
+            self.shards.add_ledger(*ledger);
+        }
+        held.claim = Claim { key_bytes: u32::try_from(growth).unwrap_or(u32::MAX), accounts: ledgers };
         planted!(Bug::WrittenAtPrepare => super::planted::write_prepared(self, &held), else {});
         self.admission.hold(&mut self.shards, &held.needs, held.txn_age, self.clock.applied);
         held.since = planted!(Bug::VoteStampedOnArrival => held.since, else self.clock.fresh());
@@ -373,14 +385,17 @@ impl LedgerState {
         let mut done = TransactionDone::from(verdict.outcome().map_or(TransferResult::Retry, TransferResult::Done));
         if verdict.is_final() {
             let stamp = self.clock.stamp_decided(at, by, txn);
+            let mut footprint = None;
             if verdict == Verdict::Commit {
-                self.take_effect(&held.expect("a commit requires this group's own yes vote"), &swapped, stamp);
+                footprint =
+                    self.take_effect(&held.expect("a commit requires this group's own yes vote"), &swapped, stamp);
                 if keeps_replies {
                     self.replies.keep(txn, &replies, self.clock.date);
                 }
                 done.replies = (!requesters.is_empty()).then(|| replies.clone());
             }
-            done.decision = names::settle(self, (digest, action.transaction()), verdict.rejection(), None, stamp);
+            done.decision =
+                names::settle(self, (digest, action.transaction()), verdict.rejection(), None, footprint, stamp);
         }
         planted!(Bug::ForgottenOnDecision => self.commits.forget(txn, attempt, self.shards.group()), else {});
         let leader = self.clock.leader;
@@ -390,14 +405,16 @@ impl LedgerState {
     }
 
     /// Applies a prepared transaction. `swapped` contains the previous values of its swaps' keys.
-    fn take_effect(&mut self, held: &Participation, swapped: &[OperationReply], stamp: Stamp) {
+    fn take_effect(&mut self, held: &Participation, swapped: &[OperationReply], stamp: Stamp) -> Option<Footprint> {
         assert!(held.waiting.is_none(), "only attempts with a yes vote are applied");
         match &held.action {
             Action::Transfer(transfer) => {
                 self.post_all(&[alone(transfer, transfer.checksum(), &held.needs.effects)], stamp, None);
+                None
             }
             Action::Expire(expire) => {
                 self.end_expired(expire.named(), Some(held.listed(&self.shards)), stamp);
+                None
             }
             Action::Transaction(transaction) => {
                 let examined = evaluate_prepared(held.scope(&self.shards), transaction);
@@ -411,7 +428,7 @@ impl LedgerState {
                     Bug::WrittenAtPrepare => (Default::default(), swapped),
                     else (examined.writes, swapped)
                 );
-                self.execute(held.txn, transaction, Some(held.listed(&self.shards)), writes, swapped, stamp);
+                Some(self.execute(held.txn, transaction, Some(held.listed(&self.shards)), writes, swapped, stamp))
             }
         }
     }
@@ -447,8 +464,8 @@ impl LedgerState {
                     Bug::ReadNotRaised => super::planted::raise_for_writes(self, &held, at),
                     else self.clock.stamp_decided(at, held.by, txn)
                 );
-                self.take_effect(&held, &values, stamp);
-                planted!(Bug::OutcomeForgotten => {}, else self.history.pin(txn, Some(held.digest), None, stamp));
+                let footprint = self.take_effect(&held, &values, stamp);
+                planted!(Bug::OutcomeForgotten => {}, else self.history.pin(txn, Some(held.digest), None, footprint, stamp));
             }
             ResolveRow::Release | ResolveRow::TakeOut | ResolveRow::ReleaseOlder | ResolveRow::Record => {
                 let (digest, by) = self.let_go(txn).map(|held| (held.digest, held.by)).unzip();
@@ -459,7 +476,7 @@ impl LedgerState {
                     && (rejection.reason == Reason::Cancelled || (has_content && verdict.is_final()))
                 {
                     let stamp = self.clock.stamp_decided(at, by.unwrap_or(UserNumber::NONE), txn);
-                    self.history.pin(txn, digest, Some(rejection), stamp);
+                    self.history.pin(txn, digest, Some(rejection), None, stamp);
                 }
             }
         }

@@ -10,13 +10,13 @@ pub(super) mod decoded;
 mod departure;
 pub(super) mod entry;
 mod execute;
-mod holds;
 mod names;
 mod needs;
 mod pending;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod prefetch;
+mod room;
 mod terms;
 mod transaction;
 mod transfer;

@@ -9,7 +9,9 @@ use crate::ids::{AccountId, Slot, TxnId};
 use crate::ledger::admission::in_doubt::refusal;
 use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet};
 use crate::ledger::admission::locks::Lock;
+use crate::ledger::apply::room;
 use crate::ledger::apply::transfer::{OperationError, check_content};
+use crate::ledger::history::records;
 use crate::ledger::shards::AccountRef;
 use crate::ledger::shards::accounts::{AccountRow, Lookup, SideChange};
 use crate::ledger::shards::pending::PendingRow;
@@ -17,7 +19,7 @@ use crate::ledger::shards::scope::Scope;
 use crate::ledger::state::LedgerState;
 use crate::model::{
     Action, Blame, Condition, Key, NewAccount, Operation, Outcome, PendingRef, Reason, Rejection, Scan, Subject,
-    Transaction, Transfer, TxnName, Update,
+    Transaction, Transfer, TxnName, Update, UserRole,
 };
 use crate::planted::{Bug, planted};
 
@@ -132,11 +134,9 @@ impl<'a> LockSetBuilder<'a> {
             added.map_err(|error| error.map(|rejection| rejection.or(Blame::Operation(index))))?;
         }
         needs.check_created()?;
-        let ledgers = needs.created.values().map(|(new, _)| new.ledger);
-        let fits =
-            ledgers.len() == 0 || (state.has_room_for_accounts(ledgers.len()) && state.shards.has_room_for(ledgers));
-        if !fits {
-            return Err(OperationError::Never(Reason::AccountsLimit.into()));
+        if !needs.created.is_empty() {
+            let ledgers: Vec<u32> = needs.created.values().map(|(new, _)| new.ledger).collect();
+            room::check_accounts(state, &ledgers, scope.viewer)?;
         }
         if scope.is_whole() && needs.elsewhere {
             return Err(OperationError::Moved);
@@ -170,7 +170,7 @@ impl<'a> LockSetBuilder<'a> {
                     };
                     has_name = true;
                     let outcome = self.state.view().outcome(txn);
-                    if is_committed(outcome) {
+                    if is_committed(outcome) && self.may_read(txn) {
                         continue;
                     }
                     Reason::Condition
@@ -181,6 +181,16 @@ impl<'a> LockSetBuilder<'a> {
         }
         self.elsewhere |= elsewhere;
         Ok(has_name)
+    }
+
+    /// Whether the user may read the record of a name. Names are shared by all ledgers, so without this check another
+    /// tenant could meet the user's condition with a payment in its own ledger.
+    fn may_read(&self, txn: TxnId) -> bool {
+        let Some(user) = self.scope.viewer().filter(|user| !user.has_in_all_ledgers(UserRole::Reader)) else {
+            return true;
+        };
+        records::ledgers_of(&self.state.history, txn)
+            .is_some_and(|ledgers| ledgers.into_iter().all(|ledger| user.has_in_ledger(UserRole::Reader, ledger)))
     }
 
     fn operation(&mut self, operation: &Operation) -> Result<(), OperationError> {
@@ -372,12 +382,6 @@ impl<'a> LockSetBuilder<'a> {
 }
 
 impl LedgerState {
-    /// Whether the group's capacity allows this many more accounts. Accounts of transactions in doubt may be added
-    /// beyond it.
-    pub(crate) fn has_room_for_accounts(&self, more: usize) -> bool {
-        self.shards.opened() + more as u64 <= self.capacity.accounts
-    }
-
     /// Whether a prepared transaction creates an account of this group, which may therefore exist soon.
     pub(crate) fn is_being_created(&self, account: AccountId) -> bool {
         self.admission.is_locked(&Lock::Account(account))

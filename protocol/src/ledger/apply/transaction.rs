@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::decoded::Decoded;
 use super::transfer::{OperationError, Submitted};
-use super::{holds, names};
+use super::{names, room};
 use crate::ids::{Age, TransferId, TxnId};
 use crate::ledger::access::Access;
 use crate::ledger::admission::Fit;
@@ -75,8 +75,7 @@ impl LedgerState {
             Fit::Never(reason) => Some(self.in_trouble(&it, &refused(self, &needs, reason))),
             Fit::Now => Some(self.carry_out_now(&it, record.as_deref())),
             Fit::Later => {
-                let queue = self.admission.queue();
-                let has_room = queue.has_room_for(&it) && queue.has_place_for(it.by);
+                let has_room = self.admission.queue().has_room_for(&it, &author.grant);
                 if !self.admission.may_queue(&needs) || !has_room || closing.is_some() {
                     return Some(TransferResult::Retry.into());
                 }
@@ -130,7 +129,7 @@ impl LedgerState {
         // Do not record rejections of read-only transactions: a retry runs them again.
         if it.transaction.writes() && done.result.is_outcome() {
             let stamp = self.clock.stamp(it.by, it.txn);
-            done.decision = names::settle(self, (it.digest, Some(&it.transaction)), Some(rejection), None, stamp);
+            done.decision = names::settle(self, (it.digest, Some(&it.transaction)), Some(rejection), None, None, stamp);
         }
         done
     }
@@ -141,18 +140,18 @@ impl LedgerState {
         let here = self.shards.scope(None);
         let mut examined = Evaluation::default();
         let checked = check_pending_transfers(here, &self.history, transaction, self.clock.date)
-            .and_then(|()| evaluate_new(here, transaction, self.capacity.key_bytes, &mut examined))
-            .and_then(|()| holds::check_room(self, here, transaction));
+            .and_then(|()| evaluate_new(here, transaction, &mut examined))
+            .and_then(|()| room::check(self, here, transaction, &examined, by));
         self.admission.budget.charge_bytes(by, examined.bytes);
         if let Err(rejection) = checked {
             return self.in_trouble(it, &OperationError::Never(rejection));
         }
         let stamp = self.clock.stamp(by, txn);
-        self.execute(txn, transaction, None, examined.writes, &examined.answers, stamp);
+        let footprint = self.execute(txn, transaction, None, examined.writes, &examined.answers, stamp);
         let replies = replies_of(transaction, examined.answers);
         let mut decision = None;
         if transaction.writes() {
-            decision = names::settle(self, (digest, Some(transaction)), None, prepared, stamp);
+            decision = names::settle(self, (digest, Some(transaction)), None, prepared, Some(footprint), stamp);
             self.replies.keep(txn, &replies, self.clock.date);
         }
         let result = TransferResult::Done(Outcome::Committed);

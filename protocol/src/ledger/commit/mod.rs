@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::collections::table::Table;
+use crate::collections::tally::Tally;
 use crate::ids::{Attempt, GroupId, TransferId, TxnId};
 use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{QueuePosition, TxnAge};
@@ -54,8 +55,50 @@ pub(crate) struct Participation {
     /// Its position in the queue; `None` once it has voted yes.
     pub(crate) waiting: Option<QueuePosition>,
     pub(crate) by: UserNumber,
+    pub(crate) claim: Claim,
 }
-wire_struct!(Participation { txn, attempt, participants, txn_age, action, digest, needs, since, waiting, by });
+wire_struct!(Participation { txn, attempt, participants, txn_age, action, digest, needs, since, waiting, by; claim });
+
+/// The room that a yes vote has promised. It depends on the state at the vote, unlike the room for holds.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Claim {
+    /// The growth of the keys' memory.
+    pub(crate) key_bytes: u32,
+    /// The ledger of each new account.
+    pub(crate) accounts: Vec<u32>,
+}
+wire_struct!(Claim { key_bytes, accounts });
+
+/// What the prepared attempts will store here if they commit.
+#[derive(Clone, Default)]
+pub(crate) struct Claims {
+    pub(crate) key_bytes: Tally<UserNumber>,
+    pub(crate) hold_sides: Tally<UserNumber>,
+    /// By ledger.
+    pub(crate) accounts: Tally<u32>,
+}
+
+impl Claims {
+    fn add(&mut self, held: &Participation, shards: &Shards) {
+        self.key_bytes.add(held.by.owner(), held.claim.key_bytes as usize);
+        self.hold_sides.add(held.by.owner(), held.added_sides(shards) as usize);
+        for ledger in &held.claim.accounts {
+            self.accounts.add(Some(ledger), 1);
+        }
+    }
+
+    fn remove(&mut self, held: &Participation, shards: &Shards) {
+        self.key_bytes.remove(held.by.owner(), held.claim.key_bytes as usize);
+        self.hold_sides.remove(held.by.owner(), held.added_sides(shards) as usize);
+        for ledger in &held.claim.accounts {
+            self.accounts.remove(Some(ledger), 1);
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.key_bytes.total() + self.hold_sides.total() + self.accounts.total() == 0
+    }
+}
 
 impl Participation {
     /// The shards on which this group carries out the attempt: those that the attempt lists for it, whatever it owns by
@@ -109,8 +152,7 @@ pub(crate) struct CommitRecords {
     unacknowledged: BTreeMap<GroupId, usize>,
     /// The ids of transfers inside prepared transactions, as far as this group is responsible for them.
     nested: Table<TxnId, ()>,
-    /// The sides of holds that the prepared attempts add here.
-    pub(crate) sides: u64,
+    pub(crate) claims: Claims,
     attached: usize,
     rows: RowCounts,
 }
@@ -140,7 +182,7 @@ impl CommitRecords {
             prepared: BTreeMap::new(),
             unacknowledged: BTreeMap::new(),
             nested: Table::new(seed, PARTS),
-            sides: 0,
+            claims: Claims::default(),
             attached: 0,
             rows: RowCounts::default(),
         }
@@ -327,7 +369,7 @@ impl CommitRecords {
             assert!(self.nested.insert(nested, ()).is_none(), "only one attempt is prepared under an id");
         }
         count(&mut self.prepared, held.attempt.home, true);
-        self.sides += held.added_sides(shards);
+        self.claims.add(&held, shards);
         self.insert_held(held);
     }
 
@@ -344,7 +386,7 @@ impl CommitRecords {
                 assert!(self.nested.remove(&nested).is_some(), "a prepared attempt holds the ids of its transfers");
             }
             count(&mut self.prepared, held.attempt.home, false);
-            self.sides -= held.added_sides(shards);
+            self.claims.remove(&held, shards);
         }
         Some(held)
     }
@@ -380,10 +422,7 @@ impl CommitRecords {
     pub(crate) fn check(&self) {
         assert!(self.prepared_len() <= self.participations.len(), "every prepared attempt is held");
         assert!(self.unacknowledged.is_empty() || !self.coordinated.is_empty(), "only records await acknowledgements");
-        assert!(
-            self.sides == 0 || !self.prepared.is_empty(),
-            "only prepared attempts count against the limit of holds"
-        );
+        assert!(self.claims.is_empty() || !self.prepared.is_empty(), "only prepared attempts claim room");
         assert!(self.attached == 0 || !self.coordinated.is_empty(), "only undecided records have requesters");
         self.bundles.check();
     }
@@ -442,11 +481,22 @@ impl CommitRecords {
 impl Row for Participation {
     fn digest(&self, sum: &mut DigestSum) {
         // The action has its own digest, and the needs are derived from it.
-        let Participation { txn, attempt, participants, txn_age, action: _, digest, needs: _, since, waiting, by } =
-            self;
+        let Participation {
+            txn,
+            attempt,
+            participants,
+            txn_age,
+            action: _,
+            digest,
+            needs: _,
+            since,
+            waiting,
+            by,
+            claim,
+        } = self;
         let place = waiting.map_or(0, |turn| turn.arrival);
         let names: [&dyn Encode; 3] = [txn, attempt, participants];
-        let rest: [&dyn Encode; 5] = [&txn_age.age, digest, since, &place, by];
+        let rest: [&dyn Encode; 6] = [&txn_age.age, digest, since, &place, by, claim];
         sum.row(b'd', &[&names[..], &rest[..]].concat());
     }
 }
@@ -487,7 +537,7 @@ impl CommitRecords {
             prepared: _,
             unacknowledged: _,
             nested: _,
-            sides: _,
+            claims: _,
             attached: _,
             rows: _,
         } = self;
@@ -520,7 +570,7 @@ impl CommitRecords {
                 }
             }
             count(&mut self.prepared, held.attempt.home, true);
-            self.sides += held.added_sides(shards);
+            self.claims.add(&held, shards);
         }
         self.insert_held(held);
         Ok(())

@@ -28,7 +28,7 @@ mod updates;
 
 use crate::ids::Ballot;
 use crate::ledger::commit::table::RowCounts;
-use crate::ledger::shards::{key_changes, reserve};
+use crate::ledger::shards::{key_changes, keys, reserve};
 use crate::ledger::state::View;
 use crate::message::command::Capacity;
 use crate::message::memory::{HoldsStatus, is_near};
@@ -58,7 +58,7 @@ impl<'a> View<'a> {
         let shards = &self.state.shards;
         Capacity {
             accounts: shards.opened(),
-            key_bytes: shards.key_sums().bytes,
+            key_bytes: keys::memory(shards).total() as u64,
             key_change_bytes: key_changes::bytes(shards),
             holds: reserve::open_sides(shards).div_ceil(2),
             ..Capacity::ZERO

@@ -80,6 +80,7 @@ impl View<'_> {
             let (term, (size, keys)) = (moves::term(shards, shard)?, shards.own().size(shard)?);
             let (rows, Capacity { accounts, key_bytes, .. }) = (self.state.history.rows_of(shard), size);
             let disk_bytes = size.disk_bytes().saturating_add(rows.saturating_mul(ROW_DISK_BYTES));
+            let key_bytes = key_bytes - keys * keys::KEY_OVERHEAD as u64;
             Some(ShardStatus { shard, term, accounts, keys, key_bytes, rows, disk_bytes })
         };
         let shards = map.shards_of(shards.group()).into_iter().filter_map(status).collect();

@@ -5,6 +5,7 @@ use std::hint::black_box;
 use smallvec::SmallVec;
 
 use super::{AccountRef, Shard, Shards};
+use crate::collections::tally::Tally;
 use crate::ids::{AccountId, ShardId, Slot};
 use crate::ledger::Genesis;
 use crate::ledger::digest::DigestSum;
@@ -351,7 +352,7 @@ impl Shards {
 
     /// The number of accounts that clients can use.
     pub(crate) fn opened(&self) -> u64 {
-        self.accounts.opened as u64
+        self.accounts.opened.total() as u64
     }
 
     /// All rows from `place` on, including departed ones, shard by shard, in the order of creation.
@@ -375,7 +376,10 @@ pub(super) fn push(shards: &mut Shards, id: ShardId, row: AccountRow, terms: Ter
     let shard = shards.own.get_mut(id).expect("accounts are created in the shards of this group");
     let is_live = row.residence != Residence::Departed;
     shards.accounts.all += usize::from(is_live);
-    shards.accounts.opened += usize::from(is_live && !is_reserved);
+    if is_live && !is_reserved {
+        shards.accounts.opened.add(Some(&row.ledger), 1);
+        shard.ledger_accounts.add(Some(&row.ledger), 1);
+    }
     shard.tenants.add(&shards.map, id, &row);
     let position = u32::try_from(shard.accounts.push(row)).expect("a shard has fewer than 2^32 accounts");
     shard.terms.set(position as usize, terms);
@@ -400,7 +404,7 @@ pub(super) fn row_in(shards: &Shards, id: ShardId, account: AccountId) -> Option
 impl Shard {
     /// Its accounts, without the reserved one.
     pub(super) fn opened(&self) -> u64 {
-        (self.live() - usize::from(self.is_opened)) as u64
+        self.ledger_accounts.total() as u64
     }
 
     /// Its accounts, with the reserved one.
@@ -446,6 +450,11 @@ impl Shards {
     pub(crate) fn has(&self, place: AccountRef) -> bool {
         self.own.get(place.shard).is_some_and(|shard| (place.position as usize) < shard.accounts.len())
     }
+}
+
+/// The number of a group's accounts that clients can use, by ledger.
+pub(crate) fn by_ledger(shards: &Shards) -> &Tally<u32> {
+    &shards.accounts.opened
 }
 
 /// The greatest id of an opening account. They have no creation in the history.

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use super::accounts::{self, AccountRow, Residence, Standing};
 use super::key_changes::{KeyChangeRow, KeyChanges};
-use super::keys::KeySums;
+use super::keys::{self, KeySums};
 use super::moves::Cargo;
 use super::pending::{FrozenRows, PendingRow, frozen_row};
 use super::sorted::{self, Cursor, Piece};
@@ -45,8 +45,8 @@ const SKIP: usize = 64;
 pub(crate) enum TableRow {
     /// The position of an account, the account, and its standing.
     Account((u32, Account, Standing)),
-    /// A key, and its value unless it is deleted.
-    Key((Key, Option<Value>)),
+    /// A key that was written or deleted.
+    Key(KeyRow),
     /// A position among the open pending transfers, and its row unless it is vacant.
     Pending((u64, Option<PendingRow>)),
     /// Comes before all other rows, including those of the history. In a move of accounts it may come again, and empties the tables.
@@ -57,6 +57,15 @@ pub(crate) enum TableRow {
     Outcomes(u128),
 }
 wire_enum!(TableRow { 1 => Account, 2 => Key, 3 => Pending, 4 => Manifest, 8 => KeyChange, 9 => Outcomes });
+
+/// A key, and unless it is deleted, its value and the user who wrote it last.
+#[derive(Clone)]
+pub(crate) struct KeyRow {
+    key: Key,
+    value: Option<Value>,
+    by: UserNumber,
+}
+wire_struct!(KeyRow { key, value; by });
 
 /// What the layout does not tell about the contents of a move. It is not sent for a shard without moved accounts.
 #[derive(Clone, Default, Eq, PartialEq)]
@@ -102,9 +111,14 @@ impl TableRow {
     pub(crate) fn user_mut(&mut self) -> Option<&mut UserNumber> {
         match self {
             TableRow::Pending((_, Some(row))) => Some(&mut row.by),
+            TableRow::Key(row) => Some(&mut row.by),
             TableRow::KeyChange(row) => row.user_mut(),
             _ => None,
         }
+    }
+
+    pub(crate) fn key(key: &Key, value: Option<&Value>, by: UserNumber) -> TableRow {
+        TableRow::Key(KeyRow { key: key.clone(), value: value.cloned(), by })
     }
 
     fn account(position: usize, (account, standing): (Account, Standing)) -> TableRow {
@@ -184,6 +198,8 @@ impl Image {
             terms,
             sharers: _,
             is_opened: _,
+            ledger_accounts: _,
+            key_memory: _,
             keys,
             key_sums,
             key_changes,
@@ -275,9 +291,11 @@ impl Changes {
         }
         let [at_old, at_new] = &mut self.keys;
         match sorted::next_pair((&self.old.keys, at_old), (&self.new.keys, at_new))? {
-            [Some(old), Some(new)] if old.value == new.value => None,
-            [_, Some(new)] => Some(TableRow::Key((new.key.clone(), Some(new.value.clone())))),
-            [old, None] => planted!(Bug::DeletionsLeftOut => None, else Some(TableRow::Key((old?.key.clone(), None)))),
+            [Some(old), Some(new)] if old.value == new.value && old.by == new.by => None,
+            [_, Some(new)] => Some(TableRow::key(&new.key, Some(&new.value), new.by)),
+            [old, None] => {
+                planted!(Bug::DeletionsLeftOut => None, else Some(TableRow::key(&old?.key, None, UserNumber::NONE)))
+            }
         }
     }
 
@@ -365,6 +383,10 @@ impl<'a> ShardView<'a> {
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = (&'a Key, &'a Value)> {
         self.shard.keys.from(None)
+    }
+
+    pub(crate) fn key_changes(&self) -> &'a KeyChanges {
+        &self.shard.key_changes
     }
 
     /// The greatest timestamp of the changes of its keys, and their number.
@@ -458,10 +480,10 @@ impl ShardCopy {
             {
                 Err("a pending transfer of another account, or too many")
             }
-            TableRow::Key((key, _)) if shards.map.shard_of_key(&key) != self.id => Err("a key of another shard"),
-            TableRow::Key((key, value)) => {
+            TableRow::Key(row) if shards.map.shard_of_key(&row.key) != self.id => Err("a key of another shard"),
+            TableRow::Key(KeyRow { key, value, by }) => {
                 planted!(Bug::UnequalCopyAccepted => if self.shard.key_sums.len == 1 { return Ok(()) }, else {});
-                self.shard.put_key(&key, value.as_ref().map(Value::detached));
+                self.shard.put_key(&key, value.as_ref().map(Value::detached), by);
                 Ok(())
             }
             TableRow::Outcomes(sum) => {
@@ -507,6 +529,9 @@ impl ShardCopy {
             if old.residence != row.residence {
                 return Err("an account that has moved while its shard did");
             }
+            if old.ledger != row.ledger {
+                return Err("an account that has changed its ledger");
+            }
             self.sums.replace_account(self.id, position, Some(&shard.terms.stored(position as usize, old)), &new);
             shard.terms.set(position as usize, new.0.terms);
             *old = row;
@@ -528,6 +553,9 @@ impl ShardCopy {
             shards.index.insert(&id, number);
         }
         shard.is_opened |= is_reserved;
+        if !is_reserved && row.residence != Residence::Departed {
+            shard.ledger_accounts.add(Some(&row.ledger), 1);
+        }
         shard.tenants.add(&shards.map, self.id, &row);
         self.sums.replace_account(self.id, position, None, &new);
         shard.terms.set(position as usize, new.0.terms);
@@ -560,6 +588,7 @@ impl ShardCopy {
     pub(crate) fn digest(&self, sum: &mut DigestSum) {
         sum.row(b'C', &[&self.id, &self.summary(), &self.shard.pending.sum()]);
         self.shard.key_changes.digest(sum);
+        keys::digest_memory(&self.shard.key_memory, sum);
     }
 }
 
@@ -616,7 +645,7 @@ impl Rows for CopiesSnapshot {
             Part::Outcomes(sum) => TableRow::Outcomes(*sum),
             Part::Accounts(rows, terms) => TableRow::account(row, terms.stored(row, rows.at(row))),
             Part::Pending(rows) => TableRow::Pending((row as u64, frozen_row(rows, row))),
-            Part::Keys(rows) => TableRow::Key((rows[row].key.clone(), Some(rows[row].value.clone()))),
+            Part::Keys(rows) => TableRow::key(&rows[row].key, Some(&rows[row].value), rows[row].by),
             Part::KeyChanges(rows) => TableRow::KeyChange(rows.row_after(&KeyChanges::default(), row)),
         };
         (stay, row).encode(out);

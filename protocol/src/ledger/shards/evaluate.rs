@@ -5,11 +5,12 @@ use super::keys;
 use super::scope::Scope;
 use crate::collections::small_map::SmallMap;
 use crate::ids::TxnId;
+use crate::ledger::users::UserNumber;
 use crate::model::{
-    Action, Blame, Condition, Key, NUMBER_LIMIT, Operation, OperationReply, REPLIES_LIMIT, Reason, Rejection, Reply,
+    Action, Blame, Condition, KEY_LIMIT, Key, Operation, OperationReply, REPLIES_LIMIT, Reason, Rejection, Reply,
     Subject, Swap, Swapped, Transaction, VALUE_LIMIT, Value,
 };
-use crate::wire::codec::{Encode, Nothing};
+use crate::wire::codec::Nothing;
 
 /// The result of evaluating a transaction on the keys of this group.
 #[derive(Default)]
@@ -52,27 +53,24 @@ fn evaluate_operations(
     Ok(())
 }
 
-/// Evaluates a transaction whose locks are free: checks its conditions, and computes its replies and writes. Also checks
-/// that the group's keys do not exceed `key_bytes`, the capacity. Transactions in doubt are not counted, so together they
-/// may exceed it. After an error, `examined` has the work that was done until then.
+/// Evaluates a transaction whose locks are free: checks its conditions, and computes its replies and writes.
+/// After an error, `examined` has the work that was done until then.
 pub(crate) fn evaluate_new(
     scope: Scope<'_>,
     transaction: &Transaction,
-    key_bytes: u64,
     examined: &mut Evaluation,
 ) -> Result<(), Rejection> {
     if let Some(index) = failing_condition(scope, transaction) {
         return Err(Rejection::new(Reason::Condition).or(Blame::Condition(index as u32)));
     }
-    evaluate_operations(scope, transaction, examined)?;
-    let swaps = transaction.operations.iter().filter(|operation| matches!(operation, Operation::Swap(_))).count();
-    let writes_no_keys = examined.writes.is_empty() && swaps == 0;
-    if writes_no_keys || scope.shards.keys.sums.bytes + most_bytes(transaction, swaps) <= key_bytes {
-        return Ok(()); // The common cases, without reading the keys again.
-    }
-    let bytes =
-        |key: &Key, value: Option<&Value>| value.map_or(0, |value| key.as_bytes().len() + value.as_bytes().len());
-    let (mut before, mut after) = (0, 0);
+    evaluate_operations(scope, transaction, examined)
+}
+
+/// The memory that an evaluated transaction adds to the keys in a scope.
+pub(crate) fn key_growth(scope: Scope<'_>, transaction: &Transaction, examined: &Evaluation) -> usize {
+    let bytes = |key: &Key, value: Option<&Value>| value.map_or(0, |value| keys::cost(key, value));
+    let mut before = 0;
+    let mut after = 0;
     for (key, value) in examined.writes.iter() {
         before += bytes(key, scope.value(key));
         after += bytes(key, value.as_ref());
@@ -82,15 +80,11 @@ pub(crate) fn evaluate_new(
         for (key, other) in [(left, right), (right, left)].into_iter().filter(|(key, _)| scope.owns(key)) {
             before += bytes(key, scope.value(key));
             // The value comes from another group and is unknown, so assume the maximum size.
-            let elsewhere = key.as_bytes().len() + VALUE_LIMIT;
+            let elsewhere = keys::KEY_OVERHEAD + key.as_bytes().len() + VALUE_LIMIT;
             after += if scope.owns(other) { bytes(key, scope.value(other)) } else { elsewhere };
         }
     }
-    let grows = after.saturating_sub(before) as u64;
-    if grows > 0 && scope.shards.keys.sums.bytes + grows > key_bytes {
-        return Err(Reason::KeyBytesLimit.into());
-    }
-    Ok(())
+    after.saturating_sub(before)
 }
 
 /// Whether a condition holds, as far as this group's accounts and keys tell.
@@ -192,9 +186,26 @@ pub(crate) fn nested_ids(scope: Scope<'_>, txn: TxnId, action: &Action) -> impl 
     action.transaction().map(|it| nested(scope, txn, it)).unwrap_or_default().into_iter().map(|(named, _)| named)
 }
 
-/// An upper limit for the bytes that a transaction with this many swaps can add to the keys and values of a group.
-fn most_bytes(transaction: &Transaction, swaps: usize) -> u64 {
-    (transaction.encoded_len() + NUMBER_LIMIT * transaction.operations.len() + 2 * VALUE_LIMIT * swaps) as u64
+/// The memory that moves to a user's share because its transaction overwrites the keys of other users.
+pub(crate) fn taken_over(scope: Scope<'_>, transaction: &Transaction, examined: &Evaluation, by: UserNumber) -> usize {
+    let cost_to_others = |key: &Key| keys::cost_to_others(scope.shards, key, by);
+    let mut taken = 0;
+    for (key, value) in examined.writes.iter() {
+        taken += value.as_ref().map_or(0, |value| keys::cost(key, value).min(cost_to_others(key)));
+    }
+    for operation in &transaction.operations {
+        if let Operation::Swap(Swap { left, right }) = operation {
+            taken += cost_to_others(left) + cost_to_others(right);
+        }
+    }
+    taken
+}
+
+/// An upper limit for [`key_growth`] that reads no stored key.
+pub(crate) fn most_key_growth(transaction: &Transaction, examined: &Evaluation) -> usize {
+    let swaps = transaction.operations.iter().filter(|operation| matches!(operation, Operation::Swap(_))).count();
+    let written = examined.writes.iter().filter_map(|(key, value)| Some(keys::cost(key, value.as_ref()?)));
+    written.sum::<usize>() + swaps * (keys::KEY_OVERHEAD + KEY_LIMIT + VALUE_LIMIT)
 }
 
 /// The previous values of a swap's keys.

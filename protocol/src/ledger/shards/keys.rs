@@ -5,11 +5,41 @@ use std::sync::Arc;
 use super::key_changes::{self, KeyChange, Retention};
 use super::sorted::{Piece, Row, Sorted};
 use super::{Shard, Shards};
+use crate::collections::tally::Tally;
 use crate::ids::{ShardId, Slot};
+use crate::ledger::digest::DigestSum;
 use crate::ledger::section::{Fault, Rows as ImageRows};
-use crate::ledger::users::Stamp;
+use crate::ledger::users::{Stamp, UserNumber};
 use crate::model::{Key, REPLIES_LIMIT, ROW_BYTES, Rows, SCAN_LIMIT, Scan, Value, checksum};
 use crate::wire::codec::Encode;
+
+/// The memory of a key beyond its bytes and those of its value: a row in a piece that may be half empty, and the
+/// reference counts and padding of two allocations.
+pub(crate) const KEY_OVERHEAD: usize = 256;
+const _: () = assert!(2 * size_of::<Row>() + 2 * 48 <= KEY_OVERHEAD);
+
+/// What a key counts towards `[limits] key_bytes`.
+pub(crate) fn cost(key: &Key, value: &Value) -> usize {
+    KEY_OVERHEAD + size(key, value) as usize
+}
+
+/// The cost of a key if it counts for another user than this one, and otherwise 0.
+pub(crate) fn cost_to_others(shards: &Shards, key: &Key, user: UserNumber) -> usize {
+    let row = keys_beside(shards, key).and_then(|rows| rows.row(key));
+    row.filter(|row| row.by != user && row.by != UserNumber::NONE).map_or(0, |row| cost(key, &row.value))
+}
+
+/// Adds the memory of each user's keys to a digest. It decides outcomes, so replicas must agree on it.
+pub(super) fn digest_memory(memory: &Tally<UserNumber>, sum: &mut DigestSum) {
+    for (user, bytes) in memory.owners() {
+        sum.row(b'k', &[user, &(bytes as u64)]);
+    }
+}
+
+/// The [cost] of a group's keys, by the user who wrote each last.
+pub(crate) fn memory(shards: &Shards) -> &Tally<UserNumber> {
+    &shards.keys.memory
+}
 
 /// Sums over the keys of a shard or a group.
 #[derive(Clone, Copy, Debug, Default)]
@@ -44,6 +74,7 @@ impl KeySums {
 #[derive(Clone, Default)]
 pub(super) struct GroupKeys {
     pub(super) sums: KeySums,
+    memory: Tally<UserNumber>,
     pub(super) retention: Retention,
 }
 
@@ -51,29 +82,32 @@ impl GroupKeys {
     /// Counts a shard that arrives.
     pub(super) fn add(&mut self, id: ShardId, shard: &Shard) {
         self.sums.add(shard.key_sums);
+        self.memory.add_all(&shard.key_memory);
         self.retention.add(id, &shard.key_changes);
     }
 
     /// Forgets a shard that leaves.
     pub(super) fn remove(&mut self, id: ShardId, shard: &Shard) {
         self.sums.sub(shard.key_sums);
+        self.memory.remove_all(&shard.key_memory);
         self.retention.remove(id, &shard.key_changes);
     }
 }
 
 impl Shard {
-    /// Sets or removes a key. The value must not be a slice of a larger buffer.
-    pub(super) fn put_key(&mut self, key: &Key, value: Option<Value>) {
+    /// Sets or removes a key, and returns its previous cost and user. The value must not be a slice of a larger buffer.
+    pub(super) fn put_key(&mut self, key: &Key, value: Option<Value>, by: UserNumber) -> Option<(usize, UserNumber)> {
         if let Some(value) = &value {
             self.key_sums.add(KeySums::of(key, value));
+            self.key_memory.add(by.owner(), cost(key, value));
         }
-        let before = match value {
-            Some(value) => self.keys.insert(key, value),
-            None => self.keys.remove(key),
+        let (before, writer) = match value {
+            Some(value) => self.keys.insert(key, value, by)?,
+            None => self.keys.remove(key)?,
         };
-        if let Some(before) = before {
-            self.key_sums.sub(KeySums::of(key, &before));
-        }
+        self.key_sums.sub(KeySums::of(key, &before));
+        self.key_memory.remove(writer.owner(), cost(key, &before));
+        Some((cost(key, &before), writer))
     }
 }
 
@@ -94,14 +128,19 @@ impl Shards {
     pub(crate) fn set_key(&mut self, key: &Key, value: Option<Value>, slot: Slot, stamp: Stamp) {
         let (id, value) = (self.map.shard_of_key(key), value.as_ref().map(Value::detached));
         self.versions.touch_key(key, slot);
-        self.put_key(id, key, value.clone());
+        self.put_key(id, key, value.clone(), stamp.by);
         key_changes::record(self, id, KeyChange { stamp, key: key.detached(), value });
     }
 
-    fn put_key(&mut self, id: ShardId, key: &Key, value: Option<Value>) {
+    fn put_key(&mut self, id: ShardId, key: &Key, value: Option<Value>, by: UserNumber) {
         let shard = self.own.get_mut(id).expect("this group owns every key that it writes");
         self.keys.sums.sub(shard.key_sums);
-        shard.put_key(key, value);
+        if let Some(value) = &value {
+            self.keys.memory.add(by.owner(), cost(key, value));
+        }
+        if let Some((freed, writer)) = shard.put_key(key, value, by) {
+            self.keys.memory.remove(writer.owner(), freed);
+        }
         self.keys.sums.add(shard.key_sums);
     }
 
@@ -168,7 +207,7 @@ fn size(key: &Key, value: &Value) -> u64 {
 pub(crate) struct KeysSnapshot(Vec<(ShardId, Arc<Piece>)>);
 
 /// A row of a snapshot. Within a shard, rows are in the order of the keys.
-pub(crate) type SnapshotRow = (ShardId, Key, Value);
+pub(crate) type SnapshotRow = (ShardId, Key, (Value, UserNumber));
 
 impl ImageRows for KeysSnapshot {
     fn parts(&self) -> usize {
@@ -181,8 +220,8 @@ impl ImageRows for KeysSnapshot {
 
     fn encode(&self, part: usize, row: usize, out: &mut Vec<u8>) {
         let (shard, piece) = &self.0[part];
-        let Row { key, value, .. } = &piece[row];
-        (shard, key, value).encode(out);
+        let Row { key, value, by, .. } = &piece[row];
+        (shard, key, (value, by)).encode(out);
     }
 }
 
@@ -196,10 +235,10 @@ impl KeysSnapshot {
 }
 
 /// Loads the next row of a snapshot.
-pub(crate) fn load(shards: &mut Shards, (shard, key, value): SnapshotRow) -> Result<(), Fault> {
+pub(crate) fn load(shards: &mut Shards, (shard, key, (value, by)): SnapshotRow) -> Result<(), Fault> {
     if shards.map.shard_of_key(&key) != shard || !keys_beside(shards, &key).is_some_and(|rows| rows.ends_before(&key)) {
         return Err("a key in another shard than its own, or out of order");
     }
-    shards.put_key(shard, &key, Some(value.detached()));
+    shards.put_key(shard, &key, Some(value.detached()), by);
     Ok(())
 }

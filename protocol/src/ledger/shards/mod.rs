@@ -28,11 +28,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::collections::arena::Arena;
 use crate::collections::index::Index;
+use crate::collections::tally::Tally;
 use crate::ids::{GroupId, ShardId, Slot};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::genesis::Genesis;
 use crate::ledger::history::residents::Stay;
 use crate::ledger::section::Row;
+use crate::ledger::users::UserNumber;
 use crate::message::command::Capacity;
 use crate::placement::layout::SHARDS_LIMIT;
 use crate::placement::map::ShardMap;
@@ -83,8 +85,12 @@ struct Shard {
     sharers: Sharers,
     /// Whether it has its reserved account.
     is_opened: bool,
+    /// The number of accounts that clients can use, by ledger.
+    ledger_accounts: Tally<u32>,
     keys: Sorted,
     key_sums: KeySums,
+    /// The cost of its keys, by the user who wrote each last.
+    key_memory: Tally<UserNumber>,
     key_changes: KeyChanges,
     pending: PendingTransfers,
     /// The checksum of the outcomes that were recorded here. It stays when an account leaves: only the sum of all shards counts.
@@ -105,8 +111,10 @@ impl Shard {
             terms: TermsTable::default(),
             sharers: Sharers::default(),
             is_opened: false,
+            ledger_accounts: Tally::default(),
             keys,
             key_sums,
+            key_memory: Tally::default(),
             key_changes,
             pending,
             outcomes: 0,
@@ -117,11 +125,10 @@ impl Shard {
 
     /// The part of a group's capacity that it takes.
     fn size(&self) -> Capacity {
-        let (key_bytes, key_change_bytes) = (self.key_sums.bytes, self.key_changes.bytes());
         Capacity {
             accounts: self.opened(),
-            key_bytes,
-            key_change_bytes,
+            key_bytes: self.key_memory.total() as u64,
+            key_change_bytes: self.key_changes.bytes(),
             holds: self.pending.sides().div_ceil(2),
             ..Capacity::ZERO
         }
@@ -155,12 +162,12 @@ pub(crate) struct Shards {
 }
 
 /// The numbers of a group's accounts, without those that have left.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct AccountCounts {
     /// Including the reserved ones.
     all: usize,
-    /// Those that clients can use.
-    opened: usize,
+    /// Those that clients can use, by ledger.
+    opened: Tally<u32>,
     /// The accounts with the ids from 1 to this number exist since the founding, in any group.
     opening: u64,
     /// The sides of open pending transfers at all accounts.
@@ -245,6 +252,7 @@ impl Shards {
         let mut sum = DigestSum::default();
         sum.row(b't', &[&self.map.moved(), &self.own.arrived()]);
         sum.add(self.keys.sums.digest);
+        keys::digest_memory(keys::memory(self), &mut sum);
         self.own.iter().for_each(|(_, shard)| shard.key_changes.digest(&mut sum));
         sum.add(self.stays.sum);
         self.own.outcome_sums().for_each(|row| sum.row(b'O', &[&row]));
@@ -295,7 +303,7 @@ impl Shards {
 
     /// Asserts the invariants that hold between two entries.
     pub(crate) fn check(&self) {
-        assert!(self.accounts.opened <= self.accounts.all, "reserved accounts count, too");
+        assert!(self.accounts.opened.total() <= self.accounts.all, "reserved accounts count, too");
         assert_eq!(self.accounts.hold_sides, self.own.pending().map(PendingTransfers::sides).sum::<u64>());
         self.flows.values().for_each(Flow::check);
         assert!(self.due.len() <= self.own.0.len(), "each shard has at most one next date");

@@ -155,7 +155,7 @@ pub(crate) fn take(shards: &mut Shards, id: ShardId, target: GroupId, summary: &
     shard.pending.next_due().map(|due| shards.due.remove(&(due, id)));
     shards.accounts.hold_sides -= shard.pending.sides();
     shards.accounts.all -= shard.live();
-    shards.accounts.opened -= shard.opened() as usize;
+    shards.accounts.opened.remove_all(&shard.ledger_accounts);
     shards.keys.remove(id, &shard);
     shards.stays.remove_shard(id);
     carry_out(shards, summary);
@@ -197,7 +197,7 @@ pub(crate) fn put(shards: &mut Shards, copy: ShardCopy, term: Term) {
     shards.due.extend(shard.pending.next_due().map(|due| (due, id)));
     shards.accounts.hold_sides += shard.pending.sides();
     shards.accounts.all += shard.live();
-    shards.accounts.opened += shard.opened() as usize;
+    shards.accounts.opened.add_all(&shard.ledger_accounts);
     shards.keys.add(id, &shard);
     assert!(shards.own.0[usize::from(id.0)].replace(shard).is_none(), "a shard belongs to one group");
 }

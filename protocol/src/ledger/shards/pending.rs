@@ -27,6 +27,7 @@ use super::accounts::SideChange;
 use super::{Shard, Shards};
 use crate::collections::arena::{Arena, Frozen};
 use crate::collections::ordered::Ordered;
+use crate::collections::tally::Tally;
 use crate::ids::{AccountId, ShardId, TransferId, TxnId};
 use crate::ledger::section::{Fault, Rows};
 use crate::ledger::users::UserNumber;
@@ -320,6 +321,7 @@ pub(crate) struct PendingTransfers {
     /// The position of each row that has to be looked at, by [`due_key`].
     due: Ordered,
     held: BTreeMap<u32, Held>,
+    user_sides: Tally<UserNumber>,
     sum: u128,
     /// The terms that the next row will share if they are its own: those of the row before it, or of its other side.
     pub(super) next_terms: Option<Arc<Terms>>,
@@ -330,7 +332,18 @@ impl PendingTransfers {
     pub(crate) fn new(seed: u64) -> PendingTransfers {
         let (vacant, by_id, by_account, due, held) = Default::default();
         let hasher = FixedState::with_seed(seed);
-        PendingTransfers { rows: Arena::new(), vacant, hasher, by_id, by_account, due, held, sum: 0, next_terms: None }
+        PendingTransfers {
+            rows: Arena::new(),
+            vacant,
+            hasher,
+            by_id,
+            by_account,
+            due,
+            held,
+            user_sides: Tally::default(),
+            sum: 0,
+            next_terms: None,
+        }
     }
 
     /// The row with one side of the pending transfer with this identity.
@@ -387,6 +400,11 @@ impl PendingTransfers {
     /// The number of sides in all rows.
     pub(crate) fn sides(&self) -> u64 {
         self.by_id.len() as u64
+    }
+
+    /// The number of sides that a user has reserved.
+    pub(super) fn sides_of(&self, user: UserNumber) -> usize {
+        self.user_sides.of(user.owner())
     }
 
     /// The number of rows.
@@ -472,10 +490,12 @@ impl PendingTransfers {
             let key = |entry| account_key(&self.rows, entry);
             if is_added {
                 held.sides += 1;
+                self.user_sides.add(row.by.owner(), 1);
                 self.by_id.insert((hash, entry));
                 self.by_account.insert(entry, key);
             } else {
                 held.sides -= 1;
+                self.user_sides.remove(row.by.owner(), 1);
                 assert!(self.by_id.remove(&(hash, entry)), "{ONCE}");
                 self.by_account.remove(entry, key);
             }
@@ -520,6 +540,7 @@ impl PendingTransfers {
             by_account: _,
             due: _,
             held: _,
+            user_sides: _,
             sum: _,
             next_terms: _,
         } = self;

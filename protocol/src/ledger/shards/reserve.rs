@@ -11,7 +11,7 @@ use super::{AccountRef, Shards};
 use crate::ids::{AccountId, ShardId, TxnId};
 use crate::ledger::history::{History, transitions};
 use crate::ledger::section::Fault;
-use crate::ledger::users::Stamp;
+use crate::ledger::users::{Stamp, UserNumber};
 use crate::model::{
     Action, Blame, Flags, Operation, Pend, PendingRef, PendingState, PendingTransfer, Reason, Rejection, Sides, Switch,
     Transaction, Transfer,
@@ -139,6 +139,11 @@ pub(super) fn change<R>(shards: &mut Shards, shard: ShardId, change: impl FnOnce
 /// The number of sides of open pending transfers: two for each within the group.
 pub(crate) fn open_sides(shards: &Shards) -> u64 {
     shards.accounts.hold_sides
+}
+
+/// The number of those that a user has reserved. It asks every shard.
+pub(crate) fn open_sides_of(shards: &Shards, user: UserNumber) -> usize {
+    shards.own.pending().map(|rows| rows.sides_of(user)).sum()
 }
 
 /// How many more sides of holds a transaction begins in a scope than it ends there.

@@ -17,7 +17,7 @@ use crate::planted::{Bug, planted};
 pub(crate) struct Scope<'a> {
     pub(crate) shards: &'a Shards,
     listed: Option<Share<'a>>,
-    viewer: Option<&'a Grant>,
+    pub(crate) viewer: Option<&'a Grant>,
 }
 
 impl Shards {
@@ -56,6 +56,11 @@ impl<'a> Scope<'a> {
     /// The same scope, in which accounts are looked up as they are [`seen`].
     pub(crate) fn seen_by(self, viewer: Option<&'a Grant>) -> Scope<'a> {
         Scope { viewer, ..self }
+    }
+
+    /// The user from whom other ledgers are hidden, if any.
+    pub(crate) fn viewer(self) -> Option<&'a Grant> {
+        self.viewer
     }
 
     /// Whether it has all shards of this group.

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::collections::chunk::Chunk;
+use crate::ledger::users::UserNumber;
 use crate::model::{Key, Value};
 
 /// Maximum number of rows in a piece.
@@ -27,6 +28,8 @@ pub(crate) struct Row {
     hash: u64,
     pub(crate) key: Key,
     pub(crate) value: Value,
+    /// The user who wrote it last.
+    pub(crate) by: UserNumber,
 }
 
 /// Rows in order.
@@ -108,24 +111,31 @@ pub(crate) struct Sorted {
 impl Sorted {
     /// The value of a key.
     pub(crate) fn get(&self, key: &Key) -> Option<&Value> {
-        let hash = key.part_hash();
-        let rows = self.piece_of((hash, key))?.1.rows();
-        find(rows, (hash, key)).ok().map(|index| &rows[index].value)
+        self.row(key).map(|row| &row.value)
     }
 
-    /// Sets the value of a key, and returns the previous one. Copies the key if it is new.
-    pub(crate) fn insert(&mut self, key: &Key, value: Value) -> Option<Value> {
+    pub(super) fn row(&self, key: &Key) -> Option<&Row> {
+        let hash = key.part_hash();
+        let rows = self.piece_of((hash, key))?.1.rows();
+        find(rows, (hash, key)).ok().map(|index| &rows[index])
+    }
+
+    /// Sets the value of a key, and returns the previous one with its user. Copies the key if it is new.
+    pub(crate) fn insert(&mut self, key: &Key, value: Value, by: UserNumber) -> Option<(Value, UserNumber)> {
         let hash = key.part_hash();
         let Some((_, piece)) = self.piece_mut((hash, key)) else {
-            self.pieces.insert(LowerBound::default(), Chunk::Own(vec![Row { hash, key: key.detached(), value }]));
+            self.pieces.insert(LowerBound::default(), Chunk::Own(vec![Row { hash, key: key.detached(), value, by }]));
             return None;
         };
         let rows = piece.own();
         let index = match find(rows, (hash, key)) {
-            Ok(index) => return Some(std::mem::replace(&mut rows[index].value, value)),
+            Ok(index) => {
+                let row = &mut rows[index];
+                return Some((std::mem::replace(&mut row.value, value), std::mem::replace(&mut row.by, by)));
+            }
             Err(index) => index,
         };
-        let row = Row { hash, key: key.detached(), value };
+        let row = Row { hash, key: key.detached(), value, by };
         if rows.len() < PIECE {
             rows.insert(index, row);
         } else if index == rows.len() {
@@ -143,18 +153,23 @@ impl Sorted {
         None
     }
 
-    /// Removes a key, and returns its value.
-    pub(crate) fn remove(&mut self, key: &Key) -> Option<Value> {
+    /// Removes a key, and returns its value and user. Frees its memory, because no limit counts that any more.
+    pub(crate) fn remove(&mut self, key: &Key) -> Option<(Value, UserNumber)> {
         let hash = key.part_hash();
         let (bound, piece) = self.piece_mut((hash, key))?;
         let index = find(piece.rows(), (hash, key)).ok()?;
         let rows = piece.own();
         let row = rows.remove(index);
-        if rows.is_empty() {
-            let bound = bound.clone();
-            self.pieces.remove(&bound);
+        if rows.len() * 2 < rows.capacity() {
+            rows.shrink_to(rows.len() * 3 / 2);
         }
-        Some(row.value)
+        if rows.is_empty() || bound.key == key.as_bytes() {
+            let new_bound = rows.first().map(bound_of);
+            let old_bound = bound.clone();
+            let piece = self.pieces.remove(&old_bound);
+            self.pieces.extend(new_bound.zip(piece));
+        }
+        Some((row.value, row.by))
     }
 
     /// The rows from a key on, or all.
@@ -268,7 +283,7 @@ fn find(rows: &[Row], place: (u64, &Key)) -> Result<usize, usize> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{PIECE, Sorted};
+    use super::{PIECE, Sorted, UserNumber};
     use crate::model::{Key, Value};
     use crate::rng::Rng;
 
@@ -284,6 +299,22 @@ mod tests {
     }
 
     #[test]
+    fn deleted_keys_leave_no_memory_behind() {
+        let mut sorted = Sorted::default();
+        for number in 0..4_000 {
+            sorted.insert(&key(number), Value::default(), UserNumber::NONE);
+        }
+        for number in (0..4_000).filter(|number| number % 61 != 0) {
+            sorted.remove(&key(number));
+        }
+        for (bound, piece) in &mut sorted.pieces {
+            let rows = piece.own();
+            assert!(rows.capacity() <= 2 * rows.len());
+            assert!(bound.key.is_empty() || bound.key == rows[0].key.as_bytes());
+        }
+    }
+
+    #[test]
     fn it_does_what_a_map_does_and_pictures_stay_as_they_were() {
         for seed in 0..30 {
             let mut rng = Rng::new(seed);
@@ -295,9 +326,10 @@ mod tests {
                 let at = key(if seed % 3 == 0 && !removes { step } else { rng.below(1500) });
                 let value = Value::from(step as i64);
                 if removes {
-                    assert_eq!(sorted.remove(&at), map.remove(&at), "seed {seed}, step {step}");
+                    assert_eq!(sorted.remove(&at).map(|(value, _)| value), map.remove(&at), "seed {seed}, step {step}");
                 } else {
-                    assert_eq!(sorted.insert(&at, value.clone()), map.insert(at, value), "seed {seed}, step {step}");
+                    let before = sorted.insert(&at, value.clone(), UserNumber::NONE);
+                    assert_eq!(before.map(|(value, _)| value), map.insert(at, value), "seed {seed}, step {step}");
                 }
                 let at = key(rng.below(1500));
                 assert_eq!(sorted.get(&at), map.get(&at));

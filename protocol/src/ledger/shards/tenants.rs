@@ -191,7 +191,6 @@ pub(crate) fn release(
         replace(shards, from, place.position, departed, Terms::default());
         shards.stays.set(account, None);
         shards.accounts.all -= 1;
-        shards.accounts.opened -= 1;
         let sum = crossings.entry(from).or_default();
         *sum = sum.wrapping_add(crossing(id, account));
     }
@@ -199,10 +198,19 @@ pub(crate) fn release(
     Some(next_terms(shards, crossings, Term(0)))
 }
 
+/// Replaces the row of an account that leaves or returns.
 fn replace(shards: &mut Shards, id: ShardId, position: u32, row: AccountRow, new: Terms) {
-    let Shard { accounts, terms, tenants, .. } = shards.own.get_mut(id).expect("only rows of this group change");
+    let Shard { accounts, terms, tenants, ledger_accounts, .. } =
+        shards.own.get_mut(id).expect("only rows of this group change");
     terms.set(position as usize, new);
     let old = accounts.at_mut(position as usize);
+    for counts in [ledger_accounts, &mut shards.accounts.opened] {
+        if row.residence == Residence::Departed {
+            counts.remove(Some(&old.ledger), 1);
+        } else {
+            counts.add(Some(&row.ledger), 1);
+        }
+    }
     tenants.remove(old);
     tenants.add(&shards.map, id, &row);
     *old = row;
@@ -238,7 +246,6 @@ pub(crate) fn admit(shards: &mut Shards, id: MoveId, copy: &ShardCopy, left: Ter
                 assert_eq!(shards.row(place).residence, Residence::Departed, "an account is in one shard");
                 replace(shards, host, place.position, row, terms);
                 shards.accounts.all += 1;
-                shards.accounts.opened += 1;
             }
             None => _ = accounts::push(shards, host, row, terms),
         }

@@ -6,6 +6,7 @@ use super::phases::{pend, post, void};
 use super::*;
 use crate::format::NEXT;
 use crate::ids::ShardId;
+use crate::ledger::shards::keys::KEY_OVERHEAD;
 use crate::ledger::{holds_status, limit_backlog};
 use crate::message::memory::HoldsStatus;
 use crate::message::moves::{CopyState, MoveCommand};
@@ -50,7 +51,7 @@ fn accounts_are_created_up_to_the_limit_and_more_when_it_is_raised() {
 fn keys_grow_up_to_the_limit_and_can_still_be_changed_and_removed() {
     let mut world = World::new(G1);
     let [second, first] = [0, 1].map(|number| key_of(G1, number)); // The first key has at least the same length.
-    let key_bytes = first.as_bytes().len() as u64 + 100;
+    let key_bytes = (KEY_OVERHEAD + first.as_bytes().len()) as u64 + 100;
     world.lead_with(2, Capacity { key_bytes, ..Capacity::default() });
     assert_eq!(result(&mut world, &of(1, &[long(&first, 101)])), KEY_BYTES_LIMIT);
     assert_eq!(result(&mut world, &of(2, &[long(&first, 100)])), COMMITTED);
@@ -68,7 +69,7 @@ fn keys_grow_up_to_the_limit_and_can_still_be_changed_and_removed() {
 #[test]
 fn across_groups_each_group_checks_its_own_capacity() {
     let (mut g1, mut g2) = pair();
-    g2.lead_with(2, Capacity { accounts: 10, key_bytes: 100, ..Capacity::default() });
+    g2.lead_with(2, Capacity { accounts: 10, key_bytes: KEY_OVERHEAD as u64 + 100, ..Capacity::default() });
     let [here, there] = [G1, G2].map(|group| key_of(group, 0));
     let swap = Operation::Swap(Swap { left: here.clone(), right: there.clone() });
     for (counter, operations, vote) in [

@@ -36,6 +36,7 @@ mod restore;
 mod rights;
 mod rows;
 mod rules;
+mod shares;
 mod statements;
 mod stream;
 mod tenants;

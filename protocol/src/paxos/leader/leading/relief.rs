@@ -1,10 +1,11 @@
-//! Decides which commands of clients a group still takes while its nodes lack memory.
+//! Decides which commands of clients a group still takes while its nodes lack memory or disk space.
 //!
 //! This safety net is not replicated. So it only keeps commands out of the log, and never gives an id an outcome (hazard D17).
 //! Whatever frees memory passes, or a full group would stay full (hazard D18).
 
 use crate::message::client::TransactionItem;
 use crate::message::command::{ClientCommand, CommandKind};
+use crate::message::memory::Pressure;
 use crate::message::output::CommandResult;
 use crate::model::{BATCH_LIMIT, Transaction, TransferResult};
 use crate::wire::codec::{Decode, Reader, encode_array_len, from_slice};
@@ -24,28 +25,30 @@ pub(super) struct Thinned {
     withheld: Vec<u32>,
 }
 
-/// Examines a command, and takes the transactions that need memory out of a batch. Client libraries put the releases of one caller in
+/// Examines a command, and takes the transactions that must wait out of a batch. Client libraries put the releases of one caller in
 /// a batch with the new holds of another.
-pub(super) fn sift(command: &mut ClientCommand) -> Passing {
+pub(super) fn sift(command: &mut ClientCommand, pressure: Pressure) -> Passing {
     match command.kind {
         // A client that wants to release a hold may need a session first. Their number is limited.
         CommandKind::Register => Passing::All,
-        CommandKind::Transaction if from_slice(&command.body).is_ok_and(|it: Transaction| !it.takes_memory()) => {
+        CommandKind::Transaction
+            if from_slice(&command.body).is_ok_and(|transaction| !pressure.refuses(&transaction)) =>
+        {
             Passing::All
         }
-        CommandKind::TransactionsAtOnce => thin(command).unwrap_or(Passing::Nothing),
+        CommandKind::TransactionsAtOnce => thin(command, pressure).unwrap_or(Passing::Nothing),
         _ => Passing::Nothing,
     }
 }
 
 /// `None` if the batch is malformed, or nothing of it passes.
-fn thin(command: &mut ClientCommand) -> Option<Passing> {
+fn thin(command: &mut ClientCommand, pressure: Pressure) -> Option<Passing> {
     let (body, mut reader) = (&command.body, Reader::new(&command.body));
     let count = reader.array_len().ok().filter(|count| *count == command.count && *count as usize <= BATCH_LIMIT)?;
     let (mut thinned, mut kept) = (Thinned::default(), Vec::new());
     for index in 0..count {
         let start = body.len() - reader.remaining();
-        if Transaction::decode(&mut reader).ok()?.takes_memory() {
+        if pressure.refuses(&Transaction::decode(&mut reader).ok()?) {
             thinned.withheld.push(index);
         } else {
             thinned.proposed.push(index);
@@ -96,15 +99,15 @@ mod tests {
         let capture = Operation::Post(PostPending { id, pending, debit, credit, ..PostPending::default() });
         let put = Operation::Put(Put { key: key.clone(), value: Value::new("b").unwrap() });
         let delete = Operation::Delete(key);
-        let batch = [vec![&hold], vec![&capture, &put], vec![&delete, &put], vec![&delete], vec![&capture, &hold]];
+        let batch = [vec![&hold], vec![&capture, &delete], vec![&capture, &put], vec![&delete], vec![&capture, &hold]];
         let batch = batch.map(|it| Transaction::new(TransferId(1), Vec::new(), it.into_iter().cloned().collect()));
         let (kind, body) = (CommandKind::TransactionsAtOnce, to_vec(&batch.to_vec()).into());
         let mut command =
             ClientCommand { kind, session: None, sequence: 0, deadline: Span(1), epoch: Epoch(1), count: 5, body };
-        assert!(matches!(sift(&mut ClientCommand { count: 4, ..command.clone() }), Passing::Nothing));
-        let Passing::Part(thinned) = sift(&mut command) else { panic!("a part passes") };
+        assert!(matches!(sift(&mut ClientCommand { count: 4, ..command.clone() }, Pressure::Full), Passing::Nothing));
+        let Passing::Part(thinned) = sift(&mut command, Pressure::Full) else { panic!("a part passes") };
         assert_eq!((command.count, from_slice(&command.body)), (2, Ok(vec![batch[1].clone(), batch[3].clone()])));
-        assert!(matches!(sift(&mut command), Passing::All));
+        assert!(matches!(sift(&mut command, Pressure::Full), Passing::All));
 
         let item = |index, result: TransferResult| TransactionItem { index, done: result.into() };
         let (retry, committed) = (TransferResult::Retry, TransferResult::Done(Outcome::Committed));
@@ -115,5 +118,20 @@ mod tests {
         results.iter_mut().for_each(|result| thinned.restore(result));
         let first = vec![item(0, retry), item(2, retry), item(3, TransferResult::Waiting), item(4, retry)];
         assert_eq!(results, [CommandResult::Transactions(first), CommandResult::Late(item(3, committed))]);
+    }
+
+    #[test]
+    fn an_exhausted_disk_takes_a_freeze_but_no_deletion() {
+        let update = crate::model::Update { frozen: Some(crate::model::Freeze::All), ..Default::default() };
+        let freeze = Operation::Update(update);
+        let delete = Operation::Delete(Key::new("a").unwrap());
+        let payment = Operation::Transfer(Transfer::default());
+        let refusals = |operations: Vec<Operation>| {
+            let transaction = Transaction::new(TransferId(1), Vec::new(), operations);
+            [Pressure::None, Pressure::Full, Pressure::Exhausted].map(|pressure| pressure.refuses(&transaction))
+        };
+        assert_eq!(refusals(vec![freeze.clone()]), [false, false, false]);
+        assert_eq!(refusals(vec![delete]), [false, false, true]);
+        assert_eq!(refusals(vec![freeze, payment]), [false, true, true]);
     }
 }
