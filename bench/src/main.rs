@@ -37,7 +37,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let first_word = std::env::args_os().nth(1).unwrap_or_default();
     if ["node", "reshard", "backup"].iter().any(|word| first_word == *word) {
-        return drachma::program::main();
+        return drachma::main();
     }
     let is_experiment =
         Cli::command().get_subcommands().any(|command| command.get_name() != "run" && first_word == command.get_name());

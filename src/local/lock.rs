@@ -4,14 +4,14 @@
 //! directories, or leave running nodes that no state file names.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use drachma_actors::logging::Stderr;
 use drachma_actors::storage::private;
 
 use super::LocalError;
-use crate::cli::output;
 
 /// The exclusive use of a data directory, until this is dropped or the process ends. Nodes do not take it.
 #[derive(Debug, Default)]
@@ -63,7 +63,7 @@ fn lock(data: &Path) -> io::Result<Option<File>> {
     let locked = File::open(data).and_then(|directory| {
         // Any other error is from a file system that cannot lock directories, such as NFS. One command at a time works there, too.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {
-            output::remark(format!("waiting for another command that is starting or stopping {}", data.display()));
+            let _ = Stderr.write_all(b"waiting for another command that is starting or stopping this cluster\n");
             directory.lock()?;
         }
         Ok((directory.metadata()?.ino() == fs::metadata(data)?.ino()).then_some(directory))

@@ -5,17 +5,17 @@ use std::os::unix::fs::PermissionsExt;
 
 use tempfile::{Builder, TempDir};
 
-use crate::cli::exit::Failure;
+use super::LocalError;
 
 /// Creates an empty directory that is deleted when the value is dropped. Only its owner has access (mode 0700), because
 /// it will hold a cluster's data and keys.
 ///
 /// # Errors
-/// Exit status 2 if it cannot be created.
-pub fn temporary_directory() -> Result<TempDir, Failure> {
+/// If it cannot be created.
+pub fn temporary_directory() -> Result<TempDir, LocalError> {
     let prefix = format!("drachma-{}-", std::process::id());
     let made = Builder::new().prefix(&prefix).permissions(Permissions::from_mode(0o700)).tempdir();
-    made.map_err(|error| Failure::usage(format!("cannot make a temporary directory: {error}")))
+    made.map_err(|error| LocalError::io("cannot make a temporary directory".to_owned(), error))
 }
 
 #[cfg(test)]

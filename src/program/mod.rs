@@ -1,31 +1,30 @@
 //! The grammar of the command line, and the dispatch to the top-level commands.
 
 mod help;
-mod init;
 mod line;
 pub mod moved;
+pub(crate) mod scripts;
 #[cfg(test)]
 mod tests;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
 pub(crate) use line::{Parsed, grammar, parse_line};
 
 use self::help::GroupedHelp;
+use self::scripts::{RunArgs, ShellArgs};
 use crate::cli::action::{Action, Needs};
 use crate::cli::beside::become_program;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
-use crate::cli::{ask, output, parsing, version};
+use crate::cli::{ask, output, version};
 use crate::commands::{
     access, account, backup, balance, changes, cluster, console, db, down, group, kv, leader, ledger, log, node, pay,
     performance, reshard, shard, status, transfer, txn, up,
 };
-use crate::{run, shell};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -57,10 +56,10 @@ pub(crate) enum Command {
     /// Stop all nodes that `up` started
     Down,
     /// Run a scenario file: sets of transfers, reads and node failures
-    #[command(after_help = run::EXIT)]
-    Run(run::RunArgs),
+    #[command(after_help = scripts::RUN_EXIT)]
+    Run(RunArgs),
     /// Run commands over one connection, interactively or from a script
-    Shell(shell::ShellArgs),
+    Shell(ShellArgs),
     /// Open the web console, read-only, with your identity
     #[command(after_help = "It runs on this machine, so the cluster needs no HTTP port.")]
     Console(console::ConsoleArgs),
@@ -159,14 +158,21 @@ enum SimCommand {
     Verify(Elsewhere),
 }
 
+/// What a command does. `run` and `shell` execute further commands, so they are built on this module.
+pub(crate) enum Task {
+    Action(Action),
+    Run(RunArgs),
+    Shell(ShellArgs),
+}
+
 impl Command {
     /// Checks the arguments as far as that needs no cluster, and returns what the command does.
-    pub(crate) fn action(self) -> Result<Action, Failure> {
-        Ok(match self {
+    pub(crate) fn task(self) -> Result<Task, Failure> {
+        Ok(Task::Action(match self {
             Command::Up(args) => Action::standalone(move |globals| up::up(args, globals)),
             Command::Down => Action::standalone(down::down),
-            Command::Run(args) => Action::standalone(move |globals| run::run(&args, globals)),
-            Command::Shell(args) => Action::standalone(move |globals| shell::shell(&args, globals)),
+            Command::Run(args) => return Ok(Task::Run(args)),
+            Command::Shell(args) => return Ok(Task::Shell(args)),
             Command::Console(args) => Action::standalone(move |globals| {
                 ask(globals, async |context| console::console(&args, context, globals).await)
             }),
@@ -210,40 +216,13 @@ impl Command {
             }
             Command::Completions { shell } => Action::standalone(move |_| completions(shell)),
             Command::Man { directory } => Action::standalone(move |_| man(&directory)),
-        })
+        }))
     }
 }
 
 /// All commands with their arguments.
 pub fn command_tree() -> clap::Command {
     Cli::command()
-}
-
-/// Runs the command line of this process.
-pub fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
-    if let Err(failure) = moved::check(&words) {
-        return failure.report(parsing::error_format()).into();
-    }
-    let Cli { globals, command } = match parsing::command_line(None) {
-        Ok(cli) => cli,
-        Err(status) => return status,
-    };
-    // A node handles its signals from the start.
-    if std::process::id() == 1
-        && !matches!(command, Command::Node(node::NodeArgs { command: None, .. }))
-        && let Some(status) = init::supervise()
-    {
-        return status;
-    }
-    drachma_actors::node::abort_on_panic();
-    let outcome = command.action().and_then(|action| match action {
-        Action::Standalone(run) => run(&globals),
-        Action::Connected(action) => ask(&globals, async |context| action.run(context, &globals).await),
-    });
-    let exit = outcome.unwrap_or_else(|failure| failure.report(globals.output));
-    drachma_actors::logging::flush();
-    exit.into()
 }
 
 fn bench(arguments: Vec<OsString>) -> Outcome {

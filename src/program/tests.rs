@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use super::scripts::Deadline;
 use super::*;
 use crate::cli::parsing::wants_json;
-use crate::run::Deadline;
 use drachma_protocol::model::Reason;
 
 /// Parses a line, and checks it as far as that needs no cluster.
 fn understand(line: &str) -> Result<(), Failure> {
-    Cli::try_parse_from(std::iter::once("drachma").chain(line.split(' ')))?.command.action().map(drop)
+    Cli::try_parse_from(std::iter::once("drachma").chain(line.split(' ')))?.command.task().map(drop)
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn the_documented_words_are_understood() {
         "cluster rolling-restart --binary new/drachma --dry-run",
         "cluster rolling-restart n1 n2,n3 --command restart-{node} --wait 1h --allow-downtime",
         "node start g1 --timeout 5s",
-        "backup recover --data a --data b --into new --suspense 1=9000 --yes",
+        "backup recover --data a --data b --into new --yes",
         "backup recover collect --data a --data b out",
         "backup recover merge out --backup b --key k --output json",
         "group member replace-disk n1 --discard --timeout 5s",
@@ -47,7 +47,7 @@ fn the_documented_words_are_understood() {
         "group add g4 n10,n11,n12 --empty",
         "group remove g2 --longest-pause 1s",
         "group relocate g2 n7 n8 n9",
-        "group accept-loss g2 --yes",
+        "group claims g2 --dismiss n1,backup --reason forged --yes",
         "group resume g1",
         "node sync n3 --from n5",
         "log g1 --offline data/n1 --from 7 --limit 1",
@@ -123,14 +123,14 @@ fn the_documented_words_are_understood() {
         "kv mget a b c",
         "kv mput a b c d --id ab",
         "kv swap a b --id ab",
-        "txn run a.jsonl - --run-id ab --clients 8",
+        "txn run - --run-id ab --clients 8",
         "shell --keep-going --session s --level any --output json",
         "cluster config check --config x.toml",
         "bench run transfer --embedded --html a.html",
         "backup s3://b/p --follow --key k --metrics 127.0.0.1:9200",
         "backup verify b --key k",
         "access cert create --dir new",
-        "access cert user a --role poster,operator --ledgers 1,2 --names all --keys all --days 30",
+        "access cert user a --role poster,importer --ledgers 1,2 --names all --keys all --days 30",
         "access token create shop --role poster --ledgers EUR,978 --names shop",
         "access token revoke 0123456789ab",
         "console --port 8080 --no-open",
@@ -165,8 +165,6 @@ fn the_documented_words_are_understood() {
         "up --single --join n2",
         "cluster rolling-restart --binary a --command b",
         "backup recover g1",
-        "backup recover merge out --suspense EUR",
-        "backup recover merge out --suspense EUR=9000",
         "node ping --timeout 5",
         "frobnicate",
     ]
@@ -196,7 +194,7 @@ fn the_documented_words_are_understood() {
         "balance a",
         "account holds a/b --ledger EUR",
     ])
-    .chain(["txn show order-1 --account 1", "txn run a.csv --ledger 978"])
+    .chain(["txn show order-1 --account 1", "txn run a.csv --ledger 978", "run a.csv --ledger-number 978"])
     .chain([
         "changes --named --keys k",
         "changes webhook --url ftp://a --secret-file s --cursor-file c",

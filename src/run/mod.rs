@@ -3,7 +3,6 @@
 //! [`plan`] checks everything that can be checked before anything is started, and [`identity`] derives the ids of rows;
 //! [`cluster`] has the nodes; [`engine`] sends the rows; [`settle`] ends a set with the audit; [`report`] prints.
 
-mod args;
 mod ask;
 mod cluster;
 mod engine;
@@ -16,10 +15,9 @@ mod settle;
 mod step;
 mod summary;
 
-pub use args::{Deadline, EXIT, RunArgs};
-
 use crate::cli::exit::{self, Failure};
 use crate::cli::globals::Globals;
+use crate::program::scripts::RunArgs;
 use plan::Plan;
 
 /// Carries out `drachma run`.

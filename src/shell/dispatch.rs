@@ -16,7 +16,7 @@ use crate::commands::cluster::ClusterCommand;
 use crate::commands::node::{NodeArgs, NodeCommand, processes};
 use crate::commands::reshard;
 use crate::local::LocalCluster;
-use crate::program::{Command, Parsed, moved, parse_line};
+use crate::program::{Command, Parsed, Task, moved, parse_line};
 
 /// How to execute lines.
 pub(super) struct Dispatcher {
@@ -75,11 +75,11 @@ impl Dispatcher {
                 self.connection = None;
                 control_embedded(cluster, &command, &globals).await
             }
-            (command, _) => match command.action()? {
-                Action::Connected(action) => {
+            (command, _) => match command.task()? {
+                Task::Action(Action::Connected(action)) => {
                     self.ask(&globals, async |context| action.run(context, &globals).await).await
                 }
-                Action::Standalone(_) => self.process(this_program()?.args(globals.arguments()).args(words)).await,
+                _ => self.process(this_program()?.args(globals.arguments()).args(words)).await,
             },
         };
         outcome.map(Said::Done)
@@ -178,7 +178,7 @@ async fn control_embedded(cluster: &mut LocalCluster, command: &Command, globals
             processes::fail_in(cluster, args, globals)
         }
         Command::Node(NodeArgs { command: Some(NodeCommand::Stop(args)), .. }) => {
-            processes::stop_in(cluster, args, globals)
+            processes::stop_in(cluster, &args.nodes, globals)
         }
         Command::Node(NodeArgs { command: Some(NodeCommand::Start(args)), .. }) => {
             processes::start_in(cluster, args, globals).await

@@ -13,7 +13,6 @@ mod words;
 
 use std::time::Duration;
 
-use clap::Args;
 use drachma_config::Settings;
 use drachma_formats::run_file::Scenario;
 
@@ -24,6 +23,7 @@ use crate::cli::output::{self, Cell, Format};
 use crate::cli::{block_on, configured, present};
 use crate::local::LocalCluster;
 use crate::program::grammar;
+use crate::program::scripts::ShellArgs;
 use complete::Names;
 use dispatch::{Dispatcher, Said};
 use lines::{LINE_LIMIT, Line, Lines};
@@ -32,22 +32,11 @@ use words::split;
 const PROMPT: &str = "drachma> ";
 const NEXT: &str = "next";
 
-/// `drachma shell`.
-#[derive(Args, Clone, Debug)]
-pub struct ShellArgs {
-    /// Continue a script after errors; the first error sets the exit status
-    #[arg(long)]
-    pub keep_going: bool,
-    /// How consistent the commands are that do not say so themselves
-    #[command(flatten)]
-    pub at: LevelArgs,
-}
-
 /// Executes lines until standard input ends. If it is a file or program, stops at the first error.
 ///
 /// # Errors
 /// If standard input fails. The exit status is that of the first line that failed, or 0 at a terminal.
-pub fn shell(args: &ShellArgs, globals: &Globals) -> Outcome {
+pub(crate) fn shell(args: &ShellArgs, globals: &Globals) -> Outcome {
     // An invalid configuration is reported at once, before the first line.
     let settings = configured(globals)?;
     let exit = exit_word().about("End the session, like Ctrl-D");

@@ -142,6 +142,7 @@ fn shared_code_imports_no_command_and_commands_do_not_import_the_program() {
     let folders = of_folders(&imports(&modules(root())));
     let imported = |by: &str, name: &str| folders[&vec![by.to_owned()]].contains(&vec![name.to_owned()]);
     assert!(imported("program", "commands") && imported("commands", "cli"), "the imports are found");
+    assert_eq!(cycles(folders.clone()), Imports::new());
     for lower in ["commands", "cli", "local"] {
         for upper in ["program", "shell", "run", "commands"] {
             assert!(!imported(lower, upper), "src/{lower} imports src/{upper}; move what both need to src/cli");

@@ -71,7 +71,7 @@ impl Command {
 
 fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| ["node", "backup", "shard"].iter().any(|it| word == *it)) {
-        return drachma::program::main();
+        return drachma::main();
     }
     let example = std::env::args_os().any(|word| word == "chaos").then(chaos::example);
     let Cli { globals, command } = match drachma::cli::parsing::command_line(example) {

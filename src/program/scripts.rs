@@ -1,4 +1,4 @@
-//! The arguments of `drachma run`.
+//! The arguments of `drachma run` and `drachma shell`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,64 +7,74 @@ use clap::Args;
 use drachma_formats::literals::read;
 use drachma_formats::units;
 
+use crate::cli::level::LevelArgs;
+
 /// The meaning of the exit status.
-pub const EXIT: &str = "Exit status: 0 all payments committed; 1 one was rejected; 3 the outcome of one is unknown; 6 the id of \
+pub(crate) const RUN_EXIT: &str = "Exit status: 0 all payments committed; 1 one was rejected; 3 the outcome of one is unknown; 6 the id of \
                         one belongs to another payment. With --embedded or --expect, rejections are part of the scenario: 1 \
                         only if the audit or the comparison failed.";
 
 /// `drachma run`.
 #[derive(Args, Clone, Debug)]
-pub struct RunArgs {
+pub(crate) struct RunArgs {
     /// Scenario files, with numbered accounts; `drachma txn run` imports payments with names
     #[arg(required = true, value_name = "FILE")]
-    pub files: Vec<PathBuf>,
+    pub(crate) files: Vec<PathBuf>,
     /// Start a temporary cluster on free ports, and stop it after the run
     #[arg(long)]
-    pub embedded: bool,
+    pub(crate) embedded: bool,
     /// Delete all data before each set (needs --embedded)
     #[arg(long)]
-    pub isolate_sets: bool,
+    pub(crate) isolate_sets: bool,
     /// Number of rows in flight
     #[arg(long, value_name = "N", default_value_t = 1)]
-    pub clients: usize,
+    pub(crate) clients: usize,
     /// Timeout per row; `none` retries until every row has a final outcome [default: 2s; with --embedded 60s, or 5s
     /// while too few nodes are running]
     #[arg(long, value_name = "DURATION")]
-    pub deadline: Option<Deadline>,
+    pub(crate) deadline: Option<Deadline>,
     /// Run id. Repeating a run under it pays only transfers that were added, and is refused if one was changed or
     /// removed [default: a new id]
     #[arg(long, value_name = "ID", value_parser = crate::import::run_id, allow_hyphen_values = true)]
-    pub run_id: Option<String>,
+    pub(crate) run_id: Option<String>,
     /// Continue a run that has no manifest of its rows, and confirm that none of them has changed
     #[arg(long, requires = "run_id")]
-    pub adopt: bool,
-    /// Ledger of transfers whose file has no ledger column
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = read::<u32>)]
-    pub ledger_number: u32,
+    pub(crate) adopt: bool,
     /// The options of `txn run`, which are only read to point there
     #[arg(long = "ledger", alias = "column", hide = true)]
-    pub import_options: Vec<String>,
+    pub(crate) import_options: Vec<String>,
     /// Transfer type of transfers whose file has no code column
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = read::<u16>)]
-    pub code: u16,
+    pub(crate) code: u16,
     /// Compare the results with the rows of this JSON file
     #[arg(long, value_name = "FILE")]
-    pub expect: Option<PathBuf>,
+    pub(crate) expect: Option<PathBuf>,
     /// Open the shell after each set; Enter continues
     #[arg(long)]
-    pub step: bool,
+    pub(crate) step: bool,
     /// Record all requests and responses in this file, for `drachma sim verify`
     #[arg(long, value_name = "FILE", value_parser = crate::cli::files::local())]
-    pub history: Option<PathBuf>,
+    pub(crate) history: Option<PathBuf>,
 }
 
 /// A duration, or none.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Deadline(pub Option<Duration>);
+pub(crate) struct Deadline(pub(crate) Option<Duration>);
 
 impl std::str::FromStr for Deadline {
     type Err = String;
     fn from_str(text: &str) -> Result<Deadline, String> {
         if text == "none" { Ok(Deadline(None)) } else { units::parse(text).map(|duration| Deadline(Some(duration))) }
     }
+}
+
+/// `drachma shell`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ShellArgs {
+    /// Continue a script after errors; the first error sets the exit status
+    #[arg(long)]
+    pub(crate) keep_going: bool,
+    /// How consistent the commands are that do not say so themselves
+    #[command(flatten)]
+    pub(crate) at: LevelArgs,
 }
