@@ -1,7 +1,7 @@
 //! Reads named transactions from CSV files, and from files with bodies of the HTTP API.
 
 use std::fmt::Display;
-use std::path::PathBuf;
+use std::path::Path;
 
 use drachma_client::books::{Action, Leg, Payment, Quantity, TxnName};
 use drachma_formats::run_file::{PaymentFile, PaymentOptions, PaymentRow};
@@ -10,7 +10,6 @@ use drachma_http::json::requests::FileItem;
 use drachma_http::parse_body;
 use serde::de::IgnoredAny;
 
-use super::DistinctFiles;
 use crate::cli::exit::Failure;
 
 /// Where a row begins.
@@ -52,30 +51,23 @@ enum Content {
 pub(crate) struct TransactionFiles(Vec<(String, Content)>);
 
 impl TransactionFiles {
-    /// Reads the files; `-` is standard input.
-    pub(crate) fn read(paths: &[PathBuf], options: &PaymentOptions) -> Result<TransactionFiles, Failure> {
+    /// Reads one file; `-` is standard input.
+    pub(crate) fn read(path: &Path, options: &PaymentOptions) -> Result<TransactionFiles, Failure> {
         let mut files = TransactionFiles::default();
-        let mut distinct = DistinctFiles::default();
-        for path in paths {
-            let (name, text) = if path.as_os_str() == "-" {
-                ("stdin".to_owned(), text_file::read_input("stdin")?)
-            } else if path.extension().is_some_and(|extension| extension == "txn" || extension == "toml") {
-                let failure = Failure::usage(format!("{}: transactions cannot be written in TOML", path.display()));
-                return Err(
-                    failure.hint("write the JSON body of the HTTP API; `drachma txn run --help` has an example")
-                );
-            } else {
-                (path.display().to_string(), text_file::read_large(path)?)
-            };
-            let uniqueness = distinct.add(&name, &text);
-            files.add(&name, text, options)?;
-            // The exports of two days without payments are equal, and harmless.
-            let is_empty = matches!(files.0.last(), Some((_, Content::Csv(csv))) if csv.rows().next().is_none());
-            if !is_empty {
-                uniqueness?;
-            }
+        if path.as_os_str() == "-" {
+            files.add("stdin", text_file::read_input("stdin")?, options)?;
+        } else if path.extension().is_some_and(|extension| extension == "txn" || extension == "toml") {
+            let failure = Failure::usage(format!("{}: transactions cannot be written in TOML", path.display()));
+            return Err(failure.hint("write the JSON body of the HTTP API; `drachma txn run --help` has an example"));
+        } else {
+            files.add(&path.display().to_string(), text_file::read_large(path)?, options)?;
         }
         Ok(files)
+    }
+
+    /// Whether the input is a single request of the HTTP API, and not a list of rows.
+    pub(crate) fn is_one_request(&self) -> bool {
+        matches!(self.0[..], [(_, Content::Json(_))]) && self.rows().nth(1).is_none()
     }
 
     /// Adds a file, whose first character tells its format.

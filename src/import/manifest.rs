@@ -1,8 +1,10 @@
 //! The manifest of a run: the cluster's list of all rows that may have been sent under a run id.
 //!
 //! A run adds its rows to the manifest before it sends the first one, and only if it has every row that is listed
-//! already. So whenever it is killed, all that was sent is listed. Rows that were sent before there was a manifest are
-//! only known to be listed once some run has written its last page. Until then the manifest is incomplete.
+//! already. So whenever it is killed, all that was sent is listed. The pages that one run adds are a *revision*.
+//!
+//! In a few cases, rows may have been sent that are not listed; see [`Gap`]. Each case is recognised without looking at
+//! the rows, which may all have changed. Such a run pays nothing new until the user adopts it.
 //!
 //! The pages of the list are the notes of transactions without operations, named `RUN:manifest:1`, `RUN:manifest:2` and
 //! so on. A name gets one record for good, so of two concurrent runs only one writes a page, and the other must check
@@ -13,26 +15,23 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use drachma_admin::count;
-use drachma_client::Status;
-use drachma_client::books::{self, AccountRef, Books, Code, LedgerRef, Outcomes, Paging, TransactionFilter, TxnName};
+use drachma_client::books::{Books, Code, TxnName};
+use drachma_client::{ChangesError, Status};
+use drachma_protocol::bootstrap::is_from_init;
 use drachma_protocol::ids::{TransferId, TxnId};
 use drachma_protocol::model::{Condition, Naming, Outcome, Reason, RecordReply, Transaction};
 
+use super::markers::Markers;
+use super::{GENERATED, LOOKUP_ROWS};
 use crate::cli::exit::Failure;
 
 const PAGE_HEADER: &str = "drachma manifest 1\n";
 /// The last line of a page after which its run has more rows to add.
 const CONTINUED: &str = "continued";
-/// Ends the generated id of a run that is sent without a manifest, so that a repeat knows this for certain.
-pub(crate) const UNRECORDED: &str = ".unrecorded";
 /// A page ends with the row that takes it to this size. That is far below the limit of a record.
 const PAGE_BYTES: usize = 64 * 1024;
 /// The number of rows that a refusal names.
 const ROWS_SHOWN: usize = 20;
-/// The number of rows whose outcomes are read at once.
-const LOOKUP_ROWS: usize = 1000;
-/// How many of an account's latest transactions are searched for an earlier use of the run id.
-const SEARCHED_TRANSACTIONS: u32 = 200;
 /// A run may give its rows a very short deadline, but cannot start without its manifest.
 const SHORTEST_TIMEOUT: Duration = Duration::from_secs(5);
 const NEEDED_RIGHTS: &str = "the user needs the role poster and a prefix of names; see `drachma access whoami`";
@@ -97,10 +96,19 @@ pub(crate) struct PlannedRun<'a> {
     pub(crate) id: &'a str,
     /// The rows that write, each with the identity of its transaction.
     pub(crate) rows: &'a [(ManifestEntry, TxnId)],
-    /// A few of its accounts, whose transactions may show that the run id was used without a manifest.
-    pub(crate) sample_accounts: &'a [(LedgerRef, AccountRef)],
-    /// Whether it is known to have every row that was sent without a manifest.
+    /// Whether its id was generated just now, so that nothing can have been sent under it.
+    pub(crate) is_new: bool,
+    /// Whether the user confirms that it has every row that was sent without a manifest.
     pub(crate) adopt: bool,
+}
+
+/// Why rows may have been sent that the manifest does not list.
+#[derive(Clone, Copy)]
+enum Gap {
+    /// The run began in an outage, or a restore or recovery has lost pages.
+    MissingPages,
+    /// The history goes back to version 0.3.0, which wrote no manifests, and could have used this run id.
+    OldVersion,
 }
 
 /// Checks a run against its manifest, and adds its new rows. After success, and only then, the rows may be sent.
@@ -114,34 +122,43 @@ pub(crate) async fn register(books: &Books, run: &PlannedRun<'_>, timeout: Durat
         books,
         run,
         timeout,
-        prefix: page_prefix(books, run.id, timeout).await?,
+        prefix: name_prefix(books, run.id, timeout).await?,
         next_page: 1,
         last_page: None,
+        revisions: 0,
         is_complete: false,
         is_listed: run.rows.iter().map(|(entry, _)| (entry.fingerprint, false)).collect(),
     };
     manifest.check_new_pages().await?;
-    if !manifest.is_complete
+    while !run.is_new
         && !run.adopt
-        && let Some(unsent) = manifest.unsent_rows_of_earlier_run().await?
+        && manifest.needs_revision()
+        && let Some(gap) = manifest.find_gap().await.map_err(|status| manifest.not_started(status))?
     {
-        // The earlier run may be a concurrent one, which has written a manifest before it paid.
+        // The signs may be those of a concurrent run, which has written its revision before them.
+        let known = manifest.revisions;
         manifest.check_new_pages().await?;
-        if !manifest.is_complete {
+        if manifest.revisions == known {
+            let unsent = manifest.unsent_rows().await.map_err(|status| manifest.not_started(status))?;
             // A pure replay is harmless. It writes no manifest, because it may lack rows.
-            return if unsent.is_empty() { Ok(()) } else { Err(manifest.cannot_compare(&unsent).await) };
+            return if unsent.is_empty() { Ok(()) } else { Err(manifest.cannot_compare(gap, &unsent).await) };
         }
     }
-    manifest.append().await
+    manifest.append().await?;
+    // A generated id shows by itself that there was a first revision.
+    if run.is_new || run.rows.is_empty() {
+        return Ok(());
+    }
+    manifest.markers().write(manifest.revisions).await.map_err(|status| manifest.not_started(status))
 }
 
-/// The name of a page, without its number. It depends only on the run id, so that every user finds the same manifest.
-async fn page_prefix(books: &Books, run_id: &str, timeout: Duration) -> Result<String, Failure> {
+/// The beginning of the names of pages and markers. It depends only on the run id, so that every user finds the same.
+async fn name_prefix(books: &Books, run_id: &str, timeout: Duration) -> Result<String, Failure> {
     // The run id of a scenario may begin as no name does. No run id has a `=`, so these pages are its own.
-    let usual = format!("{run_id}:manifest:");
+    let usual = format!("{run_id}:");
     let prefix = if usual.parse::<TxnName>().is_ok() { usual } else { format!("run:={usual}") };
     let grant = books.client().grant(timeout).await?;
-    if grant.may_use(&prefix.parse().map_err(Failure::usage)?) {
+    if grant.may_use(&format!("{prefix}manifest:").parse().map_err(Failure::usage)?) {
         return Ok(prefix);
     }
     let failure = Failure::failed(format!("denied: the user may not use the run id {run_id}; nothing was paid"));
@@ -163,7 +180,9 @@ struct Manifest<'a> {
     next_page: u64,
     /// The last page that has committed.
     last_page: Option<TxnName>,
-    /// Whether the last page of some run has been read or written.
+    /// The number of revisions whose last page has been read or written.
+    revisions: u64,
+    /// Whether the last page ends a revision.
     is_complete: bool,
     /// For the fingerprint of each row of the run, whether a page that was read has it.
     is_listed: HashMap<u128, bool>,
@@ -171,7 +190,20 @@ struct Manifest<'a> {
 
 impl<'a> Manifest<'a> {
     fn next_name(&self) -> Result<TxnName, Failure> {
-        format!("{}{}", self.prefix, self.next_page).parse().map_err(Failure::usage)
+        format!("{}manifest:{}", self.prefix, self.next_page).parse().map_err(Failure::usage)
+    }
+
+    fn count_page(&mut self, is_last: bool) {
+        self.revisions += u64::from(is_last);
+        self.is_complete = is_last;
+    }
+
+    fn needs_revision(&self) -> bool {
+        self.is_listed.values().any(|is_listed| !is_listed || !self.is_complete)
+    }
+
+    fn markers(&self) -> Markers<'_> {
+        Markers { books: self.books, prefix: &self.prefix, timeout: self.timeout }
     }
 
     /// Reads to the end of the manifest, and refuses the run unless it has all of those rows.
@@ -179,7 +211,7 @@ impl<'a> Manifest<'a> {
         let mut missing = Vec::new();
         let mut missing_count = 0;
         while let Some(page) = self.read_page().await? {
-            self.is_complete |= page.is_last;
+            self.count_page(page.is_last);
             for entry in page.entries {
                 if let Some(is_listed) = self.is_listed.get_mut(&entry.fingerprint) {
                     *is_listed = true;
@@ -252,7 +284,7 @@ impl<'a> Manifest<'a> {
             }
             let page = self.next_page;
             if self.write_page(note).await? {
-                self.is_complete |= is_last;
+                self.count_page(is_last);
                 rest = rows.as_slice();
             } else {
                 tokio::time::sleep(RACE_PAUSE).await;
@@ -284,20 +316,34 @@ impl<'a> Manifest<'a> {
         }
     }
 
-    /// If there are signs that the run id has been used: the rows that have no outcome.
-    async fn unsent_rows_of_earlier_run(&self) -> Result<Option<Vec<&'a ManifestEntry>>, Failure> {
-        let mut is_used = self.run.id.ends_with(UNRECORDED);
+    async fn find_gap(&self) -> Result<Option<Gap>, Status> {
+        if self.revisions == 0 && self.run.id.ends_with(GENERATED) {
+            return Ok(Some(Gap::MissingPages));
+        }
+        let origin = self.books.client().origin(Some(self.timeout)).await.map_err(|error| match error {
+            ChangesError::Denied => Status::Denied,
+            _ => Status::Unavailable,
+        })?;
+        let Some(&(first_cluster, _)) = origin.ancestors.first() else { return Ok(None) };
+        if self.markers().exist(self.revisions + 1).await? {
+            return Ok(Some(Gap::MissingPages));
+        }
+        // Version 0.3.0 refused a run id with a slash.
+        let may_be_old = self.revisions == 0 && !is_from_init(first_cluster) && !self.run.id.contains('/');
+        Ok(may_be_old.then_some(Gap::OldVersion))
+    }
+
+    /// The rows that have no outcome.
+    async fn unsent_rows(&self) -> Result<Vec<&'a ManifestEntry>, Status> {
         let mut unsent = Vec::new();
         for rows in self.run.rows.chunks(LOOKUP_ROWS) {
-            let outcomes = self.have_outcomes(rows).await.map_err(|status| self.not_started(status))?;
-            for ((entry, _), has_outcome) in rows.iter().zip(outcomes) {
-                is_used |= has_outcome && entry.own.is_none();
+            for ((entry, _), has_outcome) in rows.iter().zip(self.have_outcomes(rows).await?) {
                 if !has_outcome {
                     unsent.push(entry);
                 }
             }
         }
-        Ok((is_used || self.accounts_show_the_run().await?).then_some(unsent))
+        Ok(unsent)
     }
 
     async fn have_outcomes(&self, rows: &[(ManifestEntry, TxnId)]) -> Result<Vec<bool>, Status> {
@@ -324,39 +370,24 @@ impl<'a> Manifest<'a> {
         }
     }
 
-    /// Finds an earlier run even if all its rows have changed. Names cannot be listed by their beginning, so this only
-    /// looks at recent transactions.
-    async fn accounts_show_the_run(&self) -> Result<bool, Failure> {
-        let prefix = format!("{}:", self.run.id);
-        let is_row_id = |text: &str| text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let paging = Paging { cursor: None, limit: SEARCHED_TRANSACTIONS };
-        for (ledger, account) in self.run.sample_accounts {
-            let filter = TransactionFilter {
-                ledger: Some(ledger.clone()),
-                account: Some(account.clone()),
-                outcome: Some(Outcomes::Any),
-                ..TransactionFilter::default()
-            };
-            let receipts = match self.books.transactions(&filter, &paging, Some(self.timeout)).await {
-                Ok(found) => found.page.rows,
-                Err(books::Error::Unknown(status)) => return Err(self.not_started(status)),
-                Err(error) => return Err(error.into()),
-            };
-            if receipts.iter().any(|receipt| receipt.name.as_str().strip_prefix(&prefix).is_some_and(is_row_id)) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    async fn cannot_compare(&self, unsent: &[&ManifestEntry]) -> Failure {
+    async fn cannot_compare(&self, gap: Gap, unsent: &[&ManifestEntry]) -> Failure {
         let rows = self.describe(unsent.iter().copied(), unsent.len()).await;
+        let mut hint =
+            "if no row and no option has changed since the run began, repeat the command with --adopt".to_owned();
+        let cause = match gap {
+            Gap::MissingPages => "it began in an outage, or before a restore or recovery",
+            Gap::OldVersion => {
+                hint += ". If this file has never been run, choose a run id with a slash, such as salaries/november, \
+                         which 0.3.0 cannot have used";
+                "this cluster's history goes back to Drachma 0.3.0, which wrote none"
+            }
+        };
         let failure = Failure::usage(format!(
-            "nothing was paid, because the run {} was started without a manifest, in an outage or by Drachma 0.3.0. \
-             These rows may be new, or edited versions of rows that were paid:{rows}",
+            "nothing was paid, because the run {} may have sent rows without a manifest: {cause}. These rows may be \
+             new, or edited versions of rows that were paid:{rows}",
             self.run.id
         ));
-        failure.hint("if no row and no option has changed since then, repeat the command with --adopt")
+        failure.hint(hint)
     }
 
     /// A line for each of the first rows.

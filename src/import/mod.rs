@@ -6,6 +6,7 @@
 pub(crate) mod content;
 pub(crate) mod files;
 pub(crate) mod manifest;
+mod markers;
 #[cfg(test)]
 mod tests;
 
@@ -14,17 +15,24 @@ use std::collections::HashMap;
 use drachma_formats::literals::not_an_option;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::cli::exit::Failure;
-
 const RUN_ID_LIMIT: usize = 64;
+/// Ends a generated run id. A user who passes such an id repeats a run, even if the cluster has no manifest of it.
+pub(crate) const GENERATED: &str = ".auto";
+/// The number of outcomes that are read at once.
+const LOOKUP_ROWS: usize = 1000;
 /// Maximum number of rows in flight.
 pub(crate) const CLIENTS_LIMIT: usize = 10_000;
 
 /// Reads the argument of `--run-id`.
 pub(crate) fn run_id(text: &str) -> Result<String, String> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':');
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':' | b'/');
     if !(1..=RUN_ID_LIMIT).contains(&text.len()) || !text.bytes().all(is_allowed) {
-        return Err(format!("expected 1 to {RUN_ID_LIMIT} letters, digits, dots, colons, hyphens and underscores"));
+        return Err(format!(
+            "expected 1 to {RUN_ID_LIMIT} letters, digits, dots, colons, slashes, hyphens and underscores"
+        ));
+    }
+    if text.contains("/.") {
+        return Err("a dot must not follow a slash".to_owned());
     }
     not_an_option(text).map_err(|error| error.to_string())
 }
@@ -38,19 +46,6 @@ pub(crate) fn row_id(run_id: &str, content: &str, equal_before: u32) -> u128 {
 /// The fingerprint of a row that has a name or an id of its own.
 pub(crate) fn own_fingerprint(own: &str, content: &str) -> u128 {
     xxh3_128(&[b"\0", own.as_bytes(), b"\0", content.as_bytes()].concat())
-}
-
-/// The names of a run's files, by the hash of their content.
-#[derive(Default)]
-pub(crate) struct DistinctFiles(HashMap<u128, String>);
-
-impl DistinctFiles {
-    /// Refuses a copy of an earlier file, whose rows would count as further payments.
-    pub(crate) fn add(&mut self, name: &str, text: &str) -> Result<(), Failure> {
-        let Some(earlier) = self.0.insert(xxh3_128(text.as_bytes()), name.to_owned()) else { return Ok(()) };
-        Err(Failure::usage(format!("nothing was paid, because {earlier} and {name} have the same content"))
-            .hint("name only one of them. If every row really is to be paid twice, write it twice in one file"))
-    }
 }
 
 /// Counts equal rows.

@@ -68,6 +68,7 @@ fn an_invalid_row_is_named_with_its_line() {
         ("{}\n{\"hold\": null}", "f:2: /hold"),
         ("{}\n{\"id\": null}", "f:2: /id"),
         ("{}\n{\n\"id\" ä", "f:2: expected `:` at line 3 column 6"),
+        (r#"{"transfers": [{"ledger": "978", "from": "a", "to": "b", "amount": "1"}]}"#, "f:1: /transfers/0/ledger"),
         ("[{}]", "f:1: expected one object after another"),
     ] {
         let error = contents(text).unwrap_err().to_string();
@@ -94,6 +95,6 @@ fn a_page_has_its_stored_form_and_other_notes_are_not_pages() {
 
 #[test]
 fn a_run_id_is_a_short_word() {
-    assert!(["a-1_2.Z:", &"x".repeat(64)].iter().all(|id| run_id(id).is_ok()));
-    assert!(["", "a b", "a=b", "--adopt", &"x".repeat(65)].iter().all(|id| run_id(id).is_err()));
+    assert!(["a-1_2.Z:/", &"x".repeat(64)].iter().all(|id| run_id(id).is_ok()));
+    assert!(["", "a b", "a=b", "a/.b", "--adopt", &"x".repeat(65)].iter().all(|id| run_id(id).is_err()));
 }

@@ -17,7 +17,7 @@ use super::ask::{Answered, Asked, Outcome, Reply};
 use super::cluster::Cluster;
 use super::expect::ActualRow;
 use super::plan::Plan;
-use super::register::{choose_id_and_register, register};
+use super::register::{check_ledgers, choose_id_and_register, register};
 use super::report::{Report, RowLine};
 use super::step::Choice;
 use super::summary::Stats;
@@ -40,6 +40,7 @@ pub(super) async fn run(mut plan: Plan) -> exit::Outcome {
         None
     } else {
         let client = cluster.connect().await?;
+        check_ledgers(&client, &plan).await?;
         choose_id_and_register(&client, &mut plan).await?;
         Some(Link::new(client, &plan))
     };
@@ -390,6 +391,7 @@ async fn connect_embedded(cluster: &Cluster, plan: &Plan) -> Result<Link, Failur
     let client = cluster.connect().await?;
     // A run cannot be repeated on data that is deleted.
     if !plan.is_temporary() && !plan.isolate {
+        check_ledgers(&client, plan).await?;
         register(&client, plan).await?;
     }
     Ok(Link::new(client, plan))

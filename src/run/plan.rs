@@ -1,28 +1,30 @@
 //! Plans and validates a run before anything starts.
 
+use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use drachma_client::Recorder;
 use drachma_config::{Settings, TlsMode};
-use drachma_formats::run_file::Scenario;
+use drachma_formats::run_file::{Action, Scenario};
 use drachma_formats::text_file;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::Transfer;
 
-use super::args::{Deadline, RunArgs};
 use super::expect::Expectation;
 use super::identity::Identities;
+use crate::cli::accounts::NUMBERED_LEDGER;
 use crate::cli::exit::Failure;
 use crate::cli::globals::Globals;
 use crate::cli::output::Format;
 use crate::cli::text::quoted;
 use crate::cli::{configured, present};
-use crate::import::CLIENTS_LIMIT;
+use crate::import::{CLIENTS_LIMIT, GENERATED, content};
+use crate::program::scripts::{Deadline, RunArgs};
 
-const ONLY_SCENARIOS: &str = "`drachma run` takes scenarios, with numbered accounts and whole amounts. To import payments \
-                              with names, use `drachma txn run FILE --ledger EUR --run-id ID`";
+pub(super) const ONLY_SCENARIOS: &str = "`drachma run` takes scenarios, with numbered accounts and whole amounts. To \
+    import payments with names, use `drachma txn run FILE --ledger EUR --run-id ID`";
 /// The default deadline of a row.
 const DEADLINE: Duration = Duration::from_secs(2);
 /// The same for embedded nodes, which may be unoptimised and share a busy machine. If enough of them are running, the
@@ -72,7 +74,7 @@ impl Plan {
     /// Exit status 2 if something is invalid.
     pub(super) fn new(args: &RunArgs, globals: &Globals) -> Result<Plan, Failure> {
         check(args)?;
-        let scenario = read(args)?;
+        let scenario = read(args, globals)?;
         let expectation = args.expect.as_deref().map(Expectation::read).transpose().map_err(Failure::usage)?;
         let settings = match &globals.config {
             // A configuration in the working directory belongs to another cluster.
@@ -101,7 +103,7 @@ impl Plan {
             Some(id) => id.clone(),
             None => {
                 let random = crate::id::random().map_err(|error| Failure::failed(format!("no run id: {error}")))?;
-                format!("{random:032x}")
+                format!("{random:032x}{GENERATED}")
             }
         };
         let identities = Identities::new(&scenario, run_id).map_err(Failure::usage)?;
@@ -154,22 +156,41 @@ fn check(args: &RunArgs) -> Result<(), Failure> {
         return Err(Failure::usage(format!("--clients must be 1 to {CLIENTS_LIMIT}")));
     }
     if !args.import_options.is_empty() {
-        let message = "--ledger and --column are options of `drachma txn run`; scenarios have --ledger-number";
+        let message = "--ledger and --column are options of `drachma txn run`";
         return Err(Failure::usage(message).hint(ONLY_SCENARIOS));
     }
     Ok(())
 }
 
-fn read(args: &RunArgs) -> Result<Scenario, Failure> {
-    let mut scenario = Scenario::new(args.ledger_number, args.code);
-    let mut distinct = crate::import::DistinctFiles::default();
+fn read(args: &RunArgs, globals: &Globals) -> Result<Scenario, Failure> {
+    let mut scenario = Scenario::new(NUMBERED_LEDGER, args.code);
+    let mut first_rows = HashMap::new();
+    // A rehearsal on data that is deleted afterwards cannot pay twice.
+    let is_kept = !args.embedded || (globals.data.is_some() && !args.isolate_sets);
+    let may_have_copies = args.run_id.is_some() && args.files.len() > 1 && is_kept;
     for file in &args.files {
         let name = file.display().to_string();
         let text = text_file::read_large(file).map_err(Failure::usage)?;
-        if args.run_id.is_some() {
-            distinct.add(&name, &text)?;
-        }
+        let start = scenario.len();
         scenario.add(&name, text).map_err(|error| Failure::usage(error).hint(ONLY_SCENARIOS))?;
+        if !may_have_copies {
+            continue;
+        }
+        // The manifest would take the rows of a file's copy for further payments.
+        for index in start..scenario.len() {
+            let Action::Transfer(transfer) = scenario.row(index).action else { continue };
+            let first = *first_rows.entry(content::of_transfer(&transfer)).or_insert(index);
+            if first < start {
+                let failure = Failure::usage(format!(
+                    "nothing was paid, because {} and {} have the same transfer, so one file may be a copy",
+                    scenario.place(first),
+                    scenario.place(index)
+                ));
+                return Err(
+                    failure.hint("leave out the copy. If both transfers are to be paid, put them into one file")
+                );
+            }
+        }
     }
     Ok(scenario)
 }
@@ -192,7 +213,6 @@ mod tests {
             deadline: None,
             run_id: None,
             adopt: false,
-            ledger_number: 1,
             import_options: Vec::new(),
             code: 1,
             history: None,

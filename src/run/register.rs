@@ -1,20 +1,46 @@
-//! Records the transfers of a scenario in its run's [`manifest`], before the first one is sent.
+//! Checks the ledgers of a scenario, and records its transfers in its run's [`manifest`], before it starts.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use drachma_client::Client;
-use drachma_client::books::Books;
+use drachma_client::books::{Books, Code, LedgerRef};
+use drachma_formats::run_file::Action;
 
-use super::plan::Plan;
+use super::plan::{ONLY_SCENARIOS, Plan};
+use crate::cli::accounts::NUMBERED_LEDGER;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output;
 use crate::import;
-use crate::import::manifest::{self, PlannedRun, UNRECORDED};
+use crate::import::manifest::{self, PlannedRun};
 
 /// Timeout of each request for the manifest, if rows have no deadline.
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(600);
-/// Timeout for reading the user's rights, which any node knows.
-const RIGHTS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for reading the user's rights, or the definition of a ledger.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Refuses a column `ledger` that leads to a ledger with decimal amounts, where `20` would pay 0.20.
+pub(super) async fn check_ledgers(client: &Client, plan: &Plan) -> Result<(), Failure> {
+    let books = Books::new(client.clone());
+    let mut checked = BTreeSet::from([NUMBERED_LEDGER]);
+    for index in 0..plan.scenario.len() {
+        let Action::Transfer(transfer) = plan.scenario.row(index).action else { continue };
+        if !checked.insert(transfer.ledger) {
+            continue;
+        }
+        match books.ledger(&LedgerRef::Number(transfer.ledger), Some(LOOKUP_TIMEOUT)).await {
+            Ok(ledger) if ledger.scale > 0 => {
+                let place = plan.scenario.place(index);
+                let message = format!("{place}: ledger {} is {ledger}, whose amounts are decimal", ledger.number);
+                return Err(Failure::usage(message).hint(ONLY_SCENARIOS));
+            }
+            // The rows of a ledger that the user may not read are denied one by one.
+            Err(error) if error.code() != Some(Code::Denied) => return Err(error.into()),
+            _ => {}
+        }
+    }
+    Ok(())
+}
 
 /// Checks the transfers against the run's manifest, and adds them to it.
 pub(super) async fn register(client: &Client, plan: &Plan) -> Result<(), Failure> {
@@ -22,27 +48,25 @@ pub(super) async fn register(client: &Client, plan: &Plan) -> Result<(), Failure
     if rows.is_empty() && !plan.repeats {
         return Ok(());
     }
-    let adopt = plan.adopt || !plan.repeats;
-    let run = PlannedRun { id: &plan.identities.run_id, rows: &rows, sample_accounts: &[], adopt };
+    let run = PlannedRun { id: &plan.identities.run_id, rows: &rows, is_new: !plan.repeats, adopt: plan.adopt };
     manifest::register(&Books::new(client.clone()), &run, plan.deadline.unwrap_or(MANIFEST_TIMEOUT)).await
 }
 
 /// Like [`register`], but may change a generated run id, which must not have been shown or used yet. The id gets a
-/// prefix that the user may use, and says so if the run has no manifest.
+/// prefix that the user may use.
 pub(super) async fn choose_id_and_register(client: &Client, plan: &mut Plan) -> Result<(), Failure> {
     if plan.repeats {
         return register(client, plan).await;
     }
-    let grant = client.grant(RIGHTS_TIMEOUT).await?;
+    let grant = client.grant(LOOKUP_TIMEOUT).await?;
     let prefixes = grant.names().unwrap_or_default();
     let mut ids = prefixes.iter().map(|prefix| format!("{prefix}:{}", plan.identities.run_id));
-    if let Some(id) = ids.find(|id| import::run_id(&format!("{id}{UNRECORDED}")).is_ok()) {
+    if let Some(id) = ids.find(|id| import::run_id(id).is_ok()) {
         plan.identities.run_id = id;
     }
     match register(client, plan).await {
         // A new run id cannot pay twice yet, and a scenario may be meant to show an outage.
         Err(failure) if failure.exit == Exit::Unavailable => {
-            plan.identities.run_id += UNRECORDED;
             output::remark(
                 "warning: the rows of this run are not recorded, because a group does not respond. To repeat it, leave \
                  its files unchanged, and confirm that with --adopt",

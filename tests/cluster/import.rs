@@ -89,12 +89,13 @@ fn a_copy_of_a_file_is_refused() {
     let rig = books("import-copy", "");
     import(&rig, 0, "r", "bank,a,5.00\n");
     rig.scratch.file("copy", "bank,a,5.00\n");
-    for other in ["./pay", "copy"] {
-        rig.expect(2, &format!("txn run pay {other} --ledger EUR --run-id r"), "have the same content");
-    }
+    rig.expect(2, "txn run pay copy --ledger EUR --run-id r", "unexpected argument");
     assert_balances(&rig, "5.00, 0.00, 0.00");
-    rig.scratch.file("scenario", "1,2,1\n");
-    rig.expect(2, "run scenario ./scenario --run-id s", "have the same content");
+    rig.scratch.file("scenario", "1,2,1\n3,4,1\n");
+    for copy in ["1,2,1\n3,4,1\n", "to;from;amount\r\n4;3;1\r\n2;1;1\r\n", "1,2,1\n3,4,2\n"] {
+        rig.scratch.file("copy", copy);
+        rig.expect(2, "run scenario copy --run-id s", "have the same transfer");
+    }
 }
 
 #[test]
@@ -131,6 +132,13 @@ fn a_file_is_checked_before_anything_is_recorded() {
     for options in ["", " --ledger EUR", " --column from=1"] {
         rig.expect(2, &format!("run pay{options}"), "drachma txn run");
     }
+    let body = r#"{"id": "x", "writes": [{"key": "k", "add": 1}]}"#;
+    for file in ["id,from,to,amount,ledger\nx,bank,a,1.00,EUR\n", &(body.replace('x', "y") + body)] {
+        rig.scratch.file("named", file);
+        rig.expect(2, "txn run named", "an import needs --run-id");
+    }
+    rig.scratch.file("cents", "from,to,amount,ledger\n1,2,20,978\n");
+    rig.expect(2, "run cents", "cents:2:1: ledger 978 is EUR, whose amounts are decimal");
     rig.says(0, "txn cancel r:manifest:1");
     import(&rig, 0, "r", "bank,b,1.00\n");
     assert_refused(&rig, "r", "bank,b,2.00\n", CHANGED);
@@ -209,6 +217,17 @@ fn a_user_with_few_rights_is_protected_too() {
     rig.expect(2, &format!("run rows.csv --deadline 60s --run-id {run_id}"), CHANGED);
 }
 
+fn restore_into_one_group(rig: &Rig) -> Rig {
+    rig.says(0, "backup saved");
+    let backup = rig.scratch.path("saved");
+    let layout = rig.scratch.file("one.toml", &configuration(1, &[&[1]]).replace("g2", "g1"));
+    let prepared = rig.scratch.run(&["--config", &layout, "backup", "restore", &backup, "--prepare", "new.toml"]);
+    assert!(prepared.status.success(), "{prepared:?}");
+    let restored = Rig::start("import-copy", &std::fs::read_to_string(rig.scratch.path("new.toml")).unwrap());
+    restored.says(0, &format!("backup restore {backup}"));
+    restored
+}
+
 #[test]
 fn a_manifest_has_no_texts_and_survives_a_restore_into_another_layout() {
     let rig = books("import-restored", "");
@@ -222,39 +241,49 @@ fn a_manifest_has_no_texts_and_survives_a_restore_into_another_layout() {
     let longer = format!("{file}\n{file}");
     import(&rig, 0, "r", &longer);
 
-    rig.says(0, "backup saved");
-    let backup = rig.scratch.path("saved");
-    let layout = rig.scratch.file("one.toml", &configuration(1, &[&[1]]).replace("g2", "g1"));
-    let prepared = rig.scratch.run(&["--config", &layout, "backup", "restore", &backup, "--prepare", "new.toml"]);
-    assert!(prepared.status.success(), "{prepared:?}");
-    let restored = Rig::start("import-copy", &std::fs::read_to_string(rig.scratch.path("new.toml")).unwrap());
-    restored.says(0, &format!("backup restore {backup}"));
+    let restored = restore_into_one_group(&rig);
     assert_refused(&restored, "r", file, CHANGED);
     import(&restored, 0, "r", &format!("{longer}\n{file}"));
     assert_eq!(restored.says(0, "kv get people/alice"), "secretsecretsecret\n");
 }
 
 #[test]
-fn a_run_id_that_was_used_without_a_manifest_pays_nothing_new_until_it_is_adopted() {
-    let rig = books("import-earlier", "");
-    // These are the name and the id that version 0.3.0 gives the rows.
-    let name = format!("old:{:032x}", xxh3_128(b"old\0pay EUR bank a 1 1;\0\0\0\0\0"));
-    let id = format!("{:032x}", xxh3_128(b"raw\0transfer 1 2 3;1 1 0 0 0\0\0\0\0\0"));
-    rig.says(0, &format!("pay bank a 1.00 --ledger EUR --name {name}"));
-    rig.says(0, &format!("transfer 1 2 3 --id {id}"));
-
-    import(&rig, 0, "old", "bank,a,1.00\n");
-    for file in ["bank,a,1.00\nbank,b,1.00\n", "bank,c,1.00\n", "from,to,amount,reference\nbank,a,1.00,wages\n"] {
-        assert_refused(&rig, "old", file, "without a manifest");
+fn a_restored_run_that_lacks_pages_pays_nothing_new_until_it_is_adopted() {
+    let first = "id,from,to,amount\n007,bank,a,1.00\n";
+    let second = format!("{first}008,bank,b,1.00\n");
+    let whole = books("import-whole", "");
+    import(&whole, 0, "lost", first);
+    import(&whole, 0, "grown", first);
+    import(&whole, 0, "grown", &second);
+    whole.scratch.file("rows.csv", "1,2,3\n1001,1002,3\n");
+    whole.says(0, "run rows.csv --deadline 60s --run-id raw");
+    let cancelled = whole.columns("txn list --outcome rejected", &["id"]);
+    let markers: Vec<&str> = cancelled.split([' ', ',', '\n']).filter(|name| name.contains(":sent:")).collect();
+    let client = whole.connect(0, Some(PATIENCE));
+    let group_of = |name: &str| client.group_of(name.parse::<TxnName>().unwrap().txn(&client.map().map).first).unwrap();
+    for revision in ["lost:sent:1", "grown:sent:2", "raw:sent:1"] {
+        let is_marked = |group| markers.iter().any(|name| name.starts_with(revision) && group_of(name) == group);
+        assert!(is_marked(GroupId(1)) && is_marked(GroupId(2)), "{revision}: {markers:?}");
     }
-    import(&rig, 0, "old --adopt", "bank,a,1.00\nbank,b,1.00\n");
-    assert_refused(&rig, "old", "bank,b,1.00\n", CHANGED);
-    assert_balances(&rig, "1.00, 1.00, 0.00");
 
-    rig.scratch.file("rows.csv", "1,2,3\n1,2,4\n");
-    rig.expect(2, "run rows.csv --deadline 60s --run-id raw", "without a manifest");
-    rig.says(0, "run rows.csv --deadline 60s --run-id raw --adopt");
-    assert_eq!(rig.says(0, "balance 1"), "3\n");
+    // This history has the payments and the markers, but only the first page of one manifest.
+    let partial = books("import-lossy", "");
+    import(&partial, 0, "grown", first);
+    partial.says(0, "pay bank b 1.00 --ledger EUR --name 008");
+    for marker in markers {
+        partial.says(0, &format!("txn cancel {marker}"));
+    }
+    let rig = restore_into_one_group(&partial);
+    import(&rig, 0, "lost", first);
+    assert_refused(&rig, "lost --column ignore=id", first, "without a manifest");
+    assert_refused(&rig, "lost", &first.replace("007", "7"), "without a manifest");
+    assert_refused(&rig, "grown", &second.replace("008", "8"), "without a manifest");
+    rig.scratch.file("rows.csv", "1,2,3\n");
+    rig.expect(2, "run rows.csv --deadline 60s --run-id raw --code 2", "without a manifest");
+    import(&rig, 0, "grown --adopt", &format!("{second}009,bank,c,1.00\n"));
+    assert_refused(&rig, "grown", &second, CHANGED);
+    import(&rig, 0, "new", "bank,c,1.00\n");
+    assert_balances(&rig, "1.00, 1.00, 2.00");
 }
 
 #[test]
@@ -301,7 +330,7 @@ fn the_first_page_of_a_manifest_does_not_vouch_for_later_rows() {
         let name: TxnName = format!("{run_id}:manifest:{page}").parse().unwrap();
         client.group_of(name.txn(&client.map().map).first).unwrap()
     };
-    let mut run_ids = (0..1000).map(|number| format!("r{number}"));
+    let mut run_ids = (0..1000).map(|number| format!("r{number}.auto"));
     let run_id = run_ids.find(|id| (1..=2).all(|page| group_of_page(id, page) == GroupId(page))).unwrap();
     // A run without a manifest has paid the first row and the last one.
     for transfer in ["transfer 1 2 1", "transfer 3 4 1"] {

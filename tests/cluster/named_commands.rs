@@ -266,8 +266,8 @@ fn prints_what_the_api_answers(rig: &Rig) {
 fn imports(rig: &Rig) {
     rig.says(0, "account create old:a old:b --ledger EUR");
     let (header, first) = ("No;Booked;Soll;Haben;Sum;Text;Clerk\n", "old:1;2020-01-31;bank;old:a;10.50;wages;x\n");
-    let line = "txn run old.csv --ledger EUR --column id=No --column effective_at=Booked --column from=Soll \
-                --column to=Haben --column metadata.memo=Text --column ignore=7";
+    let line = "txn run old.csv --run-id old --ledger EUR --column id=No --column effective_at=Booked \
+                --column from=Soll --column to=Haben --column metadata.memo=Text --column ignore=7";
     write(rig, "old.csv", &format!("{header}{first}"));
     rig.expect(0, line, "1 row: 1 committed");
     write(rig, "old.csv", &format!("{header}{first}old:2;2020-02-01;old:a;old:b;0.5;;y\n"));

@@ -260,6 +260,24 @@ fn the_backups_of_a_cluster_that_began_at_level_1_are_restored() {
 }
 
 #[test]
+fn a_run_of_a_version_without_manifests_is_not_paid_again_in_another_form() {
+    let backups = Release::of("0.3.0").unpack(BACKUPS);
+    let rig = restore(&backups.path("plain"), &configuration(1, &[&[1], &[1]]));
+    rig.scratch.file("raw.csv", "1,21,5\n1,21,5\n");
+    rig.expect(2, "run raw.csv --deadline 60s --run-id raw-1 --code 2", "without a manifest");
+    rig.scratch.file("named.csv", "id,from,to,amount\nx,alice-1,bob-1,0.25\n");
+    let line = |options: &str| format!("txn run named.csv --ledger EUR --run-id {options}");
+    // A run whose rows all had ids has left no trace of its own id.
+    for options in ["named-1", "named-1 --column ignore=id --code 2", "traceless --column ignore=id"] {
+        rig.expect(2, &line(options), "without a manifest");
+    }
+    rig.expect(0, &line("named-1 --column ignore=id --adopt"), "1 of them replayed");
+    rig.expect(2, &line("named-1"), "changed or went missing");
+    rig.scratch.file("new.json", r#"{"writes": [{"key": "new", "add": 1}]}"#);
+    rig.expect(0, "txn run new.json --run-id new/1", "1 committed");
+}
+
+#[test]
 fn r20_a_restore_leaves_out_a_planted_chart() {
     let backups = Release::old_backup("reserved-key").unpack(BACKUPS);
     let rig = restore(&backups.path("backup"), &configuration(1, &[&[1], &[1]]));

@@ -16,19 +16,14 @@ use crate::import::files::{FileRow, RowPosition, TransactionFiles};
 use crate::import::manifest::ManifestEntry;
 use crate::import::{EqualRows, content, own_fingerprint, row_id};
 
-const SAMPLE_ACCOUNTS: usize = 6;
+const NAME_THE_RUN: &str = "name the run, such as `--run-id salaries-november`";
 
-/// What the manifest needs to know about valid files.
-pub(super) struct CheckedRows {
-    pub(super) rows: Vec<(ManifestEntry, TxnId)>,
-    pub(super) sample_accounts: Vec<(LedgerRef, AccountRef)>,
-}
-
+/// Returns the rows as the manifest has them.
 pub(super) async fn check(
     context: &Context,
     files: &TransactionFiles,
     run_id: Option<&str>,
-) -> Result<CheckedRows, Failure> {
+) -> Result<Vec<(ManifestEntry, TxnId)>, Failure> {
     let grant = context.client.grant(context.timeout).await?;
     let mut rows = Vec::new();
     let mut equal_rows = EqualRows::default();
@@ -61,7 +56,12 @@ pub(super) async fn check(
     if rows.is_empty() {
         return Err(Failure::usage("expected a transaction, but the input has none"));
     }
-    Ok(CheckedRows { rows, sample_accounts: accounts.finish(context).await? })
+    if run_id.is_none() && !files.is_one_request() {
+        let failure = Failure::usage("an import needs --run-id, or a row whose id was edited would be paid again");
+        return Err(failure.hint(NAME_THE_RUN));
+    }
+    accounts.finish(context).await?;
+    Ok(rows)
 }
 
 fn identify(row: &FileRow<'_>, run_id: Option<&str>, equal_rows: &mut EqualRows) -> Result<ManifestEntry, Failure> {
@@ -71,7 +71,7 @@ fn identify(row: &FileRow<'_>, run_id: Option<&str>, equal_rows: &mut EqualRows)
         (None, Some(run_id)) => row_id(run_id, &content, equal_rows.add(&content)),
         (None, None) => {
             let failure = row.position.invalid("this payment has no name, so repeating the run would pay it again");
-            return Err(failure.hint("name the run, such as `--run-id salaries-november`, or give each row an `id`"));
+            return Err(failure.hint(NAME_THE_RUN));
         }
     };
     let own = row.name.as_ref().map(|name| name.as_str().into());
@@ -104,7 +104,6 @@ async fn validate(context: &Context, name: &TxnName, payment: &Payment) -> Resul
 #[derive(Default)]
 struct AccountCheck<'a> {
     seen: HashSet<AccountId>,
-    sample: Vec<(LedgerRef, AccountRef)>,
     unread: Vec<(LedgerRef, AccountRef, RowPosition<'a>)>,
     first_missing: Option<(LedgerRef, AccountRef, RowPosition<'a>)>,
     missing: usize,
@@ -121,9 +120,6 @@ impl<'a> AccountCheck<'a> {
             for account in [&transfer.from, &transfer.to] {
                 if !self.seen.insert(account.id(ledger.number)) {
                     continue;
-                }
-                if self.sample.len() < SAMPLE_ACCOUNTS {
-                    self.sample.push((transfer.ledger.clone(), account.clone()));
                 }
                 if self.unread.len() == PAGE_LIMIT as usize {
                     self.read(context).await?;
@@ -147,12 +143,11 @@ impl<'a> AccountCheck<'a> {
         Ok(())
     }
 
-    /// Returns the first few accounts.
-    async fn finish(mut self, context: &Context) -> Result<Vec<(LedgerRef, AccountRef)>, Failure> {
+    async fn finish(mut self, context: &Context) -> Result<(), Failure> {
         if !self.unread.is_empty() {
             self.read(context).await?;
         }
-        let Some((ledger, account, position)) = self.first_missing else { return Ok(self.sample) };
+        let Some((ledger, account, position)) = self.first_missing else { return Ok(()) };
         let more =
             if self.missing > 1 { format!(", and {} more are missing", self.missing - 1) } else { String::new() };
         let failure =

@@ -1,4 +1,4 @@
-//! `drachma txn run`: checks files of named transactions, records their rows in the run's manifest, and sends them.
+//! `drachma txn run`: checks a file of named transactions, records its rows in the run's manifest, and sends them.
 
 mod check;
 mod report;
@@ -27,18 +27,17 @@ JSON has one object after another. Each is the body of POST /v1/transactions, an
   {"id": "order-1", "transfers": [{"ledger": "EUR", "from": "alice", "to": "bob", "amount": "20.00"}]}
   {"id": "claim-1", "conditions": [{"key": "seat/7", "exists": false}], "writes": [{"key": "seat/7", "put": "bob"}]}
 
-Exit status: 0 all rows committed; 1 one was rejected or refused; 2 the files were refused, and nothing was paid;
+Exit status: 0 all rows committed; 1 one was rejected or refused; 2 the file was refused, and nothing was paid;
 3 an outcome is unknown, so repeat the command; 6 a name belongs to another transaction."#;
 
 /// `drachma txn run`.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = HELP)]
 pub(crate) struct RunArgs {
-    /// Files in CSV or JSON lines; `-` is standard input
-    #[arg(required = true, value_name = "FILE")]
-    files: Vec<PathBuf>,
+    /// A file in CSV or JSON lines; `-` is standard input
+    file: PathBuf,
     /// Names this import, such as salaries-november. Repeating it pays only rows that were added, and is refused if one
-    /// was changed or removed. Required unless every row has a name in `id`
+    /// was changed or removed. Required, except for a single JSON object with an `id`
     #[arg(long, value_name = "ID", value_parser = import::run_id, allow_hyphen_values = true)]
     run_id: Option<String>,
     /// Ledger of CSV rows that name none, such as EUR
@@ -64,15 +63,15 @@ pub(crate) struct RunArgs {
 pub(crate) async fn run(context: &Context, args: &RunArgs) -> Outcome {
     LevelArgs::default().require_linearizable(context)?;
     let options = PaymentOptions { ledger: args.ledger.clone(), code: args.code, mappings: args.column.clone() };
-    let files = TransactionFiles::read(&args.files, &options)?;
+    let files = TransactionFiles::read(&args.file, &options)?;
     let checked = check::check(context, &files, args.run_id.as_deref()).await?;
     if let Some(id) = &args.run_id {
-        let run = PlannedRun { id, rows: &checked.rows, sample_accounts: &checked.sample_accounts, adopt: args.adopt };
+        let run = PlannedRun { id, rows: &checked, is_new: false, adopt: args.adopt };
         manifest::register(&context.books, &run, context.timeout).await?;
     }
 
-    let mut report = Report::new(context.format, checked.rows.len());
-    let mut rows = files.rows().zip(&checked.rows);
+    let mut report = Report::new(context.format, checked.len());
+    let mut rows = files.rows().zip(&checked);
     let mut in_flight = JoinSet::new();
     loop {
         // Later rows may need the money of one without an outcome, and their rejection would be permanent.

@@ -96,7 +96,7 @@ impl Report {
             output::remark("A new rejection is final. To try again, keep that row and add another one.");
         }
         if unknown > 0 {
-            output::remark("To finish the run, repeat the command with the same files; then nothing is paid twice.");
+            output::remark("To finish the run, repeat the command with the same file; then nothing is paid twice.");
             Ok(Exit::Unavailable)
         } else if conflicts > 0 {
             Ok(Exit::IdConflict)
