@@ -41,7 +41,7 @@ create_certificates() {
   install -o $node_user -g $node_user -m 600 /dev/null "$tls/owner.token"
   echo "$token" >"$tls/owner.token"
   # This user may read one ledger, which nothing uses.
-  quietly access cert user prometheus --role reader --ledgers 4294967295 --names prometheus --days 3650
+  quietly access cert user prometheus --role reader --ledgers none --names prometheus --days 3650
   echo "Created the certificates. Next: docker compose run --rm cli cluster init --record cluster.id"
 }
 

@@ -2,12 +2,13 @@
 
 use clap::Args;
 use drachma_client::books::LedgerRef;
+use drachma_config::TlsMode;
 use drachma_protocol::model::{DEFAULT_MAX_AMOUNT, UserName, UserRole};
 use drachma_tls::{AccessText, Directory, Keys, MaxAmount, NewUser};
 
 use super::exit::Failure;
 use super::globals::Globals;
-use super::{output, users};
+use super::{configured, output, users};
 
 /// The rights of a new user.
 #[derive(Args, Clone, Debug)]
@@ -15,7 +16,7 @@ pub(crate) struct RightsArgs {
     /// reader, poster, importer, forcer, manager, operator, backup or admin; several are comma-separated
     #[arg(long, value_delimiter = ',')]
     pub(crate) role: Vec<UserRole>,
-    /// The user's ledgers, comma-separated, such as `EUR,USD`; they must be defined [default: all]
+    /// The user's ledgers, comma-separated, such as `EUR,USD`; or `none`. They must be defined [default: all]
     #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
     ledgers: Option<Vec<LedgerRef>>,
     /// Prefixes of the user's transaction names, comma-separated: `shop` allows only `shop:...`; or `all`. Required
@@ -45,8 +46,17 @@ impl RightsArgs {
                 "`--names {name}` allows only names such as `{name}:order-1`; `--names all` allows every name"
             )));
         }
+        // No error, because a cluster gets its users before it changes over to TLS.
+        let settings = configured(globals)?;
+        if !roles.is_empty() && settings.tls_mode() != TlsMode::Required {
+            output::remark(format!(
+                "warning: {} does not require TLS, so a caller without a certificate still has every right",
+                settings.origin()
+            ));
+        }
         let names = names.filter(|names| *names != ["all"]);
         let ledgers = match ledgers {
+            Some(ledgers) if ledgers.iter().all(|ledger| ledger.to_string() == "none") => Some(Vec::new()),
             Some(ledgers) => Some(numbers(&ledgers, directory, globals).await?),
             None => None,
         };
@@ -60,9 +70,13 @@ impl RightsArgs {
     }
 }
 
-/// The numbers of ledgers, as the access list needs them. Only names are looked up in the cluster.
-async fn numbers(ledgers: &[LedgerRef], directory: &Directory, globals: &Globals) -> Result<Vec<u32>, Failure> {
-    let number = |ledger: &LedgerRef| if let LedgerRef::Number(number) = ledger { Some(*number) } else { None };
+/// The numbers of ledgers, with the names that were given. Only names are looked up in the cluster.
+async fn numbers(
+    ledgers: &[LedgerRef],
+    directory: &Directory,
+    globals: &Globals,
+) -> Result<Vec<(u32, Option<String>)>, Failure> {
+    let number = |ledger: &LedgerRef| if let LedgerRef::Number(number) = ledger { Some((*number, None)) } else { None };
     let Some(name) = ledgers.iter().find(|ledger| number(ledger).is_none()) else {
         return Ok(ledgers.iter().filter_map(number).collect());
     };
@@ -72,7 +86,8 @@ async fn numbers(ledgers: &[LedgerRef], directory: &Directory, globals: &Globals
     })?;
     let mut numbers = Vec::new();
     for ledger in ledgers {
-        numbers.push(context.books.ledger(ledger, Some(context.timeout)).await?.number);
+        let found = context.books.ledger(ledger, Some(context.timeout)).await?;
+        numbers.push(number(ledger).unwrap_or((found.number, Some(ledger.to_string()))));
     }
     Ok(numbers)
 }

@@ -217,8 +217,16 @@ fn the_usual_mistakes_say_what_to_do() {
     desk.says("access token create shop --role poster --ledgers EUR,840 --names shop");
     desk.says("access cert user till --role poster --ledgers Points,EUR --names till");
     let access = || std::fs::read_to_string(desk.0.path("data/tls/access.last")).unwrap();
+    desk.says("access cert user metrics --role reader --ledgers none --names metrics");
+    desk.says("ledger define GBP --scale 2");
+    let exported = desk.says("access export");
+    desk.0.file("renamed.toml", &exported.replace("Points", "GBP"));
+    desk.refuses("access apply renamed.toml", 2, "has the wrong number");
+    desk.0.file("edited.toml", &exported.replace(r#"["Points", "EUR"]"#, r#"["GBP", "EUR"]"#));
+    desk.says("access apply edited.toml");
+    assert!(desk.says("access whoami --identity data/tls/till.pem").contains("GBP,EUR"));
     let before = access();
-    assert!(before.contains("ledgers = [978, 840]") && before.contains("ledgers = [7, 978]"), "{before}");
+    assert!(before.contains(r#"ledgers = ["EUR", 840]"#) && before.contains("ledgers = []"), "{before}");
 
     for command in ["access token create", "access cert user"] {
         desk.refuses(&format!("{command} other --role reader --ledgers 978"), 2, "`--names all` allows every name");
@@ -230,9 +238,10 @@ fn the_usual_mistakes_say_what_to_do() {
     desk.refuses("balance a --ledger USD", 2, "no ledger is named USD; define it first");
     assert!(desk.get(port, "/v1/ledgers/eur").contains(suggestion));
     desk.says("backup copy");
+    let verified = desk.says("backup verify copy");
+    assert!(verified.lines().any(|line| line.starts_with("GBP") && line.ends_with("0.00")), "{verified}");
     desk.refuses("ledger trial-balance --backup copy --ledger eur", 2, "did you mean EUR?");
     desk.refuses("changes --backup copy --ledger eur", 1, "did you mean EUR?");
-    desk.refuses("backup recover merge copy --suspense EUR=1", 2, "a stopped cluster cannot look up names");
     assert!(text(&desk.0.run(&Desk::words("ledger trial-balance")).stderr).contains("ledger 1 only"));
 
     // With an identity, and without one.

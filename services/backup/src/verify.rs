@@ -8,6 +8,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
+use drachma_types::model::{Changed, Label, LedgerDefinition, Transition};
+use drachma_types::stream::chain::Part;
 use drachma_types::stream::{LatePostings, LedgerSums, Verifier};
 use drachma_types::time::Timestamp;
 
@@ -32,6 +34,8 @@ pub struct Verified {
     pub checked: Option<Timestamp>,
     /// The sums of each ledger at the end.
     pub ledgers: BTreeMap<u32, LedgerSums>,
+    /// The names and scales of those that have them.
+    pub definitions: BTreeMap<u32, LedgerDefinition>,
     /// The first and last cut of each period that can be restored with keys.
     pub periods: Vec<(Timestamp, Timestamp)>,
     /// The postings that have joined closed periods. The backup can be restored all the same.
@@ -47,8 +51,18 @@ impl Backup {
         fits_memory(self.origin())?;
         let (mut verifier, mut parts) = (Verifier::new(self.origin()), self.parts(self.first.clone()));
         let mut ids = Ids::default();
+        let mut definitions = BTreeMap::new();
         while let Some(part) = parts.next().await? {
             verifier.apply(&part, &parts.tip, &mut ids.unsorted).map_err(|fault| parts.wrong(fault))?;
+            if let Part::Changes(changes) = &part {
+                for row in &changes.rows {
+                    if let Changed::Transition(transition) = &row.what
+                        && let Transition::Created((_, Some(Label::Ledger(definition)))) = &**transition
+                    {
+                        definitions.insert(definition.number, definition.clone());
+                    }
+                }
+            }
             if ids.unsorted.len() >= RUN {
                 ids.spill().map_err(Error::Temporary)?;
             }
@@ -62,7 +76,16 @@ impl Backup {
         let (ledgers, late) = (verifier.sums().map_err(wrong)?, verifier.late());
         let Verifier { transactions, checks, periods, .. } = verifier;
         let checked = (checks > 0).then_some(parts.tip.checked);
-        Ok(Verified { objects: self.last.number + 1, transactions, checks, checked, ledgers, periods, late })
+        Ok(Verified {
+            objects: self.last.number + 1,
+            transactions,
+            checks,
+            checked,
+            ledgers,
+            definitions,
+            periods,
+            late,
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! `drachma access whoami`: shows the user and its rights.
 
+use drachma_client::books::LedgerRef;
 use drachma_http::json::responses::Whoami;
 use drachma_protocol::model::UserRole;
 
@@ -24,15 +25,27 @@ pub(crate) async fn whoami(context: &Context) -> Outcome {
         output::json_line(&Whoami::new(&grant, context.client.cluster().to_string(), false))?;
         return Ok(Exit::Done);
     }
-    let row = vec![Cell::maybe(grant.user()), list(Some(&grant.roles())), list(grant.ledgers()), list(grant.keys())];
+    let ledgers = ledger_names(context, grant.ledgers().unwrap_or_default()).await;
+    let ledgers = list(grant.ledgers().and(Some(&ledgers[..])));
+    let row = vec![Cell::maybe(grant.user()), list(Some(&grant.roles())), ledgers, list(grant.keys())];
     output::print(context.format, &["user", "roles", "ledgers", "keys"], &[row])?;
     if let Some(most) = grant.max_amount() {
         output::remark(format!("One transfer may move or hold at most {most} smallest units"));
     }
     if grant.user().is_none() {
         output::remark("This connection has no TLS, so it has no user and every right");
-    } else if grant.has(UserRole::Operator) && (grant.ledgers().is_some() || grant.keys().is_some()) {
-        output::remark("An operator may read all ledgers and keys");
+    } else if grant.has(UserRole::Operator) && grant.keys().is_some() {
+        output::remark("An operator may read all keys");
     }
     Ok(Exit::Done)
+}
+
+/// The rights are also shown in an outage, so the ledgers keep their numbers from the first failed lookup on.
+async fn ledger_names(context: &Context, numbers: &[u32]) -> Vec<LedgerRef> {
+    let mut ledgers: Vec<LedgerRef> = numbers.iter().copied().map(LedgerRef::Number).collect();
+    for ledger in &mut ledgers {
+        let Ok(found) = context.books.ledger(ledger, Some(context.timeout)).await else { break };
+        *ledger = LedgerRef::from(&found);
+    }
+    ledgers
 }

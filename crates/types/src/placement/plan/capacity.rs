@@ -19,14 +19,10 @@ pub const KINDS: [Kind; 6] = [
     Kind { name: "single transfers", cost: COST_OF_SINGLES, has_hashed_home: false },
     Kind { name: "large batches", cost: 3.6, has_hashed_home: false },
     Kind { name: "holds and other transactions", cost: 5.0, has_hashed_home: false },
-    Kind {
-        name: "named payments with the payer as home (`NAME@978:alice`)",
-        cost: COST_OF_NAMED,
-        has_hashed_home: false,
-    },
+    Kind { name: "payments whose names end in the payer", cost: COST_OF_NAMED, has_hashed_home: false },
     // Most of the cost of HTTP is the same wherever the accounts are.
-    Kind { name: "HTTP payments with the payer as home", cost: 2.6, has_hashed_home: false },
-    Kind { name: "named payments whose names say no home", cost: COST_OF_NAMED, has_hashed_home: true },
+    Kind { name: "such payments over HTTP", cost: 2.6, has_hashed_home: false },
+    Kind { name: "payments with plain names", cost: COST_OF_NAMED, has_hashed_home: true },
 ];
 
 /// A kind of payment between two accounts.
