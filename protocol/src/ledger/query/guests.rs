@@ -79,11 +79,6 @@ impl<'a> Tenancy<'a> {
         AccountOrderPage { order }
     }
 
-    /// Whether accounts are moving to or from a shard, so that it has to stay (rule M7).
-    pub fn moves_accounts_of(self, shard: ShardId) -> bool {
-        self.state.moves.needs(shard)
-    }
-
     /// Where some accounts are in this group, and whether they can move.
     pub fn whereabouts(self, accounts: &[AccountId]) -> WhereaboutsPage {
         let shards = &self.state.shards;
