@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 
 use drachma_config::NodeConfig;
+use drachma_protocol::bootstrap::first_members;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::{Address, RoleKind};
@@ -58,14 +59,17 @@ impl RoleFactory for RealRoles {
         let me = Address { node, group, role: RoleKind::Coordinator };
         let txn = || TxnConfig::new(me, Routes::new(groups.clone()), shards.clone(), seed());
         let known_level = config.storage.known_level;
+        let first = config.first_groups.iter().find(|first| first.group == group);
+        let start_wait = config.timers.start_wait.unwrap_or(drachma_config::Timers::START_WAIT);
         let leader = Leader::new(LeaderConfig {
             node,
             group,
             founders: nodes.clone(),
+            first_members: first.map(|first| first_members(config.cluster, first)),
             incarnation: recovered.incarnation,
             heartbeat: config.timers.heartbeat,
             leader_timeout: config.timers.leader_timeout,
-            restart_wait: LeaderConfig::restart_wait(config.timers.leader_timeout),
+            restart_wait: start_wait.max(LeaderConfig::restart_wait(config.timers.leader_timeout)),
             promise: recovered.promise,
             capacity: self.1,
             known_level,
@@ -78,6 +82,7 @@ impl RoleFactory for RealRoles {
             node,
             group,
             founders: nodes,
+            has_fixed_founders: first.is_some(),
             incarnation: recovered.incarnation,
             genesis,
             snapshot_every,

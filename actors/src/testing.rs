@@ -199,6 +199,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
         cluster: CLUSTER,
         name: "test".to_owned(),
         founding: String::new(),
+        first_groups: Vec::new(),
         settings: String::new(),
         data: std::path::PathBuf::new(),
         listen: nodes.iter().find(|(node, _)| *node == id).unwrap().1.clone(),
@@ -209,6 +210,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
         timers: Timers {
             heartbeat: Span::from_millis(50),
             leader_timeout: Span::from_millis(200),
+            start_wait: Some(Span(0)),
             deadline: Span::from_millis(1000),
         },
         storage: StorageConfig {
@@ -492,7 +494,6 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         clocks: None,
         differ: Vec::new(),
         forked: Vec::new(),
-        old_copies: Vec::new(),
         followers: Vec::new(),
         members: None,
     };
@@ -513,7 +514,8 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         start: Slot(0),
         witness: false,
         lacks_space: 0,
-        went_back: Vec::new(),
+        claims: Box::default(),
+        lineage: Box::default(),
         quarantined: None,
         history: Default::default(),
         known_level: FORMAT,

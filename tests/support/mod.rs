@@ -224,7 +224,6 @@ impl Rig {
         let rng = Rng::new(seed(std::thread::current().name().unwrap_or(name))).fork();
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(bring_up(&mut cluster));
-        // It needs all its nodes only for its founding.
         until("the placement group is founded", || runtime.block_on(cluster.wait_placement(None, PATIENCE)));
         let client = runtime.block_on(connect(&cluster, 0, Some(PATIENCE)));
         Rig {

@@ -366,6 +366,7 @@ impl Settings {
             cluster: self.cluster_id(),
             name: self.name.clone(),
             founding: self.founding(),
+            first_groups: self.founded.groups.clone(),
             settings: self.to_toml(),
             tls: self.tls_config(node, data.parent().unwrap_or(&data)),
             data,

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::ledger::Genesis;
+use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::frame::LIMIT_PEER;
 
@@ -20,6 +21,8 @@ pub struct NodeConfig {
     pub name: String,
     /// What was decided when the cluster was founded, for nodes whose disk is replaced.
     pub founding: String,
+    /// The groups with which the cluster was created.
+    pub first_groups: Vec<GroupFact>,
     /// The whole configuration as text, for joining nodes that have none.
     pub settings: String,
     /// The node's data directory, which must be formatted.
@@ -86,8 +89,15 @@ pub struct Timers {
     pub heartbeat: Span,
     /// Minimum silence after which a leader is suspected; adapts to the measured heartbeats.
     pub leader_timeout: Span,
+    /// How long a majority that has just started waits for the other voters and groups, if that is configured.
+    pub start_wait: Option<Span>,
     /// Default deadline of requests.
     pub deadline: Span,
+}
+
+impl Timers {
+    /// The default of `start_wait`, except in a local cluster.
+    pub const START_WAIT: Span = Span::from_millis(10_000);
 }
 
 /// Settings of the log and of snapshots.
@@ -123,7 +133,7 @@ pub struct NodeLimits {
     pub clients: usize,
     /// Maximum number of connections without a Hello. Another one replaces the oldest.
     pub before_hello: usize,
-    /// Maximum number of clients' tunnels to other nodes. An owner may have at most as many as are still free.
+    /// Maximum number of clients' tunnels to other nodes. Each owner has a share.
     pub tunnels: usize,
     /// Maximum number of connections to the HTTP API.
     pub http_connections: usize,
@@ -143,7 +153,7 @@ pub struct NodeLimits {
     pub request_bytes_per_client: usize,
     /// Maximum size of all clients' complete requests in bytes. Beyond it new requests are refused as overloaded.
     pub request_bytes: usize,
-    /// Maximum size of clients' incomplete frames in bytes. A connection whose owner has more than what is still free
+    /// Maximum size of clients' incomplete frames in bytes. A connection whose owner has more than its share
     /// is closed, so that the others can continue.
     pub partial_bytes: usize,
     /// Maximum size of peers' incomplete frames in bytes.

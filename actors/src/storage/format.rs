@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use drachma_protocol::bootstrap::Binding;
 use drachma_protocol::ids::{DirectoryId, Incarnation};
 use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::{ClusterMap, Duty};
@@ -24,7 +25,7 @@ pub(super) const BOOTSTRAP: &str = "bootstrap";
 
 #[cfg(test)]
 pub(crate) fn format(data: &Path, identity: &Identity, map: &ClusterMap) -> Result<DirectoryId, StorageError> {
-    format_with_users(data, identity, map, None)
+    format_with_users(data, identity, map, None, None)
 }
 
 /// Formats a directory that is empty or does not exist, with the empty replicas that `map` gives the node, and the cluster's
@@ -34,6 +35,7 @@ pub(super) fn format_with_users(
     identity: &Identity,
     map: &ClusterMap,
     users: Option<String>,
+    binding: Option<&Binding>,
 ) -> Result<DirectoryId, StorageError> {
     let list = users.map(AccessList::first).filter(|list| map.access.is_none_or(|known| known == list.version));
     let map = &ClusterMap { access: map.access.or(list.as_ref().map(|list| list.version)), ..map.clone() };
@@ -57,7 +59,8 @@ pub(super) fn format_with_users(
     let mut groups = Vec::new();
     for duty in map.duties(identity.node, []) {
         if let Duty::Enter { group, is_witness } = duty {
-            groups.push((group, Incarnation::new(draw()?, is_witness)));
+            let bound = binding.and_then(|binding| binding.replica(identity.cluster, group, is_witness));
+            groups.push((group, bound.unwrap_or(Incarnation::new(draw()?, is_witness))));
         }
     }
     store::format(Files::new(layout.clone()), owner, &groups, FIRST_SEGMENT)?;

@@ -20,7 +20,7 @@ use super::{Identity, StorageError, identity, private};
 
 /// What an interrupted formatting can leave.
 const LEFTOVERS: [&str; 10] =
-    [BOOTSTRAP, "lock", "map", "access", "twins", "log", "promises", "snapshots", "identity", "cluster.toml"];
+    [BOOTSTRAP, "lock", "map", "access", "twins", "segments", "promises", "snapshots", "identity", "cluster.toml"];
 
 /// Whether a directory is missing or empty, or its creation is unfinished.
 ///
@@ -125,7 +125,7 @@ impl Vacant {
                 if path.is_dir() { files::remove_directory(&path) } else { files::remove_file(&path) }?;
             }
         }
-        format_with_users(&self.data, identity, map, users)?;
+        format_with_users(&self.data, identity, map, users, binding(&self.data, identity.node)?.as_ref())?;
         if let Some(settings) = settings {
             files::replace_file(&settings_file(&self.data), settings.as_bytes())?;
         }

@@ -18,7 +18,7 @@ use drachma_tls::{FIRST_BYTE, Incoming, Principal, Proof};
 use futures_util::StreamExt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::timeout;
 use tokio_util::codec::FramedRead;
@@ -57,11 +57,7 @@ pub enum Call {
 ///
 /// # Errors
 /// If an address or the node's certificate is unusable.
-pub async fn serve(
-    config: &NodeConfig,
-    reason: watch::Receiver<String>,
-    calls: mpsc::Sender<Call>,
-) -> Result<(), NodeError> {
+pub async fn serve(config: &NodeConfig, reason: String, calls: mpsc::Sender<Call>) -> Result<(), NodeError> {
     let reloader = config.tls.as_ref().map(|tls| Reloader::load(tls, config.node, None)).transpose()?;
     let security = reloader.as_ref().map(|reloader| reloader.security.clone());
     let socket = listener::bind(&config.listen).and_then(|socket| socket.listen(listener::BACKLOG));
@@ -73,8 +69,7 @@ pub async fn serve(
     }
     if let Some(address) = &config.metrics {
         let reason = reason.clone();
-        let not_ready =
-            move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", *reason.borrow())));
+        let not_ready = move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")));
         let probes = web::Server {
             kind: web::Kind::Metrics,
             service: service_of(Router::new().route("/health", get(async || "waiting\n")).fallback(not_ready)),
@@ -96,7 +91,7 @@ pub async fn serve(
 
 struct Server {
     security: Option<Arc<Security>>,
-    reason: watch::Receiver<String>,
+    reason: String,
     calls: mpsc::Sender<Call>,
     inits: Semaphore,
 }
@@ -163,7 +158,7 @@ impl Server {
 
     fn judge(&self, hello: &Hello, from: IpAddr, proof: Option<&Proof>) -> Result<(), Goodbye> {
         if hello.caller != Caller::Init {
-            return Err(goodbye(Refusal::Waiting, self.reason.borrow().clone()));
+            return Err(goodbye(Refusal::Waiting, self.reason.clone()));
         }
         if !(hello.lowest..=hello.highest).contains(&NEWEST) {
             return Err(goodbye(Refusal::Version, "`cluster init` must have the same version as the nodes"));

@@ -47,6 +47,7 @@ pub(crate) fn replica(index: usize, genesis: Genesis) -> Replica {
         group: genesis.group,
         incarnation: Incarnation(seed.into()),
         founders: nodes,
+        has_fixed_founders: false,
         genesis,
         snapshot_every: u64::MAX,
         parts: 1024,
@@ -81,6 +82,7 @@ impl Cluster {
                     seed,
                     known_level: FORMAT,
                     first_level: FORMAT,
+                    first_members: None,
                 };
                 let mut add = |role, it| roles.insert(Address { node, group: *group, role }, it);
                 add(RoleKind::Coordinator, Box::new(Coordinator::new(txn(RoleKind::Coordinator))));

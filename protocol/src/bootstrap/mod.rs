@@ -5,9 +5,11 @@
 //! can be killed, repeated and raced. `docs/internals/bootstrap.md` explains why this never yields two clusters.
 
 mod init;
+mod members;
 mod node;
 #[cfg(test)]
 mod tests;
 
-pub use init::{Answer, Init, Refusal, Step};
+pub use init::{Answer, Init, Refusal, Step, is_from_init};
+pub use members::first_members;
 pub use node::{Action, Admission, Binding, Charter, EmptyNode, Order};

@@ -1,7 +1,7 @@
 //! The decisions of a node that has no data.
 
-use crate::ids::{ClusterId, GroupId, NodeId};
-use crate::placement::cluster::{ClusterMap, GroupFact};
+use crate::ids::{ClusterId, NodeId};
+use crate::placement::cluster::ClusterMap;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::wire_struct;
 
@@ -78,10 +78,8 @@ pub enum Action {
 pub enum Admission {
     /// Its disk is bound to this cluster, and has only missed the order to create it.
     Founder(Charter),
-    /// It has lost its disk. It takes the cluster's map, with which it has no vote until its groups admit it.
+    /// It has lost its disk. Its new replicas have no vote until their groups admit them.
     WithoutVote,
-    /// The same, but this group is not known to have begun, and would count any replica on a founder's node. So it waits.
-    Wait(GroupId),
     /// The cluster does not know it, so it asks to join.
     NewNode,
     /// Its id was removed, and is never used again.
@@ -103,22 +101,13 @@ impl EmptyNode {
         }
     }
 
-    /// Decides how to enter a running cluster, which was created with the map `first`, and now has the map `present`.
-    pub fn on_cluster(&self, cluster: ClusterId, first: &ClusterMap, present: &ClusterMap) -> Admission {
-        let node = self.binding.node;
-        match (present.node(node), self.binding.charter_of(cluster)) {
+    /// Decides how to enter a running cluster, which has the map `present`.
+    pub fn on_cluster(&self, cluster: ClusterId, present: &ClusterMap) -> Admission {
+        match (present.node(self.binding.node), self.binding.charter_of(cluster)) {
             (None, _) => Admission::NewNode,
             (Some(fact), _) if fact.is_removed => Admission::Removed,
             (Some(_), Some(charter)) => Admission::Founder(charter.clone()),
-            (Some(_), None) => {
-                // A group that was added later owns no shard before it has begun, so any disk may help to begin it.
-                let would_vote = |fact: &&GroupFact| {
-                    let is_unstarted = fact.may_found() && first.group(fact.group).is_some();
-                    planted!(Bug::EmptiedFounderVotes => false, else is_unstarted && fact.has(node))
-                };
-                let group = present.open_groups().find(would_vote);
-                group.map_or(Admission::WithoutVote, |fact| Admission::Wait(fact.group))
-            }
+            (Some(_), None) => Admission::WithoutVote,
         }
     }
 }

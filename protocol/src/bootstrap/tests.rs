@@ -106,23 +106,22 @@ fn a_founder_that_was_emptied_or_reconfigured_creates_nothing() {
 }
 
 #[test]
-fn only_a_bound_disk_enters_a_first_group_that_has_not_begun() {
-    let group = |id| GroupFact::founding(GroupId(id), NODES[..2].to_vec(), Vec::new());
-    let first = ClusterMap::founding(NODES.map(|node| (node, node.to_string())), [group(1)]);
-    let charter = Charter { cluster: ClusterId(5), shape: String::new(), users: None };
+fn only_a_bound_disk_enters_as_a_first_member() {
+    let fact = GroupFact::founding(GroupId(1), vec![NODES[1], NODES[0]], vec![NODES[0]]);
+    let mut map = ClusterMap::founding(NODES.map(|node| (node, node.to_string())), [fact.clone()]);
+    let cluster = ClusterId(5);
+    let charter = Charter { cluster, shape: String::new(), users: None };
     let mut bound = empty(NODES[0], 7);
+    assert_eq!(bound.binding.replica(cluster, fact.group, true), None);
     bound.binding.charter = Some(charter.clone());
-    assert_eq!(bound.on_cluster(ClusterId(5), &first, &first), Admission::Founder(charter));
-    assert_eq!(bound.on_cluster(ClusterId(6), &first, &first), Admission::Wait(GroupId(1)));
+    let member = first_members(cluster, &fact)[0];
+    assert_eq!((member.node, member.replica), (NODES[0], ReplicaId(2)));
+    assert_eq!(bound.binding.replica(cluster, fact.group, true), Some(member.incarnation));
+    assert_eq!(bound.on_cluster(cluster, &map), Admission::Founder(charter));
+    assert_eq!(bound.binding.replica(ClusterId(6), fact.group, true), None);
+    assert_eq!(bound.on_cluster(ClusterId(6), &map), Admission::WithoutVote);
 
-    let admission = |node, present: &ClusterMap| empty(NodeId(node), 7).on_cluster(ClusterId(5), &first, present);
-    assert_eq!(admission(1, &first), Admission::Wait(GroupId(1)));
-    assert_eq!(admission(3, &first), Admission::WithoutVote);
-    assert_eq!(admission(4, &first), Admission::NewNode);
-    let mut later = first.clone();
-    later.groups[0].version = ReplicaId(2);
-    later.groups.push(group(2));
-    later.nodes[2].is_removed = true;
-    assert_eq!(admission(1, &later), Admission::WithoutVote);
-    assert_eq!(admission(3, &later), Admission::Removed);
+    map.nodes[2].is_removed = true;
+    let admissions = [1, 3, 4].map(|node| empty(NodeId(node), 7).on_cluster(cluster, &map));
+    assert_eq!(admissions, [Admission::WithoutVote, Admission::Removed, Admission::NewNode]);
 }

@@ -25,6 +25,8 @@ use crate::quorum::Quorum;
 pub(super) struct Membership {
     // The nodes of the first members, in the order of their replica ids.
     founders: Vec<NodeId>,
+    // The members that the first entry will list, if the creation of the cluster has fixed them.
+    first: Option<Vec<Member>>,
     // The members according to the applied entries; `None` before the first entry.
     applied: Option<Members>,
     // Members according to later entries that may be chosen, in order.
@@ -36,7 +38,18 @@ impl Membership {
     #[cfg_attr(not(any(feature = "planted", debug_assertions)), expect(unused_variables))]
     pub(super) fn new(node: NodeId, founders: Vec<NodeId>) -> Membership {
         let founders = planted!(Bug::FounderWithoutOrder => if founders.contains(&node) { founders } else { vec![node] }, else founders);
-        Membership { founders, applied: None, coming: Vec::new() }
+        Membership { founders, first: None, applied: None, coming: Vec::new() }
+    }
+
+    /// The same, with the [first members](crate::bootstrap::first_members) if they are fixed.
+    pub(super) fn with_first(self, first: Option<Vec<Member>>) -> Membership {
+        let first = planted!(Bug::FoundedAnew => None, Bug::FounderWithoutOrder => None, else first);
+        Membership { first, ..self }
+    }
+
+    /// The members for the first entry, if they are fixed.
+    pub(super) fn first(&self) -> Option<&[Member]> {
+        self.first.as_deref()
     }
 
     /// Sets the members according to the last applied entry.
@@ -74,11 +87,15 @@ impl Membership {
     }
 
     /// The id of a voter by the applied entries; only such a one may stand for election, because only its id is surely
-    /// its own. Before the first entry, all first members are accepted without a check. Later, another replica on a member's
-    /// node is not a member (hazard S25).
+    /// its own. Another replica on a member's node is not a member (hazard S25). Only while neither an entry nor the
+    /// creation of the cluster has named the members, any replica on a founder's node counts.
     pub(super) fn replica(&self, node: NodeId, incarnation: Incarnation) -> Option<ReplicaId> {
-        let Some(members) = self.known() else { return founder(&self.founders, node) };
-        members.voter(node).filter(|member| member.is(incarnation)).map(|member| member.replica)
+        let member = match (self.known(), &self.first) {
+            (Some(members), _) => members.voter(node),
+            (None, Some(first)) => first.iter().find(|member| member.node == node),
+            (None, None) => return founder(&self.founders, node),
+        };
+        member.filter(|member| member.is(incarnation)).map(|member| member.replica)
     }
 
     /// The id under which a replica counts: as [`replica`](Self::replica), or by a change that may be chosen.
@@ -127,10 +144,10 @@ impl Membership {
     }
 
     /// Whether the counted members are a quorum: a majority, of each set during a change. Before a group's first entry
-    /// a quorum needs all members, because that entry records their identities.
+    /// a quorum needs all members, because that entry records their identities, unless those are already fixed.
     pub(super) fn is_quorum(&self, counts: impl Fn(ReplicaId) -> bool) -> bool {
         if self.known().is_none() {
-            return self.is_everybody(counts);
+            return if self.first.is_some() { self.is_any_majority(counts) } else { self.is_everybody(counts) };
         }
         self.is_quorum_of(|member| counts(member.replica))
     }

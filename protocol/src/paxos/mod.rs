@@ -97,7 +97,8 @@
 //!
 //! A replica that is made anew does not vote: promises contain its incarnation, a random number drawn when it is created,
 //! and the group's first entry records which incarnations belong to it (hazard S25). The first leader therefore needs a promise
-//! from every replica. A replica also accepts and acknowledges nothing under a ballot that it has not promised itself. So a
+//! from every replica, unless the creation of the cluster has [fixed them](LeaderConfig::first_members).
+//! A replica also accepts and acknowledges nothing under a ballot that it has not promised itself. So a
 //! replica that is wiped under a running leader has no promise for its ballot, reports this, and no longer counts.
 //!
 //! # Restarts
@@ -110,7 +111,7 @@
 //! no entries, even if its log has the leader's ballot.
 //!
 //! If no replica that knows better is running, old copies can elect a leader, and the claim above fails. `leader/past.rs`
-//! stops the group when such a replica returns.
+//! stops the group as soon as a replica, another group or a backup reveals that.
 //!
 //! # Snapshots
 //!

@@ -22,7 +22,7 @@ use crate::message::command::{Capacity, Command};
 use crate::message::local::AppliedTo;
 use crate::message::operator::LeaderPhase;
 use crate::message::{LocalMessage, Message, PaxosMessage};
-use crate::model::Grant;
+use crate::model::{Grant, Member};
 use crate::placement::cluster::GroupFact;
 use crate::placement::layout::{AccountRange, Layout};
 use crate::placement::map::ShardMap;
@@ -59,6 +59,7 @@ struct Filter<'a> {
 pub(super) struct Group {
     nodes: BTreeMap<NodeId, Node>,
     founders: Vec<NodeId>,
+    first_members: Option<Vec<Member>>,
 
     now: Time,
     wires: VecDeque<(Address, Address, PaxosMessage)>,
@@ -110,6 +111,7 @@ pub(super) fn lone_config() -> ReplicaConfig {
         node: NodeId(1),
         group: GROUP,
         founders: vec![NodeId(1)],
+        has_fixed_founders: false,
         incarnation: Incarnation(1),
         genesis: genesis(),
         snapshot_every: u64::MAX,
@@ -129,7 +131,7 @@ impl Group {
         let mut group = Group {
             nodes: BTreeMap::new(),
             founders: (1..=count).map(NodeId).collect(),
-
+            first_members: None,
             now: Time(0),
             wires: VecDeque::new(),
             cut: BTreeSet::new(),
@@ -146,12 +148,25 @@ impl Group {
         group
     }
 
+    /// Fixes the present replicas as the first members, as the creation of a cluster does.
+    fn bind(&mut self) {
+        let members = self.nodes.iter().map(|(id, node)| Member {
+            replica: ReplicaId(id.0.into()),
+            node: *id,
+            incarnation: Incarnation(node.disk.incarnation),
+        });
+        self.first_members = Some(members.collect());
+        for node in self.founders.clone() {
+            self.start(node);
+        }
+    }
+
     /// Starts an empty replica on a node, in place of the one that it may have.
     fn create(&mut self, node: NodeId, is_witness: bool) {
         let starts = self.nodes.get(&node).map_or(0, |old| old.disk.starts + 50);
         let incarnation = Incarnation::new(u128::from(node.0) + 100 * u128::from(starts), is_witness).0;
         let mut disk = Disk { incarnation, starts, ..Disk::default() };
-        let (leader, replica) = boot(node, &self.founders, &mut disk, self.snapshot_every);
+        let (leader, replica) = boot(node, &self.founders, self.first_members.clone(), &mut disk, self.snapshot_every);
         self.nodes.insert(
             node,
             Node { leader, replica, up: true, boot: self.now, wrong: 0, disk, replaced: Disk::default() },
@@ -195,6 +210,7 @@ impl Group {
         match effect {
             Effect::Send { to, message } if to.node == me.node => self.local(me, to, message),
             Effect::Send { to, message: Message::Paxos(message) } => self.wires.push_back((me, to, message)),
+            Effect::Send { message: Message::Txn(_), .. } => {}
             Effect::Send { .. } => panic!("local messages stay on their node"),
             Effect::Persist { token, records } => {
                 let Some(node) = self.nodes.get_mut(&me.node) else { return };
@@ -259,7 +275,7 @@ impl Group {
     fn local(&mut self, me: Address, to: Address, message: Message) {
         match (&message, to.role) {
             (
-                Message::Local(LocalMessage::Room(u64::MAX) | LocalMessage::Catalog(_) | LocalMessage::MemoryFull(_)),
+                Message::Local(LocalMessage::Room(u64::MAX) | LocalMessage::Catalog(_) | LocalMessage::Pressure(_)),
                 _,
             ) => {}
             (Message::Local(LocalMessage::Room(room)), _) => {
@@ -479,9 +495,10 @@ impl Group {
 
     fn start(&mut self, id: NodeId) {
         let founders = self.founders.clone();
+        let first_members = self.first_members.clone();
         let (now, snapshot_every) = (self.now, self.snapshot_every);
         let node = self.node(id);
-        (node.leader, node.replica) = boot(id, &founders, &mut node.disk, snapshot_every);
+        (node.leader, node.replica) = boot(id, &founders, first_members, &mut node.disk, snapshot_every);
         (node.up, node.boot) = (true, now);
         self.step(id, RoleKind::Replica, Input::Turn);
     }
@@ -543,7 +560,13 @@ impl Group {
     }
 }
 
-fn boot(node: NodeId, all: &[NodeId], disk: &mut Disk, snapshot_every: u64) -> (Leader, Replica) {
+fn boot(
+    node: NodeId,
+    all: &[NodeId],
+    first_members: Option<Vec<Member>>,
+    disk: &mut Disk,
+    snapshot_every: u64,
+) -> (Leader, Replica) {
     disk.snapshot = None;
     let (recovered, _) = disk.recover();
     let incarnation = Incarnation(disk.incarnation);
@@ -559,6 +582,7 @@ fn boot(node: NodeId, all: &[NodeId], disk: &mut Disk, snapshot_every: u64) -> (
         node,
         group: GROUP,
         founders: all.to_vec(),
+        has_fixed_founders: first_members.is_some(),
         incarnation,
         genesis: genesis(),
         snapshot_every,
@@ -573,11 +597,12 @@ fn boot(node: NodeId, all: &[NodeId], disk: &mut Disk, snapshot_every: u64) -> (
         incarnation,
         heartbeat: Span::from_millis(50),
         leader_timeout: Span::from_millis(250),
-        restart_wait: LeaderConfig::restart_wait(Span::from_millis(250)),
+        restart_wait: LeaderConfig::restart_wait(Span::from_millis(250)).max(Span::from_millis(disk.start_wait)),
         promise,
         capacity: Capacity::default(),
         known_level,
         first_level: FORMAT,
+        first_members,
         seed,
     };
     (Leader::new(leader), Replica::with_ledger(replica, recovered, ledger))

@@ -46,6 +46,7 @@ fn replica_of(recovered: Recovered) -> Replica {
         node: NodeId(1),
         group: GROUP,
         founders: vec![NodeId(1), NodeId(2), NodeId(3)],
+        has_fixed_founders: false,
         incarnation: Incarnation(1),
         genesis,
         snapshot_every: u64::MAX,
@@ -186,6 +187,7 @@ fn leader(promise: Ballot) -> Leader {
         seed: 7,
         known_level: FORMAT,
         first_level: FORMAT,
+        first_members: None,
     })
 }
 
@@ -254,6 +256,7 @@ fn heartbeat(ballot: Ballot) -> PaxosMessage {
         succession,
         acknowledged,
         kept: Slot(0),
+        excuses_exhausted: false,
     })
 }
 

@@ -64,13 +64,24 @@ pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
         return Err(Failure::usage(format!("{} has TLS, so this command needs an identity", settings.origin()))
             .hint("name owner.pem from `drachma access cert create` with --identity"));
     }
+    let tls = tls::directory(&settings, &data_dir(globals, &settings));
+    let copy = Record(tls.path().join(format!("{}.id", settings.name())));
+    let mut recorded = if settings.known_id().is_some() { settings.known_id() } else { record.read(&settings)? };
+    let mut source = record.0.clone();
+    // A restore creates no empty ledger, and may be tried several times with the same certificates.
+    if recorded.is_none() && !settings.is_restored() && copy.0.exists() {
+        recorded = copy.read(&settings)?;
+        source.clone_from(&copy.0);
+    }
     let mut run = Run {
         addresses: if globals.endpoints.is_empty() { settings.endpoints() } else { globals.endpoints.clone() },
         credentials: identity.file().map(|file| Credentials::load(&file)).transpose()?,
         identity,
-        tls: tls::directory(&settings, &data_dir(globals, &settings)),
-        recorded: if settings.known_id().is_some() { settings.known_id() } else { record.read(&settings)? },
+        tls,
+        recorded,
+        source,
         record,
+        copy,
         settings,
         begun: Instant::now(),
         timeout: globals.timeout.unwrap_or(READY),
@@ -94,7 +105,11 @@ struct Run {
     credentials: Option<Credentials>,
     tls: Directory,
     record: Record,
+    /// A second record among the certificates, which an admin keeps when the configuration is checked out anew.
+    copy: Record,
     recorded: Option<ClusterId>,
+    /// The file that has `recorded`.
+    source: PathBuf,
     begun: Instant,
     timeout: Duration,
     has_created: bool,
@@ -184,11 +199,11 @@ impl Run {
                 Ok(groups) => {
                     let groups = output::list(&groups);
                     Failure::unavailable(format!(
-                        "cluster {id} exists, but the first election of {groups} needs all members"
+                        "cluster {id} exists, but the first election of {groups} needs a majority of the voters"
                     ))
                     .hint(format!(
-                        "{REPEAT}. If one was emptied since, it has no vote: mount its old volume. If that is lost, only \
-                         --replace {id} on emptied nodes helps, which loses all payments that other groups have taken"
+                        "{REPEAT}. If one was emptied since, it has no vote: mount its old volume. If a majority is lost, \
+                         only --replace {id} on emptied nodes helps, which loses all payments that other groups have taken"
                     ))
                 }
                 Err(failure) if failure.exit == Exit::Unavailable => failure,
@@ -208,6 +223,7 @@ impl Run {
             }
             _ => Failure::usage(error),
         })?;
+        crate::cli::rights::require_operator_of(&client, RESPONSE).await?;
         let survey = Survey::take(&client, RESPONSE).await?;
         let settings = survey.settings(Some(settings), &client)?;
         self.write_record(id)?;
@@ -216,11 +232,14 @@ impl Run {
     }
 
     fn write_record(&mut self, id: ClusterId) -> Result<(), Failure> {
-        if self.recorded != Some(id) {
+        if self.recorded != Some(id) || self.source != self.record.0 {
             let advice = "name a writable file outside the nodes' volumes with --record";
             self.record.write(id).map_err(|error| Failure::usage(error).hint(advice))?;
             self.recorded = Some(id);
+            self.source.clone_from(&self.record.0);
         }
+        // The directory may be read-only, and is missing without TLS.
+        let _ = self.copy.write(id);
         Ok(())
     }
 
@@ -243,7 +262,7 @@ impl Run {
             },
             (refusal, _) => refusal,
         };
-        let why = explain(&refusal, &self.settings, &self.record.0);
+        let why = explain(&refusal, &self.settings, &self.source);
         match refusal {
             Refusal::Recorded(id) => {
                 let how = match self.record.0 == Path::new(self.settings.origin()) {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use drachma_actors::storage::{self, Joining};
 use drachma_actors::waiting::{self, Call};
 use drachma_protocol::bootstrap::Admission;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::join::{Applicant, Found, failure, wait_for_name};
@@ -37,11 +37,10 @@ impl Applicant<'_> {
             ));
         }
         let founder = RefCell::new(Founder::new(self.settings, self.root, self.node)?.with_configured_id());
-        let reason = watch::Sender::new(self.usual_reason());
         let entry = tokio::select! {
             biased;
-            ended = self.answer_init(&founder, reason.subscribe()), if joining.is_none() => return ended,
-            entry = self.search(&founder, &reason, joining.is_some()) => entry?,
+            ended = self.answer_init(&founder), if joining.is_none() => return ended,
+            entry = self.search(&founder, joining.is_some()) => entry?,
         };
         match entry {
             None => Ok(()),
@@ -60,18 +59,14 @@ impl Applicant<'_> {
         }
     }
 
-    fn usual_reason(&self) -> String {
+    fn reason(&self) -> String {
         let init =
             if self.is_founder() && self.settings.known_id().is_none() { " or for `drachma cluster init`" } else { "" };
         format!("{} has no data, and waits for its cluster{init}. If it has run before, mount its volume", self.node)
     }
 
     /// Listens, if the node knows where, until its directory has data.
-    async fn answer_init(
-        &self,
-        founder: &RefCell<Founder<'_>>,
-        reason: watch::Receiver<String>,
-    ) -> Result<(), Failure> {
+    async fn answer_init(&self, founder: &RefCell<Founder<'_>>) -> Result<(), Failure> {
         let Some(address) = self.address().filter(|_| self.is_configured()) else { return pending().await };
         let Some(config) = self.config_at(self.settings.clone(), address)? else { return pending().await };
         wait_for_name(&config.listen, self.globals.timeout)?;
@@ -93,7 +88,7 @@ impl Applicant<'_> {
         };
         tokio::select! {
             biased;
-            served = waiting::serve(&config, reason, sender) => served.map_err(|error| failure(&error)),
+            served = waiting::serve(&config, self.reason(), sender) => served.map_err(|error| failure(&error)),
             answered = answer => answered,
         }
     }
@@ -102,7 +97,6 @@ impl Applicant<'_> {
     async fn search(
         &self,
         founder: &RefCell<Founder<'_>>,
-        reason: &watch::Sender<String>,
         is_joining: bool,
     ) -> Result<Option<(Found, Admission)>, Failure> {
         let mut logged: Option<(String, Instant)> = None;
@@ -110,34 +104,26 @@ impl Applicant<'_> {
             let found = self.find().await;
             let state = founder.borrow().state()?;
             let mut detail = String::new();
-            let text = match (found, state) {
+            match (found, state) {
                 (_, None) if !is_joining => return Ok(None),
                 (Ok(found), None) => return Ok(Some((found, Admission::NewNode))),
                 (Ok(found), Some(state)) => {
-                    match state.on_cluster(found.client.cluster(), found.settings.first_map(), &found.survey.map) {
-                        Admission::Wait(group) => format!(
-                            "{} was emptied after its cluster was created, and waits to hear that {group} has elected its \
-                             first leader. Mount its volume, or start the other nodes; `drachma cluster init` says more",
-                            self.node
-                        ),
-                        admission => return Ok(Some((found, admission))),
-                    }
+                    let admission = state.on_cluster(found.client.cluster(), &found.survey.map);
+                    return Ok(Some((found, admission)));
                 }
                 // A peer's mistake must not end a founder, which `init` has to reach.
                 (Err(failure), _) if failure.exit == Exit::Unavailable || self.is_founder() => {
                     if failure.exit != Exit::Unavailable || !self.is_founder() {
                         detail = format!(". Its last attempt: {}", failure.message);
                     }
-                    self.usual_reason()
                 }
                 (Err(failure), _) => return Err(failure),
-            };
-            let line = format!("{}: {text}{detail}", self.directory().display());
+            }
+            let line = format!("{}: {}{detail}", self.directory().display(), self.reason());
             if logged.as_ref().is_none_or(|(last, at)| *last != line || at.elapsed() >= REMINDER) {
                 self.warn(&line);
                 logged = Some((line, Instant::now()));
             }
-            reason.send_replace(text);
             sleep(PAUSE).await;
         }
     }

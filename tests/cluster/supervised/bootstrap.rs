@@ -70,6 +70,9 @@ fn the_commands_of_the_first_day_create_no_second_ledger_when_no_volume_is_mount
 
     let nodes = ALL.map(|node| site.boot(node, "mount-points"));
     site.refuses("cluster init", 1, &format!("records cluster {id}, but none of its nodes has data"));
+    site.refuses("cluster init --record other.id", 1, &format!("records cluster {id}"));
+    site.shell("rm cluster.id");
+    site.refuses("cluster init", 1, &format!("records cluster {id}"));
     site.refuses("cluster init --replace 7", 1, "mount the nodes' volumes");
     // The first client takes the id from the old directories, and the second accepts any cluster.
     site.refuses("transfer 1 2 1 --id 1 --timeout 3s --data volumes", 3, WAITS);
@@ -161,21 +164,20 @@ fn racing_runs_create_one_cluster() {
 }
 
 #[test]
-fn bound_founders_finish_a_killed_run_after_a_crash_but_an_emptied_one_gets_no_vote() {
+fn a_majority_of_bound_founders_finishes_a_killed_run_but_an_emptied_one_gets_no_vote() {
     let site = Site::empty("killed", &ALL, "");
     let [mut n1, n2, n3] = ALL.map(|node| site.boot(node, "data"));
     let orders = site.bind_and_record();
     drop((n2, n3));
-    let emptied = site.boot(3, "empty");
+    let mut emptied = site.boot(3, "empty");
     site.send(&orders);
-    assert!(n1.is_ready(), "{}", site.log());
-    let _n2 = site.node("n2");
-    until("n3 says why it waits", || site.log().contains("n3 was emptied after its cluster was created"));
+    assert!(n1.is_ready() && emptied.is_ready(), "{}", site.log());
     site.refuses("cluster init --timeout 1s", 3, "it has no vote");
-    drop(emptied);
-    let _n3 = site.boot(3, "data");
+    let _n2 = site.node("n2");
     assert!(site.run("cluster init").contains(&site.recorded()));
-    site.pay(1, "");
+    site.run("transfer 1 2 1 --id 1 --timeout 60s");
+    site.run("group member replace-disk n3 --timeout 60s");
+    site.pay(2, "");
 }
 
 #[test]

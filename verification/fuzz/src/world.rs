@@ -112,6 +112,7 @@ impl Disk {
             | Record::Doubt(_)
             | Record::Remember(_)
             | Record::Neighbours(_)
+            | Record::Claims(_)
             | Record::Skip(_) => {}
             Record::Base(_) => unreachable!("only the log itself writes bases"),
         }
@@ -219,11 +220,13 @@ fn roles(
         seed,
         known_level: FORMAT,
         first_level: FORMAT,
+        first_members: None,
     });
     let config = ReplicaConfig {
         node: id,
         group: OWN,
         founders: members.to_vec(),
+        has_fixed_founders: false,
         incarnation: incarnation(id),
         genesis: genesis(),
         snapshot_every: 500,
@@ -376,6 +379,7 @@ impl World {
             TxnMessage::BundleEnd(_) | TxnMessage::BundleEnded(_) => return,
             TxnMessage::Move(_)
             | TxnMessage::LogPosition(_)
+            | TxnMessage::Reminder(_)
             | TxnMessage::Call(_)
             | TxnMessage::Answer(_)
             | TxnMessage::Ping(_)

@@ -278,6 +278,7 @@ mod tests {
             seed: 1,
             known_level: FORMAT,
             first_level: FORMAT,
+            first_members: None,
         })
         .common;
         common.membership.apply(Members {

@@ -222,6 +222,7 @@ mod tests {
             seed: 1,
             known_level: FORMAT,
             first_level: FORMAT,
+            first_members: None,
         })
     }
 

@@ -95,6 +95,7 @@ mod tests {
             node,
             group: GROUP,
             founders: nodes,
+            has_fixed_founders: false,
             incarnation,
             genesis: genesis(),
             snapshot_every: u64::MAX,

@@ -137,6 +137,7 @@ fn config(node: usize) -> ReplicaConfig {
         node: address(node).node,
         group: G1,
         founders: (1..=3).map(NodeId).collect(),
+        has_fixed_founders: false,
         incarnation: Incarnation(node as u128 + 1),
         genesis: genesis(G1, Limits::default()),
         snapshot_every: u64::MAX,
