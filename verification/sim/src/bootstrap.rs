@@ -1,18 +1,18 @@
-//! The first phase of every run: empty nodes and racing runs of the real `init` create the cluster.
+//! Empty nodes and racing runs of the real `init`, which create the cluster of a run.
 //!
-//! Messages are lost, duplicated and reordered, `init` is killed, and founders crash or lose their disks. No role runs
-//! yet, so a group counts as begun once all of its founders have a vote. The phase has its own random numbers, and ends
-//! with every founder voting in one cluster, which is the state in which the world starts its nodes. It checks that:
+//! Messages are lost, duplicated and reordered, `init` is killed, and founders crash or lose their disks. The operator
+//! may give up several clusters before any role has run. The world begins when the first founder creates the one that
+//! is kept, and `world/creation.rs` continues from there. This module has its own random numbers, and checks that:
 //!
 //! - all disks with a vote have the same charter;
 //! - a disk has a vote only if it was bound to that cluster when its id was recorded;
 //! - a record changes only if the operator has asked for that;
-//! - without further faults, one more `init` finishes, unless a disk was lost after an id was recorded.
+//! - without further faults, one more `init` lets every bound founder create the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::bootstrap::{Action, Admission, Answer, Binding, Charter, EmptyNode, Init, Order, Step};
-use drachma_protocol::ids::{ClusterId, NodeId, ReplicaId};
+use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
 
@@ -24,7 +24,13 @@ const OPERATORS: usize = 3;
 /// More rounds than an undisturbed `init` needs.
 const ROUNDS: usize = 10;
 
-type Checked = Result<(), String>;
+type Checked = Result<(), Violation>;
+
+/// What a founder formats its disk with.
+pub(crate) struct Formatting {
+    pub(crate) binding: Binding,
+    pub(crate) map: ClusterMap,
+}
 
 struct Founder {
     state: EmptyNode,
@@ -46,8 +52,9 @@ struct Run {
     answers: BTreeMap<NodeId, Answer>,
 }
 
-struct Site<'a> {
-    first: &'a ClusterMap,
+/// The founders and the operators' machines.
+pub(crate) struct Site {
+    first: ClusterMap,
     nodes: Vec<NodeId>,
     rng: Rng,
     /// The percentage of lost answers. Three times as many orders are lost, and as many are duplicated.
@@ -58,25 +65,18 @@ struct Site<'a> {
     orders: Vec<Order>,
     /// Copies of orders that arrive much later.
     delayed: Vec<Order>,
-    /// The map of each cluster that was ever recorded, and the disks that were bound to it then.
-    clusters: BTreeMap<ClusterId, (ClusterMap, BTreeSet<u128>)>,
+    /// Each cluster that was ever recorded, and the disks that were bound to it then.
+    clusters: BTreeMap<ClusterId, BTreeSet<u128>>,
+    /// The founders that do not answer `init`.
+    pub(crate) silent: BTreeSet<NodeId>,
+    /// The disks that the world has yet to format.
+    pub(crate) formattings: BTreeMap<NodeId, Formatting>,
 }
 
-/// Creates the cluster with the map `first`.
-pub(crate) fn create(first: &ClusterMap, seed: u64) -> Result<(), Violation> {
-    let violation = |class, text| Violation { checker: "bootstrap", class, text };
-    let mut site = Site::new(first, Rng::new(seed));
-    match site.suffer().and_then(|()| site.heal()) {
-        Ok(()) if site.founders.values().all(|founder| founder.vote.is_some()) => Ok(()),
-        Ok(()) => Err(violation(Class::Liveness, "`init` does not finish without faults".to_owned())),
-        Err(text) => Err(violation(Class::Safety, text)),
-    }
-}
-
-impl Site<'_> {
-    fn new(first: &ClusterMap, mut rng: Rng) -> Site<'_> {
+impl Site {
+    /// Empty founders of a cluster with the map `first`.
+    pub(crate) fn new(first: ClusterMap, mut rng: Rng) -> Site {
         let mut site = Site {
-            first,
             nodes: first.nodes.iter().map(|fact| fact.node).collect(),
             loss: pick(&mut rng, &[0, 2, 10]),
             rng,
@@ -86,12 +86,32 @@ impl Site<'_> {
             orders: Vec::new(),
             delayed: Vec::new(),
             clusters: BTreeMap::new(),
+            silent: BTreeSet::new(),
+            formattings: BTreeMap::new(),
+            first,
         };
         site.empty_all();
         site
     }
 
-    fn empty(&mut self, node: NodeId) {
+    /// The charter of the cluster, once a founder has created it.
+    pub(crate) fn charter(&self) -> Option<&Charter> {
+        self.founders.values().find_map(|founder| founder.vote.as_ref())
+    }
+
+    /// The number of a founder's disk.
+    pub(crate) fn disk(&self, node: NodeId) -> Option<u128> {
+        self.founders.get(&node).map(|founder| founder.state.binding.disk)
+    }
+
+    /// Whether the cluster would still exist without this founder's disk.
+    pub(crate) fn survives(&self, node: NodeId) -> bool {
+        self.founders.iter().any(|(other, founder)| *other != node && founder.vote.is_some())
+    }
+
+    /// Gives a founder an empty disk.
+    pub(crate) fn empty(&mut self, node: NodeId) {
+        self.formattings.remove(&node);
         let state = EmptyNode { binding: Binding::unbound(node, self.rng.next_u128()), shape: String::new() };
         self.founders.insert(node, Founder { state, cluster: None, vote: None });
     }
@@ -102,55 +122,87 @@ impl Site<'_> {
         }
     }
 
-    fn suffer(&mut self) -> Checked {
+    /// Runs until a founder has created a cluster whose bound disks all exist.
+    pub(crate) fn create(&mut self) -> Checked {
         let size = self.nodes.len().min(10) as u64;
-        let loses_disks = self.rng.chance(70);
-        let longest = if loses_disks { 1500 } else { 60 };
-        for _ in 0..self.rng.below(longest * size) {
+        let steps_with_losses = if self.rng.chance(70) { self.rng.below(1500 * size) } else { 0 };
+        for _ in 0..steps_with_losses {
             let node = pick(&mut self.rng, &self.nodes);
-            let operator = self.rng.below(OPERATORS as u64) as usize;
-            match self.rng.below(80 * size) {
-                0 if loses_disks => self.empty_all(),
-                1 | 2 if loses_disks => self.empty(node),
-                // A crash loses only the number of a disk that is not bound yet.
-                3 | 4
-                    if self.founders[&node].state.binding.charter.is_none()
-                        && self.founders[&node].cluster.is_none() =>
-                {
-                    self.empty(node);
-                }
-                5 | 6 => self.runs[operator] = None,
-                7..=16 => self.orders.extend(take_any(&mut self.rng, &mut self.delayed)),
-                17..=36 => self.ask_peer(node)?,
-                _ if self.rng.chance(30) => self.deliver()?,
-                _ if self.runs[operator].is_some() => self.advance(operator)?,
-                _ => {
-                    let replaces = self.records[operator].filter(|_| loses_disks && self.rng.chance(70));
-                    self.begin(operator, replaces);
-                }
+            let peer = pick(&mut self.rng, &self.nodes);
+            match (self.rng.below(80 * size), self.founders[&peer].cluster) {
+                (0, _) => self.empty_all(),
+                (1 | 2, _) => self.empty(node),
+                (3..=22, Some(cluster)) => self.find(node, cluster, self.first.clone())?,
+                _ => self.step()?,
+            }
+        }
+        if !self.formattings.is_empty() {
+            self.empty_all();
+        }
+        for _ in 0..self.rng.below(200 * size) {
+            self.step()?;
+            if self.keep_or_start_over() {
+                return Ok(());
+            }
+        }
+        // An order that is still on its way may create a cluster that has lost a disk, which costs one attempt.
+        self.orders.append(&mut self.delayed);
+        self.run_undisturbed(2, Site::keep_or_start_over)
+    }
+
+    /// Lets `init` reach every bound founder that has not created the cluster yet.
+    pub(crate) fn finish(&mut self) -> Checked {
+        self.silent.clear();
+        let is_done = |founder: &Founder| founder.cluster.is_some() || founder.state.binding.charter.is_none();
+        self.run_undisturbed(1, |site| site.founders.values().all(is_done))
+    }
+
+    /// Whether a cluster exists with all of its disks. The operator gives up one that has already lost some.
+    fn keep_or_start_over(&mut self) -> bool {
+        if self.charter().is_some_and(|charter| self.has_lost_disks(charter.cluster)) {
+            self.empty_all();
+        }
+        self.charter().is_some()
+    }
+
+    fn has_lost_disks(&self, cluster: ClusterId) -> bool {
+        self.founders.values().any(|founder| !self.clusters[&cluster].contains(&founder.state.binding.disk))
+    }
+
+    /// Takes one random step of a run of `init`, of its orders, or of a fault.
+    pub(crate) fn step(&mut self) -> Checked {
+        let node = pick(&mut self.rng, &self.nodes);
+        let operator = self.rng.below(OPERATORS as u64) as usize;
+        let founder = &self.founders[&node];
+        match self.rng.below(60 * self.nodes.len().min(10) as u64) {
+            // A crash loses only the number of a disk that is not bound yet.
+            0 | 1 if founder.state.binding.charter.is_none() && founder.cluster.is_none() => self.empty(node),
+            2 | 3 => self.runs[operator] = None,
+            4..=13 => self.orders.extend(take_any(&mut self.rng, &mut self.delayed)),
+            _ if self.rng.chance(30) => self.deliver()?,
+            _ if self.runs[operator].is_some() => self.advance(operator)?,
+            _ => {
+                let replaces = self.records[operator].filter(|_| self.rng.chance(70));
+                self.begin(operator, replaces);
             }
         }
         Ok(())
     }
 
-    fn heal(&mut self) -> Checked {
-        self.loss = 0;
-        let present: BTreeSet<u128> = self.founders.values().map(|founder| founder.state.binding.disk).collect();
-        let is_damaged = |cluster: &ClusterId| self.clusters[cluster].1 != present;
-        let replaces = self.records[0].filter(is_damaged);
-        self.orders.append(&mut self.delayed);
-        let damaged: Vec<ClusterId> = self.clusters.keys().copied().filter(is_damaged).collect();
-        self.deliver_all()?;
-        // Replacing disks belongs to the next phase, so the operator starts over.
-        if self.founders.values().any(|founder| founder.cluster.is_some_and(|cluster| damaged.contains(&cluster))) {
-            self.empty_all();
+    fn run_undisturbed(&mut self, attempts: usize, is_done: impl Fn(&mut Site) -> bool) -> Checked {
+        let loss = std::mem::take(&mut self.loss);
+        for _ in 0..attempts {
+            let existing = self.charter().map(|charter| charter.cluster);
+            self.begin(0, self.records[0].filter(|old| Some(*old) != existing && self.has_lost_disks(*old)));
+            for _ in 0..self.orders.len() + ROUNDS * (2 * self.nodes.len() + 1) {
+                if self.orders.is_empty() { self.advance(0) } else { self.deliver() }?;
+                if is_done(self) {
+                    self.loss = loss;
+                    return Ok(());
+                }
+            }
         }
-        self.begin(0, replaces);
-        for _ in 0..ROUNDS * (self.nodes.len() + 1) {
-            self.advance(0)?;
-            self.deliver_all()?;
-        }
-        Ok(())
+        Err(Violation { class: Class::Liveness, ..violation("`init` does not finish without faults".to_owned()) })
     }
 
     fn begin(&mut self, operator: usize, replaces: Option<ClusterId>) {
@@ -163,7 +215,7 @@ impl Site<'_> {
     fn advance(&mut self, operator: usize) -> Checked {
         let Some(run) = &mut self.runs[operator] else { return Ok(()) };
         if let Some(node) = take_any(&mut self.rng, &mut run.unasked) {
-            if !self.rng.chance(self.loss) {
+            if !self.rng.chance(self.loss) && !self.silent.contains(&node) {
                 run.answers.insert(node, self.founders[&node].answer());
             }
             return Ok(());
@@ -182,7 +234,7 @@ impl Site<'_> {
             }
             Step::Create(charter, orders) => {
                 let disks = orders.iter().map(|order| order.seen.binding.disk).collect();
-                self.clusters.entry(charter.cluster).or_insert_with(|| (self.first.clone(), disks));
+                self.clusters.entry(charter.cluster).or_insert(disks);
                 self.orders.extend(orders);
                 charter.cluster
             }
@@ -192,18 +244,11 @@ impl Site<'_> {
             }
         };
         match self.records[operator].replace(cluster) {
-            Some(old) if old != cluster && Some(old) != replaces => {
-                Err(format!("`init` has replaced the recorded cluster {old} by {cluster} without being told to"))
-            }
+            Some(old) if old != cluster && Some(old) != replaces => Err(violation(format!(
+                "`init` has replaced the recorded cluster {old} by {cluster} without being told to"
+            ))),
             _ => Ok(()),
         }
-    }
-
-    fn deliver_all(&mut self) -> Checked {
-        while !self.orders.is_empty() {
-            self.deliver()?;
-        }
-        Ok(())
     }
 
     fn deliver(&mut self) -> Checked {
@@ -219,52 +264,54 @@ impl Site<'_> {
         }
         match founder.state.on_order(order) {
             Some(Action::Store(binding)) => founder.state.binding = binding,
-            Some(Action::Create(charter)) => self.give_vote(node, charter)?,
+            Some(Action::Create(charter)) => {
+                self.format(node, charter.cluster, self.first.clone());
+                self.give_vote(node, charter)?;
+            }
             None => {}
         }
         Ok(())
     }
 
-    fn ask_peer(&mut self, node: NodeId) -> Checked {
-        let peer = pick(&mut self.rng, &self.nodes);
-        let (Some(cluster), None) = (self.founders[&peer].cluster, self.founders[&node].cluster) else { return Ok(()) };
-        // The peer may not have heard yet that groups have begun.
-        let map = if self.rng.chance(30) { self.first } else { &self.clusters[&cluster].0 };
-        let founder = self.founders.get_mut(&node).expect("it is a founder");
-        match founder.state.on_cluster(cluster, self.first, map) {
-            Admission::Founder(charter) => self.give_vote(node, charter),
-            Admission::WithoutVote if map.open_groups().any(|fact| fact.may_found() && fact.has(node)) => {
-                Err(format!("{node} was emptied, and gets a map with which it may begin a group of {cluster}"))
-            }
-            Admission::WithoutVote => {
-                founder.cluster = Some(cluster);
-                Ok(())
-            }
-            Admission::Wait(_) => Ok(()),
-            other => Err(format!("the founder {node} is treated as {other:?}")),
+    /// Lets a founder that has no data find a member of `cluster` with this map.
+    pub(crate) fn find(&mut self, node: NodeId, cluster: ClusterId, map: ClusterMap) -> Checked {
+        let founder = &self.founders[&node];
+        if founder.cluster.is_some() {
+            return Ok(());
         }
+        match founder.state.on_cluster(cluster, &map) {
+            Admission::Founder(charter) => self.give_vote(node, charter)?,
+            Admission::WithoutVote => {}
+            Admission::Removed => return Ok(()),
+            Admission::NewNode => return Err(violation(format!("the founder {node} is treated as a new node"))),
+        }
+        self.format(node, cluster, map);
+        Ok(())
+    }
+
+    fn format(&mut self, node: NodeId, cluster: ClusterId, map: ClusterMap) {
+        let founder = self.founders.get_mut(&node).expect("it is a founder");
+        founder.cluster = Some(cluster);
+        self.formattings.insert(node, Formatting { binding: founder.state.binding.clone(), map });
     }
 
     fn give_vote(&mut self, node: NodeId, charter: Charter) -> Checked {
         let cluster = charter.cluster;
-        if let Some(other) =
-            self.founders.values().find_map(|other| other.vote.as_ref()).filter(|other| **other != charter)
-        {
-            return Err(format!("two clusters: {node} creates {charter:?} beside {other:?}"));
+        if let Some(other) = self.charter().filter(|other| **other != charter) {
+            return Err(violation(format!("two clusters: {node} creates {charter:?} beside {other:?}")));
         }
         let founder = self.founders.get_mut(&node).expect("it is a founder");
-        let recorded = self.clusters.get_mut(&cluster).filter(|(_, disks)| disks.contains(&founder.state.binding.disk));
-        let (map, _) =
-            recorded.ok_or_else(|| format!("{node} votes in {cluster}, which was not recorded with its disk"))?;
-        founder.cluster = Some(cluster);
-        founder.vote = Some(charter);
-        for fact in map.groups.iter_mut().filter(|fact| fact.has(node)) {
-            if fact.founders.iter().all(|member| self.founders[member].vote.is_some()) {
-                fact.version = ReplicaId(fact.founders.len() as u32);
-            }
+        if !self.clusters.get(&cluster).is_some_and(|disks| disks.contains(&founder.state.binding.disk)) {
+            return Err(violation(format!("{node} votes in {cluster}, which was not recorded with its disk")));
         }
+        founder.vote = Some(charter);
         Ok(())
     }
+}
+
+/// A violation of the safety of a cluster's creation.
+pub(crate) fn violation(text: String) -> Violation {
+    Violation { checker: "bootstrap", class: Class::Safety, text }
 }
 
 fn take_any<T>(rng: &mut Rng, items: &mut Vec<T>) -> Option<T> {
@@ -280,7 +327,11 @@ mod tests {
     fn every_seed_ends_with_one_cluster() {
         for seed in 0..100 {
             let shape = Shape::draw(&mut Rng::new(seed), 1 + seed as u16 % 3);
-            assert_eq!(create(&shape.cluster(), seed), Ok(()), "seed {seed}");
+            let mut site = Site::new(shape.cluster(), Rng::new(seed));
+            assert_eq!(site.create(), Ok(()), "seed {seed}");
+            assert_eq!(site.formattings.len(), 1, "the others are left to the world");
+            assert_eq!(site.finish(), Ok(()), "seed {seed}");
+            assert!(site.founders.values().all(|founder| founder.vote.is_some()), "seed {seed}");
         }
     }
 }

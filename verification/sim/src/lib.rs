@@ -14,7 +14,7 @@
 //! | [`run`], [`ending`] | a seed from the draw to the verdict; hunting over many seeds |
 //! | [`plan`], [`shrink`] | a seed with parts left out; the smallest plan that still fails |
 //! | [`failover`] | how long a group is unavailable after losing its leader |
-//! | `bootstrap` | the first phase of a run: `cluster init` under faults |
+//! | `bootstrap` | `cluster init` under faults, which creates the cluster of a run |
 //! | [`world`] | the event queue; running the roles and carrying out their effects and the faults |
 //! | [`node`], [`disk`], [`network`], [`clock`], [`client`], [`shop`], [`malformed_client`], [`greedy_client`], [`leader_mover`], [`shard_mover`], [`member_changer`], [`users`] | the parts of a world |
 //! | [`faults`], [`shape`] | what a seed draws |

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::format::FORMAT;
-use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ReplicaId, Slot};
+use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId, ReplicaId, Slot};
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::lsm::RowFile;
 use drachma_protocol::message::Message;
@@ -94,6 +94,8 @@ impl Hosted for Ended {}
 /// The initial data for the roles of a group on a node.
 #[derive(Clone, Debug)]
 pub struct RoleInit {
+    /// The cluster.
+    pub cluster: ClusterId,
     /// The node.
     pub node: NodeId,
     /// The group.
@@ -187,6 +189,10 @@ pub struct Node {
     pub lost: bool,
     /// The id of its data directory.
     pub directory: DirectoryId,
+    /// That of its first one: for a founder, the number of the disk that `init` has bound.
+    pub first_directory: DirectoryId,
+    /// It has no data, and waits for its cluster or for `init`.
+    pub is_waiting: bool,
     /// Its log.
     pub disk: Disk,
     /// A good disk that was taken out of it, with the id of its directory.
@@ -229,9 +235,9 @@ pub struct Wanted {
 }
 
 impl Node {
-    /// A node of this cluster that has never run.
+    /// A node with an empty disk, which gets its ids when the cluster is created.
     pub fn new(id: NodeId, shape: &Shape, rng: Rng) -> Node {
-        let directory = Shape::directory(id);
+        let directory = DirectoryId(0);
         Node {
             id,
             boot: 0,
@@ -250,7 +256,9 @@ impl Node {
             is_at_risk: false,
             lost: false,
             directory,
-            disk: Disk::new(id, directory, &shape.replicas_on(id), shape.cluster()),
+            first_directory: directory,
+            is_waiting: true,
+            disk: Disk::empty(ClusterId(0), id, directory, shape.cluster()),
             spare: None,
             old_disk: false,
             copy: None,
@@ -268,7 +276,7 @@ impl Node {
 
     /// Whether it has a different data directory than at the start of the run.
     pub fn replaced(&self) -> bool {
-        self.directory != Shape::directory(self.id)
+        self.directory != self.first_directory
     }
 
     /// Whether it runs, paused or not.
@@ -347,6 +355,7 @@ impl Node {
                 Some(Err(refusal)) => return Err(refusal),
             };
             inits.push(RoleInit {
+                cluster: self.disk.cluster(),
                 node: self.id,
                 group,
                 map: self.disk.map.clone(),
@@ -376,7 +385,9 @@ impl Node {
     /// Starts the roles of a new replica.
     pub fn start_group(&mut self, group: GroupId, recovered: Recovered, assembly: &dyn Assembly) {
         let (map, known_level, seed) = (self.disk.map.clone(), self.known_level, self.rng.next_u64());
-        self.add_roles(RoleInit { node: self.id, group, map, recovered, ledger: None, known_level, seed }, assembly);
+        let cluster = self.disk.cluster();
+        let init = RoleInit { cluster, node: self.id, group, map, recovered, ledger: None, known_level, seed };
+        self.add_roles(init, assembly);
     }
 
     fn add_roles(&mut self, init: RoleInit, assembly: &dyn Assembly) {

@@ -54,6 +54,8 @@ impl Plan {
         swarm.decay.gap = swarm.decay.gap.filter(|_| !swarm.kinds.is_empty() || own.chance(50));
         swarm.shape.parts = pick(&mut own, &[1, 1, 1, 2, 4]);
         swarm.shape.erasure = pick(&mut Rng::new(self.seed ^ 0x0065_7261_7375_7265), &[0, 0, 0, 0, 0, 0, 1, 2]);
+        let mut own = Rng::new(self.seed ^ 0x696e_6974);
+        swarm.late_founders = own.chance(30).then(|| pick(&mut own, &[3_000, 20_000, 100_000]));
         self.size().apply(&mut swarm);
         self.with.apply(&mut swarm);
         if let Some(variation) = self.with.number("vary").filter(|variation| *variation > 0) {
@@ -198,6 +200,7 @@ const KNOBS: &[Knob] = &[
     knob("zones", 100, |s| s.shape.zones.into(), |s, n| s.shape.zones = n as u16),
     knob("repairs", 3_600_000_000, |s| s.repairs.unwrap_or(0), |s, n| s.repairs = (n > 0).then_some(n)),
     knob("upgrade", 3_600_000_000, |s| s.upgrade.unwrap_or(0), |s, n| s.upgrade = (n > 0).then_some(n)),
+    knob("late-founders", 60_000_000, |s| s.late_founders.unwrap_or(0), |s, n| s.late_founders = (n > 0).then_some(n)),
     knob("holds", 1_000_000, |s| s.shape.holds, |s, n| s.shape.holds = n),
     knob("lacks-memory", 100, |s| s.shape.lacks_memory, |s, n| s.shape.lacks_memory = n),
     knob("erasure", 60, |s| s.shape.erasure, |s, n| s.shape.erasure = n),
@@ -267,6 +270,7 @@ placement=N (1 to found a placement group; 0 for none) \
 policies=N (microseconds between two load reports; 0 for no balancing and repair) zones=N (0 for none) \
 repairs=N (microseconds between two looks at the disks, lost ones of which are replaced; 0 for none) \
 upgrade=N (microseconds between two restarts with another version, or orders to raise a format level; 0 for none) \
+late-founders=N (microseconds between two steps of the cluster's creation, in runs with faults; 0 for all at once) \
 holds=N (the least limit of open holds; 0 for none) lacks-memory=N (percent of the time, on each node) \
 erasure=N (seconds after which old values of keys are erased; 0 for never) \
 rights=N (microseconds between two changes of the users' rights; 0 for no users) \

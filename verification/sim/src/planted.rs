@@ -341,6 +341,7 @@ fn options_for(bug: Bug) -> &'static str {
         // Without moves, the stopped replica is the only witness of its rows.
         Bug::RecoverSkipsEntry | Bug::RecoverTrustsTail => "disasters=40,shard-moves=0,policies=0,members=0",
         // A backup or a move leaves a second copy of a shard.
+        Bug::RecoverKeepsHalf => "disasters=40",
         Bug::RecoverStaleKeys => "disasters=20,stream=40000,shard-moves=400000",
         Bug::AccountRepliesStay | Bug::NamesStay | Bug::HomeAtBirthShard => "account-moves=100,shard-moves=400000",
         // The first needs two moves out of one group at once.
@@ -362,10 +363,9 @@ fn options_for(bug: Bug) -> &'static str {
         // The last change of a key must outlive the other work of its group.
         Bug::IdleGroupKeepsValues | Bug::IdleLogKeepsValues => "upgrade=0,erasure=10,kinds=none",
         Bug::FullGroupKeepsHolds => "holds=1",
+        Bug::EmptiedFounderVotes => "groups=1,late-founders=20000,kinds=wipe,clients=1,operations=1,safety=1s",
         // These show before the first request, so the rest of a run can be short.
-        Bug::EmptiedFounderVotes | Bug::OutdatedInitObeyed | Bug::InitIgnoresRecord => {
-            "groups=1,kinds=none,clients=1,operations=1,safety=1s"
-        }
+        Bug::OutdatedInitObeyed | Bug::InitIgnoresRecord => "groups=1,kinds=none,clients=1,operations=1,safety=1s",
         // With this interval, the disk of n1 is too full.
         Bug::DiskLimitIgnored => "placement=1,policies=200015,shard-moves=400000,members=0",
         // A new placer must find exactly one node down, and a spare free.

@@ -1,5 +1,6 @@
 //! Creates the real roles as a node does. This is the only file that knows their constructors.
 
+use drachma_protocol::bootstrap::first_members;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::{Address, RoleKind};
@@ -122,12 +123,13 @@ impl Hosted for Leader {
 /// The real roles of a cluster.
 pub struct RealRoles {
     shape: Shape,
+    first_map: ClusterMap,
 }
 
 impl RealRoles {
     /// The real roles of this cluster.
     pub fn new(shape: Shape) -> RealRoles {
-        RealRoles { shape }
+        RealRoles { first_map: shape.cluster(), shape }
     }
 
     fn txn(&self, me: Address, map: &ClusterMap, seed: u64) -> TxnConfig {
@@ -143,17 +145,22 @@ impl RealRoles {
 
 impl Assembly for RealRoles {
     fn start(&self, init: RoleInit) -> Vec<(RoleKind, Box<dyn Hosted>)> {
-        let RoleInit { node, group, map, recovered, ledger, known_level, seed } = init;
+        let RoleInit { cluster, node, group, map, recovered, ledger, known_level, seed } = init;
         let fact = map.group(group).expect("a node saves its map before it creates a replica");
         let (founders, incarnation) = (fact.founders.clone(), recovered.incarnation);
         let leader = Leader::new(LeaderConfig {
             node,
             group,
             founders: founders.clone(),
+            first_members: self.first_map.group(group).map(|first| first_members(cluster, first)),
             incarnation,
             heartbeat: self.shape.heartbeat,
             leader_timeout: self.shape.leader_timeout,
-            restart_wait: LeaderConfig::restart_wait(self.shape.leader_timeout),
+            restart_wait: match seed / 9 % 4 {
+                // Longer than an election, as in production.
+                0 => drachma_protocol::time::Span(3 * self.shape.leader_timeout.0),
+                _ => LeaderConfig::restart_wait(self.shape.leader_timeout),
+            },
             promise: recovered.promise,
             capacity: Capacity {
                 key_change_bytes: KEY_CHANGE_BYTES[seed as usize % 3],
@@ -171,6 +178,7 @@ impl Assembly for RealRoles {
             node,
             group,
             founders,
+            has_fixed_founders: self.first_map.group(group).is_some(),
             incarnation,
             genesis,
             snapshot_every,

@@ -1,6 +1,6 @@
 //! The shape of a simulated cluster: its nodes, groups and shards.
 
-use drachma_protocol::ids::{AccountId, ClusterId, DirectoryId, GroupId, Incarnation, NodeId};
+use drachma_protocol::ids::{AccountId, ClusterId, GroupId, NodeId};
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout};
@@ -50,7 +50,7 @@ pub struct Shape {
     pub snapshot_every: u64,
     /// The least limit of open holds. Each leader takes one, two or three times as much; 0 for no limit.
     pub holds: u64,
-    /// The percent of the time in which a node lacks memory, until the faults end.
+    /// The percent of the time in which a node lacks memory, until the faults end. Its disk is full half as often.
     pub lacks_memory: u64,
     /// The age at which old values of keys are erased, in seconds; 0 for never.
     pub erasure: u64,
@@ -150,12 +150,6 @@ impl Shape {
         Some(format!("z{zone}"))
     }
 
-    /// The replicas with which a node begins.
-    pub fn replicas_on(&self, node: NodeId) -> Vec<(GroupId, Incarnation)> {
-        let replica = |fact: &GroupFact| (fact.group, Incarnation::new(node.0.into(), fact.witnesses.contains(&node)));
-        self.cluster().groups.iter().filter(|fact| fact.founders.contains(&node)).map(replica).collect()
-    }
-
     /// The initial state of a group.
     pub fn genesis(&self, group: GroupId) -> Genesis {
         Genesis {
@@ -174,11 +168,6 @@ impl Shape {
         let first = u128::from(self.accounts + FRESH * index + 1 + number * STRIDE);
         let mut ids = (first..first + u128::from(STRIDE)).map(AccountId);
         ids.find(|id| self.map.owner_of(*id) == Some(group)).unwrap_or(AccountId(first))
-    }
-
-    /// The id of a node's first data directory.
-    pub fn directory(node: NodeId) -> DirectoryId {
-        DirectoryId(0xd1_0000 + u128::from(node.0))
     }
 }
 

@@ -212,6 +212,7 @@ impl Search<'_> {
             "members",
             "new-groups",
             "upgrade",
+            "late-founders",
             "witnesses",
             "account-moves",
             "shard-moves",

@@ -10,6 +10,7 @@ mod auditor;
 mod balancing;
 mod bookkeeper;
 mod census;
+mod creation;
 mod damage;
 mod decay;
 mod disaster;
@@ -59,7 +60,6 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{CLOCK_EVERY, Effect, Effects, Input};
 use drachma_protocol::time::Date;
 
-use crate::bootstrap;
 use crate::checkers::{Answered, Checkers, Class, Violation};
 use crate::client::{Alarm, Client};
 use crate::clock::Clock;
@@ -132,8 +132,7 @@ pub struct World<'a> {
     newest: shards::Newest,
     // Determines the users' rights at all times.
     rights_seed: u64,
-    // Determines the faults while the cluster is created.
-    bootstrap_seed: u64,
+    creation: creation::Creation,
     injector: Injector,
     rng: Rng,
     trap: Option<Trap>,
@@ -216,7 +215,7 @@ impl<'a> World<'a> {
         let for_moves = rng.clone().fork();
         let mut for_growth = Rng::new(rng.clone().next_u64() ^ 0x6772_6f77_7468);
         let broken = links::BrokenLink::new(Rng::new(rng.clone().next_u64() ^ 0x6272_6f6b_656e));
-        let bootstrap_seed = rng.clone().next_u64() ^ 0x696e_6974;
+        let creation = creation::Creation::new(&swarm.shape, Rng::new(rng.clone().next_u64() ^ 0x696e_6974));
         let shop = Shop::new(swarm, Rng::new(rng.clone().next_u64() ^ 0x7368_6f70));
         let node = |id| Node::new(id, &swarm.shape, for_nodes.fork());
         let mut nodes: Vec<Node> = swarm.shape.nodes().into_iter().map(node).collect();
@@ -225,7 +224,7 @@ impl<'a> World<'a> {
         }
         let client = |number| Client::new(&swarm.clients, &swarm.shape, for_clients.fork()).numbered(number);
         let clients = (0..swarm.client_count).map(client).collect();
-        World {
+        let mut world = World {
             assembly,
             swarm,
             now: 0,
@@ -242,7 +241,7 @@ impl<'a> World<'a> {
                 malformed: MalformedClient::new(rng.fork()),
             },
             rights_seed: for_moves.clone().next_u64(),
-            bootstrap_seed,
+            creation,
             newest: shards::Newest::new(swarm, for_moves.clone().fork()),
             leader_mover: LeaderMover::new(for_moves),
             injector: Injector::new(swarm, rng.fork()),
@@ -276,7 +275,10 @@ impl<'a> World<'a> {
             scripted: None,
             late: late::Proposals::default(),
             altered: None,
-        }
+        };
+        let created = creation::begin(&mut world);
+        world.check(created);
+        world
     }
 
     /// Keeps this part of the trace.
@@ -425,7 +427,6 @@ impl<'a> World<'a> {
     }
 
     fn check_begin(&mut self, swarm: &Swarm) {
-        self.check(bootstrap::create(&swarm.shape.cluster(), self.bootstrap_seed));
         let begun = self.checkers.ask(|checker| {
             checker.on_begin(swarm);
             swarm.shape.cluster().groups.iter().for_each(|fact| checker.on_founding(fact));
@@ -493,6 +494,7 @@ impl<'a> World<'a> {
                 self.run_node(node);
             }
             Event::Link { node, boot, peer, change } if self.is_current(node, boot) => self.on_link(node, peer, change),
+            Event::Creation => creation::on_turn(self),
             Event::Fault => self.on_fault(),
             Event::Decay => decay::strike(self),
             Event::Scrub => decay::scrubbers::on_turn(self),

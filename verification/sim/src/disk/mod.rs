@@ -135,8 +135,21 @@ pub struct Disk {
 
 impl Disk {
     /// The formatted disk of a node.
-    pub fn new(node: NodeId, directory: DirectoryId, replicas: &[(GroupId, Incarnation)], map: ClusterMap) -> Disk {
-        let owner = Owner { cluster: ClusterId(1), node, directory };
+    pub fn new(
+        cluster: ClusterId,
+        node: NodeId,
+        directory: DirectoryId,
+        replicas: &[(GroupId, Incarnation)],
+        map: ClusterMap,
+    ) -> Disk {
+        let mut disk = Disk::empty(cluster, node, directory, map);
+        disk.format(directory, replicas);
+        disk
+    }
+
+    /// A disk that is not formatted yet.
+    pub fn empty(cluster: ClusterId, node: NodeId, directory: DirectoryId, map: ClusterMap) -> Disk {
+        let owner = Owner { cluster, node, directory };
         let mut disk = Disk {
             map,
             map_counter: 0,
@@ -154,8 +167,12 @@ impl Disk {
             wounded: Vec::new(),
         };
         disk.device_mut().history = rows::Files::new(directory.0 as u64);
-        disk.format(directory, replicas);
         disk
+    }
+
+    /// The cluster to which it belongs.
+    pub fn cluster(&self) -> ClusterId {
+        self.owner.cluster
     }
 
     /// A copy of the disk of a node that is down.

@@ -11,7 +11,8 @@ use super::*;
 const G: GroupId = GroupId(1);
 
 fn disk() -> Disk {
-    let mut disk = Disk::new(NodeId(1), DirectoryId(7), &[(G, Incarnation::default())], ClusterMap::default());
+    let mut disk =
+        Disk::new(ClusterId(1), NodeId(1), DirectoryId(7), &[(G, Incarnation::default())], ClusterMap::default());
     disk.start().unwrap();
     disk
 }

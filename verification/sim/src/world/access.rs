@@ -84,8 +84,8 @@ pub(super) fn on_start(world: &mut World<'_>, node: usize) {
     let is_first_start = !world.maps.lists.stored.contains_key(&id);
     let stored = world.maps.lists.stored.entry(id).or_default();
     // The other runs stand for clusters that were created without TLS.
-    if is_first_start && submitter::is_active(world.swarm) && world.swarm.shape.nodes().contains(&id) {
-        let first = world.maps.lists.first.get_or_insert_with(|| AccessList::first("first".to_owned()).into());
+    if is_first_start && submitter::is_active(world.swarm) && !world.nodes[node].replaced() {
+        let first = world.maps.lists.first.get_or_insert_with(|| AccessList::first(world.creation.users()).into());
         stored.push(first.clone());
     }
     if !stored.is_empty() && world.maps.rng.chance(20) {

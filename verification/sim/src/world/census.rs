@@ -22,6 +22,8 @@ pub(super) struct Census {
 pub(super) struct Group {
     /// The order that founded it.
     pub(super) founding: GroupFact,
+    /// Whether it was created with the cluster, so that a majority of the bound founders can begin it.
+    pub(super) is_first: bool,
     /// Its members according to the newest entry that any replica has applied.
     pub(super) members: Option<Members>,
     /// A replica has applied its end.
@@ -38,9 +40,8 @@ pub(super) struct Group {
 
 impl Census {
     pub(super) fn new(founding: impl IntoIterator<Item = GroupFact>) -> Census {
-        let mut census = Census { groups: BTreeMap::new() };
-        founding.into_iter().for_each(|fact| census.found(fact));
-        census
+        let first = |fact: GroupFact| (fact.group, Group { is_first: true, ..Group::new(fact) });
+        Census { groups: founding.into_iter().map(first).collect() }
     }
 
     pub(super) fn found(&mut self, founding: GroupFact) {
@@ -83,7 +84,16 @@ impl Census {
 impl Group {
     pub(super) fn new(founding: GroupFact) -> Group {
         let (earlier, proposed, ordered) = (Vec::new(), Vec::new(), Vec::new());
-        Group { founding, members: None, is_closed: false, earlier, proposed, ordered, reported: BTreeMap::new() }
+        Group {
+            founding,
+            is_first: false,
+            members: None,
+            is_closed: false,
+            earlier,
+            proposed,
+            ordered,
+            reported: BTreeMap::new(),
+        }
     }
 
     pub(super) fn id(&self) -> GroupId {

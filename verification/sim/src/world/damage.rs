@@ -29,8 +29,8 @@
 //! If all replicas of a group that may vote are in doubt, it can only elect with all of them; with one of them lost it
 //! would be stuck forever, and rightly so. So torn writes (a power loss or a failed sync, which cause doubt without
 //! damage) do not happen to the other nodes of a group with a damaged one, and no node is damaged while an undamaged
-//! one is in doubt. A group's first leader needs every replica, so no node is damaged before a majority of undamaged
-//! ones has the first entry.
+//! one is in doubt. An added group's first leader needs every replica, so no node is damaged here before a majority of
+//! undamaged ones has the first entry. `creation` empties the cluster's founders before that.
 
 use drachma_protocol::ids::{DirectoryId, NodeId};
 use drachma_protocol::rng::Rng;
@@ -109,6 +109,9 @@ impl World<'_> {
     /// Whether every group of a node keeps a majority of undamaged nodes, none of them in doubt, if this node is
     /// damaged.
     pub(super) fn may_damage(&self, node: usize) -> bool {
+        if self.nodes[node].is_waiting {
+            return false;
+        }
         let id = self.nodes[node].id;
         self.groups_with(id).all(|group| {
             let (involved, voters) = (group.involved(), group.voters());

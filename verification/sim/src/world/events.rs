@@ -105,6 +105,8 @@ pub(super) enum Event {
         peer: NodeId,
         change: Change,
     },
+    /// The creation of the cluster takes a step.
+    Creation,
     Fault,
     /// Disks are damaged.
     Decay,

@@ -248,6 +248,9 @@ impl World<'_> {
         if self.nodes[node].lost {
             return; // It stays down for the rest of the run.
         }
+        if self.nodes[node].is_waiting {
+            return;
+        }
         if self.is_interrupted(node) {
             return self.start_later(node);
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use drachma_protocol::format::FORMAT;
-use drachma_protocol::ids::{AccountId, ClusterId, GroupId};
+use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, KeysQuestion, StreamOrigin};
 use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::cut::{Check, CheckQuestion, CutAnswer, CutCall, CutQuestion, cut_after};
@@ -150,7 +150,8 @@ fn start(world: &mut World<'_>, rng: &mut Rng) -> Result<Life, Flaw> {
     let (layout, accounts, initial_balance) =
         (swarm.shape.map.layout.clone(), swarm.shape.accounts, swarm.shape.initial_balance);
     let origin = StreamOrigin { layout, accounts, initial_balance, ancestors: Vec::new() };
-    let tip = world.history.backup.resume(&BackupFounding { id: BACKUP, cluster: ClusterId(1), origin })?;
+    let cluster = world.cluster();
+    let tip = world.history.backup.resume(&BackupFounding { id: BACKUP, cluster, origin })?;
     let windows = &world.history.windows;
     let earlier = windows.get(rng.below(3 * windows.len() as u64 + 1) as usize).map(|it| it.window.since);
     let (since, filter, work) = match earlier.filter(|since| *since < tip.end && !is_last) {

@@ -2,7 +2,7 @@
 //!
 //! The quorum is drawn among the replicas that may vote (hazard L15). A replica that was damaged or wiped, or whose log
 //! is in doubt, counts only if no replica is missing. So if there are not enough others, the whole group is healed; the
-//! same applies to a group that has not started yet, because its first leader needs every replica. A damaged node that
+//! same applies to a group that has not started yet, because its first leader may need every replica. A damaged node that
 //! only now finds its disk unusable is not waited for. A group with neither a voting quorum nor every replica is
 //! hopeless. Unless it recovers all the same, the run is not judged, and a hunt fails if it has too many such runs.
 //!
@@ -33,6 +33,7 @@ impl World<'_> {
         self.trap = None;
         self.hurry();
         self.nodes.iter_mut().for_each(|node| node.disk.device_mut().relieve());
+        super::creation::heal(self);
         upgrade::heal(self);
         let voters = self.find_voters();
         self.healthy = self.draw_healthy(&voters);
@@ -93,7 +94,8 @@ impl World<'_> {
                 let is_there = |member: &Member| !self.is_lost(member.node) && self.holds(id, member);
                 self.is_enough(id, set, |node| voters.contains(&(node, id))) || set.iter().all(is_there)
             };
-            let can_begin = group.members.is_some() || !members.iter().any(|node| self.is_lost(*node));
+            let can_begin =
+                group.members.is_some() || group.is_first || !members.iter().any(|node| self.is_lost(*node));
             let recovers = group.is_closed || can_begin && group.deciding().all(can_decide);
             self.hopeless |= !recovers;
             let mut sure: Vec<NodeId> = members.clone();

@@ -58,7 +58,7 @@ impl World<'_> {
             return self.count(Kind::Growth, "node joined");
         }
         let order = |directory| ClusterOrder::Join((node, node.to_string(), directory));
-        if !self.order_cluster(seed, order(Shape::directory(node))) {
+        if !self.order_cluster(seed, order(self.nodes[index].first_directory)) {
             return;
         }
         if self.order_cluster(seed, order(DirectoryId(1))) {

@@ -74,7 +74,7 @@ impl World<'_> {
         let map = self.map_for_new_disk(self.nodes[node].id);
         let host = &mut self.nodes[node];
         let directory = DirectoryId(u128::from(host.rng.next_u64()) | 1 << 100);
-        let disk = Disk::new(host.id, directory, &[], map);
+        let disk = Disk::new(host.disk.cluster(), host.id, directory, &[], map);
         let old = (std::mem::replace(&mut host.directory, directory), std::mem::replace(&mut host.disk, disk));
         (host.lost, host.rotten, host.old_disk, host.spare) = (false, false, false, None);
         (host.copy, host.outdated) = (None, BTreeMap::new());
@@ -217,7 +217,11 @@ impl World<'_> {
     pub(super) fn admits(&self, group: GroupId, node: NodeId) -> bool {
         match self.census.members(group) {
             Some(members) => members.voter(node).is_some_and(|member| self.holds(group, member)),
-            None => self.census.voters(group).contains(&node), // The first leader accepts all replicas of the founders.
+            // The first leader of an added group accepts any replica on a founder's node.
+            None => self.census.get(group).is_some_and(|group| {
+                let is_bound = self.index_of(node).is_some_and(|node| !self.nodes[node].replaced());
+                group.voters().contains(&node) && (is_bound || !group.is_first)
+            }),
         }
     }
 

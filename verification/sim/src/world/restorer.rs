@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{ClusterId, GroupId, ShardId, TxnId};
+use drachma_protocol::ids::{GroupId, ShardId, TxnId};
 use drachma_protocol::ledger::{Copies, Limits, Obstacle, Restore, ShardMessage};
 use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
 use drachma_protocol::message::client::{Call, Request, Response};
@@ -325,7 +325,7 @@ impl Restorer {
     /// The old cluster's cursors are valid up to the cut, and no further (hazard B15).
     fn judge_cursors(&self, world: &mut World<'_>, origin: &StreamOrigin) {
         let (old, cut) = (self.backup.0.cluster, self.cut);
-        let new = ClusterId(old.0.wrapping_add(1));
+        let new = world.cluster();
         let (last, same) = (ChangeCursor::before(old, cut), ChangeCursor::before(new, cut));
         let beyond = [ChangeCursor { txn: Some(TxnId::default()), ..last }, ChangeCursor::before(old, cut.next())];
         let is_refused = |cursor: ChangeCursor| cursor.in_stream(new, origin) == Err(CursorError::Diverged(same));

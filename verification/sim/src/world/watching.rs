@@ -135,7 +135,7 @@ impl World<'_> {
     pub(super) fn sample(&mut self) {
         self.at(self.now + SAMPLE_EVERY, Event::Sample);
         let mut checkers = std::mem::replace(&mut self.checkers, Checkers::none());
-        let mut found = Ok(());
+        let mut found = super::creation::check(self);
         for (node, ledger, group) in self.replicas() {
             let accounts = all_accounts(ledger);
             let lists: Vec<_> = ledger.tenancy().guest_lists(ShardId(0)).collect();

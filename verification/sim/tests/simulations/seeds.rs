@@ -8,6 +8,7 @@ use std::time::Duration;
 use drachma_protocol::rng::rounds;
 use drachma_sim::checkers::{Checkers, Class, canary::Canary};
 use drachma_sim::coverage::{Kind, READINGS};
+use drachma_sim::faults::FaultKind;
 use drachma_sim::plan::{Overrides, Plan};
 use drachma_sim::roles::REAL;
 use drachma_sim::run::{Hunt, LINES, Progress, Simulation};
@@ -78,6 +79,25 @@ fn the_change_stream_is_followed_backed_up_and_restored() {
         checks += outcome.history.checks.iter().filter(|check| windows().any(|it| it.until >= check.cut)).count();
     }
     assert!(rows > 20 && checks > 0 && readings > 0, "{rows} rows, {checks} checks, {readings} readings");
+}
+
+#[test]
+fn groups_begin_although_founders_are_late_emptied_or_lost() {
+    let with = "late-founders=50000,kinds=wipe,size=small,repairs=0,operations=5,safety=2s";
+    let mut missing = vec!["founder late", "founder emptied", "founder lost"];
+    for seed in 0..100 {
+        let plan = Plan { seed, with: with.parse().expect("it is allowed") };
+        if !plan.draw().0.has(FaultKind::Wipe) {
+            continue;
+        }
+        let outcome = REAL.run_plan(&plan, Keep::NOTHING, u64::MAX);
+        assert!(!outcome.ending.has_failed(), "{plan}: {}", outcome.ending);
+        missing.retain(|name| !outcome.ending.has_passed() || outcome.coverage.count(Kind::Growth, name) == 0);
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("never in a run that has passed: {missing:?}");
 }
 
 #[test]

@@ -125,6 +125,7 @@ impl Node {
             seed,
             known_level: FORMAT,
             first_level: FORMAT,
+            first_members: None,
         });
         let (group, nodes) = (GROUP, FOUNDERS.to_vec());
         // Every state has its own copy, so it is kept small.
@@ -133,6 +134,7 @@ impl Node {
             node: id,
             group,
             founders: nodes,
+            has_fixed_founders: false,
             incarnation,
             genesis: genesis(),
             snapshot_every,

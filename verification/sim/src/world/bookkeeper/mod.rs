@@ -35,7 +35,6 @@ use crate::users::Rights;
 const OWNER: u32 = 10;
 const TENANT: u32 = 11;
 const STRANGER: u32 = 12;
-const CLUSTER: ClusterId = ClusterId(1);
 /// How long it waits for the answers of one step, and before the healing for a whole job, in microseconds.
 const STEP_PATIENCE: u64 = 1_500_000;
 const JOB_PATIENCE: u64 = 5_000_000;
@@ -139,18 +138,18 @@ fn of_report(questions: Vec<(GroupId, report::Question)>) -> Next {
 /// A reader of one page. Few rounds give short and empty pages, as a huge history would.
 fn lister(world: &World<'_>, rng: &mut Rng, filter: &TransactionFilter, paging: &Paging) -> Result<Lister, String> {
     let ledger = filter.ledger.as_ref().map(questions::ledger);
-    let lister = Lister::new(CLUSTER, &world.swarm.shape.map.layout, filter, ledger.as_ref(), paging);
+    let lister = Lister::new(world.cluster(), &world.swarm.shape.map.layout, filter, ledger.as_ref(), paging);
     let mut lister = lister.map_err(|error| format!("{filter:?} is refused: {error}"))?;
     lister.set_rounds(pick(rng, &[1, 2, 64]));
     Ok(lister)
 }
 
 /// The events of a window. The lookups of names are left out, so accounts without a record appear as numbers.
-fn events(window: &Window, user: u32) -> Reading {
-    let (mut batch, mut before) = (EventBatch::new(rights(user).grant()), ChangeCursor::before(CLUSTER, window.since));
+fn events(cluster: ClusterId, window: &Window, user: u32) -> Reading {
+    let (mut batch, mut before) = (EventBatch::new(rights(user).grant()), ChangeCursor::before(cluster, window.since));
     for rows in window.transactions() {
         batch.push(before, rows);
-        before = ChangeCursor::after(CLUSTER, &rows[0]);
+        before = ChangeCursor::after(cluster, &rows[0]);
     }
     Reading::Events(window.since..window.until, batch.finish(&Known::default()))
 }
@@ -252,8 +251,8 @@ impl Job {
                 };
                 return Ok(match step {
                     stream::Step::Ask(questions) => Next::Ask(stream_calls(questions)),
-                    stream::Step::Deliver(window) => Next::Done(events(&window, self.user)),
-                    stream::Step::Wait => Next::Done(events(&reader.idle(), self.user)),
+                    stream::Step::Deliver(window) => Next::Done(events(world.cluster(), &window, self.user)),
+                    stream::Step::Wait => Next::Done(events(world.cluster(), &reader.idle(), self.user)),
                     stream::Step::Remap => Next::Begin,
                 });
             }
