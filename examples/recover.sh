@@ -55,7 +55,7 @@ kill_jobs "${running[@]}"
 running=()
 drachma down
 drachma backup recover collect --data data salvage --yes
-drachma backup recover merge salvage --suspense 1=9000 --yes
+drachma backup recover merge salvage --yes
 
 printf '\n# The old nodes refuse to start\n'
 refused node --id n3
@@ -71,9 +71,11 @@ list_restored
 date=$(tail -n 1 salvage/report.jsonl | grep -Eo '"resend_from_us":[0-9]+' | cut -d: -f2) || fail "the report has no date"
 awk -v date="$date" '$2 < date { print $1 }' acknowledged.txt | sort >early.txt
 check_restored early.txt "that were acknowledged before the report's date"
+sed -nE '/"kind":"left_out"/s/.*"id":"([0-9a-f]+)".*/\1/p' salvage/report.jsonl | sort >left-out.txt
+[ -z "$(comm -12 left-out.txt restored.txt)" ] || fail "a payment that the report lists as left out is there"
 awk -F, 'NR == FNR { healthy[$1]; next } $2 in healthy || $3 in healthy { print $1 }' healthy.txt sent.csv |
-  sort | comm -12 - applied.txt >promised.txt
-check_restored promised.txt "that a healthy group had applied"
+  sort | comm -12 - applied.txt | comm -23 - left-out.txt >promised.txt
+check_restored promised.txt "that a healthy group had applied, and that the report does not list"
 check_balances restored.txt
 acknowledged | comm -23 - restored.txt >lost.txt
 [ -s lost.txt ] || fail "the late payments within g3 cannot have survived"

@@ -421,7 +421,7 @@ def test_the_consumer_follows_a_failover_and_rounds_nothing(own_cluster: Cluster
 
 
 def test_transfers_and_holds_may_share_an_id(postgres: Postgres) -> None:
-    """Old backups may have such transfers, and a recovery begins such holds."""
+    """Old backups may have such transfers, and such holds."""
     program = runpy.run_path(str(FILL))
     latest = "9999-12-31T23:59:59.000000Z"
     twin = Change("transfer_posted", id="7", ledger=1, debit=1, credit=2, amount=5, code=1, effective_at=latest)

@@ -63,7 +63,7 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     assert!(!new.join("backup").exists());
 
     // It starts again over the remains of these runs, and of a restore that was killed.
-    std::fs::create_dir_all(new.join("data.unfinished/n1/log")).unwrap();
+    std::fs::create_dir_all(new.join("data.unfinished/n1/segments")).unwrap();
     std::fs::copy(new.join("n3.salvage"), new.join("n1.salvage")).unwrap();
     rig.expect(2, &format!("{recover} --yes"), "may be outdated");
     std::fs::remove_file(new.join("n1.salvage")).unwrap();
@@ -72,7 +72,7 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     let done = content(&new);
     rig.expect(0, &format!("{recover} --yes"), "the result of the earlier run");
     rig.expect(2, "backup recover merge new --yes", "an earlier merge");
-    rig.expect(2, &format!("{recover} --yes --suspense 1=5"), "other data or options");
+    rig.expect(2, &format!("{recover} --yes --backup other"), "other data or options");
     std::fs::rename(new.join("data"), new.join("moved")).unwrap();
     rig.says(0, &format!("{recover} --yes"));
     std::fs::rename(new.join("moved"), new.join("data")).expect("no second cluster is founded");
@@ -195,7 +195,7 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
     history.iter().for_each(|path| flip(path, std::fs::metadata(path).unwrap().len() - 12));
 
     let marker = |path: &PathBuf| std::fs::read(path).unwrap().windows(12).position(|it| it == b"amid-the-log");
-    let segments = files("log");
+    let segments = files("segments");
     let (segment, offset) = segments.iter().find_map(|path| Some((path, marker(path)?))).unwrap();
     flip(segment, offset as u64);
     let (out, said) = collect();

@@ -11,7 +11,7 @@ use drachma_protocol::ledger::snapshot::SnapshotDecodeError;
 use drachma_protocol::ledger::snapshot::file::SnapshotName;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::recover::{Collector, ReplicaLog};
+use drachma_protocol::recover::{Collector, Marks, ReplicaLog};
 
 use super::fatal::fail;
 use super::files::{self, Layout};
@@ -60,7 +60,7 @@ impl Survivor {
     pub fn open(data: &Path, known_level: u8) -> Result<Survivor, StorageError> {
         let (layout, path) = (Layout::new(data), data.to_owned());
         let identity = super::identity(data)?.ok_or_else(|| StorageError::Stranger { path: path.clone() })?;
-        let lock = open::lock(&layout)?;
+        let lock = files::lock(&layout)?;
         let map = super::cluster_map(data, identity.cluster, identity.node)?;
         let founded = Settings::adopted(&identity.founding, "the founding")
             .map_err(|_| StorageError::BadIdentity { path: layout.identity(), what: "its founding is invalid" })?;
@@ -83,6 +83,15 @@ impl Survivor {
         let genesis = self.founded.genesis(GroupId::NONE);
         let (accounts, initial_balance) = (genesis.accounts, genesis.initial_balance);
         StreamOrigin { layout: genesis.map.layout, accounts, initial_balance, ancestors: genesis.ancestors }
+    }
+
+    /// What its replicas, including that of the placement group, know of the logs of all groups.
+    pub fn marks(&self) -> Marks {
+        let mut marks = Marks::default();
+        for (group, log) in self.log.groups() {
+            marks.add(*group, &log.recovered());
+        }
+        marks
     }
 
     /// Marks the directory durably, so that no node starts from it. Then deletes the temporary files of earlier processes.

@@ -53,7 +53,7 @@ impl Lookup {
         let Some((found, phase)) = &self.found else { return Question::Record(&self.name) };
         match phase {
             Phase::Slots(scan) => Question::Outcomes(scan.ids(&found.slots)),
-            // A record that a recovery has rebuilt does not have the true name.
+            // A record that a recovery by version 0.3.0 has rebuilt does not have the true name.
             Phase::Holds => Question::Holds(found.reserved().map(|step| step.hold(&self.name)).collect()),
             Phase::Titles => Question::Titles(found.reversals().chain(found.ended_by()).collect()),
             Phase::Ledger(wanted) => Question::Ledger(wanted.clone()),

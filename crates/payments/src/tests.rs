@@ -127,6 +127,8 @@ fn see(facts: &mut Facts, earlier: &Transaction) {
     let transaction = Some(TxnId { id: earlier.id, first: AccountId::name_home(ShardId(0)) });
     for transfer in earlier.transfers() {
         let slots = facts.slots.iter_mut().find(|it| it.id(it.next) == transfer.into()).unwrap();
+        let record = Record::of(earlier, Decision::of(None, Date(7))).unwrap();
+        assert!(slots.next == 0 || record.earlier_reversals().contains(&slots.id(slots.next - 1)));
         slots.take(&Recorded { transaction, ..used(Outcome::Committed, Some(*transfer)) });
     }
 }

@@ -1,10 +1,12 @@
-//! What a replica's state contributes to a [recovery](crate::recover): all its rows, its keys, and what it has in doubt.
+//! What a replica's state contributes to a [recovery](crate::recover): all its rows, its keys, and what it has in
+//! doubt.
 
-use crate::ids::{AccountId, Attempt, MoveId, ShardId, TxnId};
+use crate::ids::{AccountId, Attempt, MoveId, ShardId, Slot, TxnId};
 use crate::ledger::Ledger;
 use crate::ledger::commit::Participation;
+use crate::ledger::history::footprint::Footprint;
 use crate::ledger::history::linked::Log;
-use crate::ledger::query::changes::{of_outcome, of_posted, of_transition};
+use crate::ledger::query::changes::{of_key, of_outcome, of_posted, of_transition};
 use crate::ledger::shards::copy::ShardView;
 use crate::ledger::shards::evaluate::{evaluate_prepared, swapped};
 use crate::ledger::state::LedgerState;
@@ -16,9 +18,11 @@ use crate::message::moves::{CopyState, DeparturePhase, HistoryCursor};
 use crate::message::output::Coordinated;
 use crate::message::txn::BundleVote;
 use crate::model::{
-    Account, Change, ContentDigest, Key, Members, Operation, OperationReply, Outcome, Transaction, Value,
+    Account, Change, ContentDigest, Fence, Key, KeyParts, Members, Operation, OperationReply, Outcome, Transaction,
+    Value,
 };
 use crate::time::{Moment, Timestamp};
+use crate::wal::lineage::Lineage;
 use crate::wire::codec::{Decode, Encode, wire_struct};
 
 /// A replica's state at one point of its log, without its rows, keys and accounts.
@@ -35,8 +39,31 @@ pub(crate) struct Stage {
     pub(crate) doubts: Vec<Doubt>,
     /// The open bundles, with this group's votes.
     pub(crate) bundles: Vec<(Bundle, BundleVote)>,
+    pub(crate) applied: Slot,
+    pub(crate) lineage: Lineage,
+    /// When the group last got or lost a shard or an account.
+    pub(crate) moved: Timestamp,
+    pub(crate) fences: Vec<Fence>,
 }
-wire_struct!(Stage { mark, next, members, holdings, departed, doubts, bundles });
+wire_struct!(Stage { mark, next, members, holdings, departed, doubts, bundles, applied, lineage, moved, fences });
+
+/// A row as one replica or backup has it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SalvagedRow {
+    /// The row, with its sides in the replica's group.
+    pub change: Change,
+    pub(crate) footprint: Option<Footprint>,
+    /// For a posting that its transaction has made more than once: the number of equal ones before it. Any other equal
+    /// row is a copy.
+    pub(crate) repeat: u32,
+}
+wire_struct!(SalvagedRow { change; footprint, repeat });
+
+impl From<Change> for SalvagedRow {
+    fn from(change: Change) -> SalvagedRow {
+        SalvagedRow { change, footprint: None, repeat: 0 }
+    }
+}
 
 /// A shard that a group owns; or the complete copy of a shard, or of some accounts, that is arriving.
 #[derive(Clone, Debug, PartialEq)]
@@ -126,9 +153,15 @@ wire_struct!(LostRows { what, count, from, to });
 /// The keys of a shard in one state.
 pub(crate) struct KeyTable {
     pub(crate) shard: ShardId,
-    /// The greatest timestamp of their changes, and the number of those. Both move with the shard, so they order its copies.
+    /// The greatest timestamp of their changes, and the number of those. Both move with the shard, so they order its
+    /// copies.
     pub(crate) version: (Timestamp, u64),
     pub(crate) rows: Vec<(Key, Value)>,
+    /// Their recent changes.
+    pub(crate) changes: Vec<Change>,
+    /// For each queue of these: the greatest timestamp that it has dropped, and the keys that those changes may have
+    /// had.
+    pub(crate) gaps: Vec<(Timestamp, KeyParts)>,
 }
 
 /// Reads everything from a state. Valid between any two steps of an entry.
@@ -160,6 +193,10 @@ impl<'a> Remains<'a> {
             mark: commits.earliest_vote().into_iter().fold(clock.next(), Moment::earliest),
             next: clock.next(),
             members: clock.members.clone(),
+            applied: clock.applied,
+            lineage: clock.lineage.clone(),
+            moved: clock.moved,
+            fences: self.0.admission.fences.all(),
             holdings: self.shards().map(holding).collect(),
             departed: departed.map(|it| it.id).collect(),
             doubts: held.chain(decided.map(committed)).collect(),
@@ -171,8 +208,18 @@ impl<'a> Remains<'a> {
     pub(crate) fn keys(self, is_wanted: impl Fn(ShardId, (Timestamp, u64)) -> bool) -> Vec<KeyTable> {
         let shards = self.shards().map(|(it, _)| it).filter(|it| it.id != ShardId::NONE);
         let wanted = shards.filter(|it| is_wanted(it.id, it.version()));
-        let rows = |it: &ShardView<'_>| it.keys().map(|(key, value)| (key.clone(), value.clone())).collect();
-        wanted.map(|it| KeyTable { shard: it.id, version: it.version(), rows: rows(&it) }).collect()
+        let mut tables = Vec::new();
+        for shard in wanted {
+            let rows = shard.keys().map(|(key, value)| (key.clone(), value.clone())).collect();
+            let mut changes = Vec::new();
+            let mut gaps = Vec::new();
+            for (_, queue) in shard.key_changes().queues() {
+                changes.extend(queue.numbers().filter_map(|number| Some(of_key(self.0, queue.get(number)?))));
+                gaps.push((queue.dropped(), queue.lost().clone()));
+            }
+            tables.push(KeyTable { shard: shard.id, version: shard.version(), rows, changes, gaps });
+        }
+        tables
     }
 
     /// The accounts that the group owns.
@@ -180,42 +227,46 @@ impl<'a> Remains<'a> {
         ShardView::own(&self.0.shards).flat_map(|it| it.accounts())
     }
 
-    /// Passes on every row that is still on the disk, whether it counts or not: a row that a move has left behind may be the only
-    /// one that survives. Each comes with the number of the stay that has brought it, and whether this group has written it at or
-    /// after `from`. Returns the rows that cannot be read.
+    /// Passes on every row that is still on the disk, whether it counts or not: a row that a move has left behind may
+    /// be the only one that survives. Each comes with the number of the stay that has brought it, and whether this
+    /// group has written it at or after `from`. Returns the rows that cannot be read.
     ///
     /// # Errors
     /// Those of `each`.
     pub(crate) fn rows<E>(
         self,
         from: HistoryCursor,
-        mut each: impl FnMut(Change, u64, bool) -> Result<(), E>,
+        mut each: impl FnMut(SalvagedRow, u64, bool) -> Result<(), E>,
     ) -> Result<Vec<LostRows>, E> {
         let (state, history) = (self.0, &self.0.history);
         let mut lost = all(Log::Posted, history.posted(), from.posted, &mut each, |_, row| {
-            Some((of_posted(state, &row, row.posted), row.stay))
+            Some((of_posted(state, &row, row.posted).into(), row.stay))
         })?;
         lost.extend(all(Log::Transitions, history.transitions(), from.transitions, &mut each, |_, row| {
-            Some((of_transition(state, &row, row.transition.clone()), row.stay))
+            Some((of_transition(state, &row, row.transition.clone()).into(), row.stay))
         })?);
         lost.extend(all(Log::Ids, history.outcomes(), from.outcomes, &mut each, |position, (id, row)| {
-            // A participant's note of a commit proves it. That of a rejection does not: the id may have had another outcome at home.
+            // A participant's note of a commit proves it. That of a rejection does not: the id may have had another
+            // outcome at home.
             let is_proof = !row.is_pinned || row.outcome == Outcome::Committed;
-            // An id outside all ranges is not in the stream either: it can never commit, and any group may have rejected it.
+            // An id outside all ranges is not in the stream either: it can never commit, and any group may have
+            // rejected it.
             let counts = is_proof && state.shards.map().shard_of(id.first).is_some();
-            counts.then(|| (of_outcome(state, position, id, &row), row.stay))
+            let change = counts.then(|| of_outcome(state, position, id, &row))?;
+            Some((SalvagedRow { change, footprint: row.footprint, repeat: 0 }, row.stay))
         })?);
         Ok(lost)
     }
 }
 
-/// Passes on the changes and stays that `convert` makes of a log's rows. An outcome whose record is unreadable is lost with it.
+/// Passes on the changes and stays that `convert` makes of a log's rows. An outcome whose record is unreadable is lost
+/// with it.
 fn all<T: Clone + Decode + Encode + Indexed, E>(
     name: Log,
     log: &RowLog<T>,
     from: u64,
-    each: &mut impl FnMut(Change, u64, bool) -> Result<(), E>,
-    convert: impl Fn(u64, T) -> Option<(Change, u64)>,
+    each: &mut impl FnMut(SalvagedRow, u64, bool) -> Result<(), E>,
+    convert: impl Fn(u64, T) -> Option<(SalvagedRow, u64)>,
 ) -> Result<Vec<LostRows>, E> {
     let (mut scan, mut holes) = (Scan::<T>::new(log.stored()), Vec::<LostRows>::new());
     let mut last_lost = None;

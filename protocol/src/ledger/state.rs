@@ -40,6 +40,8 @@ pub(super) struct Clock {
     pub(super) members: Option<Members>,
     /// A Lamport clock that assigns ages to transactions (hazard L6).
     pub(super) ages: u64,
+    /// The timestamp of the last move from or to the group. A recovery knows by it that nothing later has come or gone.
+    pub(super) moved: Timestamp,
 }
 
 impl Clock {
@@ -55,8 +57,11 @@ impl Clock {
 
     /// Adds the clocks to a digest, with the other numbers that are in no table.
     pub(super) fn digest(&self, arrivals: u64, capacity: Capacity, epoch: Epoch, sum: &mut DigestSum) {
-        let Clock { applied, time, date, last, leader, lineage, members, ages } = self;
-        sum.row(b'g', &[applied, time, date, last, ages, &arrivals, leader, lineage, members, &capacity, &epoch]);
+        let Clock { applied, time, date, last, leader, lineage, members, ages, moved } = self;
+        sum.row(
+            b'g',
+            &[applied, time, date, last, ages, moved, &arrivals, leader, lineage, members, &capacity, &epoch],
+        );
     }
 
     /// The moment that [`Clock::fresh`] would return. It never goes back.

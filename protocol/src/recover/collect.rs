@@ -7,16 +7,19 @@ use bytes::Bytes;
 
 use crate::ids::{Ballot, ClusterId, GroupId, Incarnation, NodeId, ShardId, Slot, TxnId};
 use crate::ledger::Ledger;
-use crate::ledger::salvage::{KeyTable, LostRows, Remains, Stage};
+use crate::ledger::salvage::{KeyTable, LostRows, Remains, SalvagedRow, Stage};
 use crate::lsm::RowDevice;
 use crate::message::changes::{PAGE_BYTES, StreamOrigin};
 use crate::message::moves::HistoryCursor;
-use crate::model::{Account, Change, Changed, Key, Posting, PostingKind, ROW_BYTES, Sides, Transfer, UserName, Value};
+use crate::model::{
+    Account, Change, Changed, Key, KeyParts, Posting, PostingKind, ROW_BYTES, Sides, Transfer, UserName, Value,
+};
 use crate::placement::layout::Layout;
 use crate::planted::{Bug, planted};
 use crate::stream::chain::{Part, Tip};
 use crate::stream::{Replay, ReplayError};
 use crate::time::{Moment, Timestamp};
+use crate::wal::lineage::{Leadership, LogMark};
 use crate::wal::record::Recovered;
 use crate::wire::codec::{wire_enum, wire_struct};
 
@@ -27,12 +30,33 @@ pub struct Salvage {
     pub cluster: ClusterId,
     /// The state before its first change.
     pub origin: StreamOrigin,
-    /// `None` for a backup.
+    /// `None` for a backup, and for the marks of a node.
     pub replica: Option<ReplicaLog>,
     /// `None` for a witness, or if the state cannot be loaded. The replica's log still counts as a vote.
     pub contents: Option<Contents>,
+    /// What its node or backup knows of the logs of all groups.
+    pub marks: Marks,
 }
-wire_struct!(Salvage { cluster, origin, replica, contents });
+wire_struct!(Salvage { cluster, origin, replica, contents, marks });
+
+/// Tells how far groups had come, and so reveals those that have gone back.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Marks {
+    /// Entries that were seen chosen.
+    pub seen: Vec<(GroupId, LogMark)>,
+    /// Those that an operator has declared false.
+    pub dismissed: Vec<(GroupId, LogMark)>,
+}
+wire_struct!(Marks { seen, dismissed });
+
+impl Marks {
+    /// Adds what a replica of `group` has stored.
+    pub fn add(&mut self, group: GroupId, log: &Recovered) {
+        self.seen.extend(log.claims.open().map(|claim| (group, claim.mark)));
+        self.seen.extend(log.neighbours.iter().map(|other| (other.group, other.mark)));
+        self.dismissed.extend(log.claims.dismissed_marks().into_iter().map(|mark| (group, mark)));
+    }
+}
 
 impl Salvage {
     /// Whether a collector can have made it. Otherwise a merge might need any amount of memory.
@@ -83,13 +107,17 @@ pub struct Contents {
     pub(super) rows: Vec<RowBlock>,
     /// For each shard, the older first: its keys before the tail, and after it if they differ.
     pub(super) keys: Vec<KeyCopy>,
+    /// For a backup that ends within a gap of its keys: those that it may lack, or have with old values.
+    pub(super) unknown_keys: Option<KeyParts>,
     pub(super) accounts: Vec<u64>,
+    /// The slot of each leader's first entry since the snapshot, and the mark before it.
+    pub(super) elections: Vec<(Slot, Moment)>,
     /// Whether it has stopped because that entry, or a row that the entry needs, is damaged.
     pub is_at_hole: bool,
     /// The rows that could not be read.
     pub lost: Vec<LostRows>,
 }
-wire_struct!(Contents { stopped, chosen, accepted, rows, keys, accounts; is_at_hole, lost });
+wire_struct!(Contents { stopped, chosen, accepted, rows, keys, unknown_keys, accounts, elections, is_at_hole, lost });
 
 /// Describes a [`Block::Rows`].
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -99,11 +127,8 @@ pub(super) struct RowBlock {
     pub(super) span: (Timestamp, Timestamp),
     /// Whether the tail has written its rows.
     pub(super) is_tail: bool,
-    /// If its only row is a posting that its transaction has made more than once: the number of equal ones before it. Any other
-    /// equal row is a copy (hazard B28).
-    pub(super) repeat: u32,
 }
-wire_struct!(RowBlock { number, span, is_tail; repeat });
+wire_struct!(RowBlock { number, span, is_tail });
 
 /// Describes the keys of a shard.
 #[derive(Clone, Debug, PartialEq)]
@@ -112,14 +137,18 @@ pub(super) struct KeyCopy {
     /// See [`KeyTable::version`].
     pub(super) version: (Timestamp, u64),
     pub(super) blocks: Vec<u64>,
+    /// See [`KeyTable::gaps`].
+    pub(super) gaps: Vec<(Timestamp, KeyParts)>,
+    /// Whether it is from after the tail.
+    pub(super) is_tail: bool,
 }
-wire_struct!(KeyCopy { shard, version, blocks });
+wire_struct!(KeyCopy { shard, version, blocks, gaps, is_tail });
 
 /// About half a megabyte of a salvage. Its last row may exceed that.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Block {
     /// Rows in the order of the replica's history, each with its sides in the group.
-    Rows(Vec<Change>),
+    Rows(Vec<SalvagedRow>),
     /// Keys of one shard, sorted.
     Keys(Vec<(Key, Value)>),
     /// Accounts, after the tail.
@@ -147,7 +176,7 @@ struct Writer {
     contents: Contents,
     blocks: u64,
     /// The next block of other rows, and that of the tail; each with its size.
-    open: [(Vec<Change>, usize); 2],
+    open: [(Vec<SalvagedRow>, usize); 2],
     /// The transaction and the stay of the last posting, and how often each of their postings has come.
     run: (Timestamp, TxnId, u64),
     postings: BTreeMap<(Transfer, Sides), u32>,
@@ -172,41 +201,47 @@ impl Writer {
 
     fn row<E>(
         &mut self,
-        row: Change,
+        mut row: SalvagedRow,
         stay: u64,
         is_tail: bool,
         emit: &mut impl FnMut(&Block) -> Result<(), E>,
     ) -> Result<(), E> {
-        let repeat = self.repeat(&row, stay);
-        if repeat > 0 {
-            let span = (row.at.timestamp, row.at.timestamp);
-            let number = self.block(&Block::Rows(vec![row]), emit)?;
-            self.contents.rows.push(RowBlock { number, span, is_tail, repeat });
-            return Ok(());
-        }
+        row.repeat = self.repeat(&row.change, stay);
         let (rows, bytes) = &mut self.open[usize::from(is_tail)];
-        *bytes += row.bytes();
+        *bytes += row.change.bytes();
         rows.push(row);
         if *bytes >= PAGE_BYTES { self.flush(is_tail, emit) } else { Ok(()) }
     }
 
     fn flush<E>(&mut self, is_tail: bool, emit: &mut impl FnMut(&Block) -> Result<(), E>) -> Result<(), E> {
         let (rows, _) = std::mem::take(&mut self.open[usize::from(is_tail)]);
-        let timestamps = rows.iter().map(|row| row.at.timestamp);
+        let timestamps = rows.iter().map(|row| row.change.at.timestamp);
         let Some(span) = timestamps.clone().min().zip(timestamps.max()) else { return Ok(()) };
         let number = self.block(&Block::Rows(rows), emit)?;
-        self.contents.rows.push(RowBlock { number, span, is_tail, repeat: 0 });
+        self.contents.rows.push(RowBlock { number, span, is_tail });
         Ok(())
     }
 
-    fn finish<E>(mut self, keys: Vec<KeyTable>, emit: &mut impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
-        self.flush(false, emit)?;
-        self.flush(true, emit)?;
-        for KeyTable { shard, version, rows } in keys {
+    fn keys<E>(
+        &mut self,
+        tables: Vec<KeyTable>,
+        is_tail: bool,
+        emit: &mut impl FnMut(&Block) -> Result<(), E>,
+    ) -> Result<(), E> {
+        for KeyTable { shard, version, rows, changes, gaps } in tables {
+            for change in changes {
+                self.row(change.into(), 0, is_tail, emit)?;
+            }
             let blocks = pages(rows).into_iter().map(|page| self.block(&Block::Keys(page), emit));
             let blocks = blocks.collect::<Result<_, E>>()?;
-            self.contents.keys.push(KeyCopy { shard, version, blocks });
+            self.contents.keys.push(KeyCopy { shard, version, blocks, gaps, is_tail });
         }
+        Ok(())
+    }
+
+    fn finish<E>(mut self, emit: &mut impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
+        self.flush(false, emit)?;
+        self.flush(true, emit)?;
         Ok(self.contents)
     }
 }
@@ -225,19 +260,12 @@ struct BeforeTail {
     stage: Stage,
     end: HistoryCursor,
     keys: Vec<KeyTable>,
-    /// The recent changes of keys. They may be all that a move has brought of a transaction.
-    key_changes: Vec<Change>,
 }
 
 impl BeforeTail {
     fn of(ledger: &Ledger) -> BeforeTail {
-        let (remains, timeline) = (Remains::of(ledger), ledger.timeline());
-        let (stage, mut key_changes) = (remains.stage(), Vec::new());
-        for shard in stage.holdings.iter().filter(|it| it.arrival.is_none()).map(|it| it.shard) {
-            let queues = timeline.key_queues(shard).into_iter().flatten();
-            key_changes.extend(queues.flat_map(|queue| queue.changes(queue.numbers().start)));
-        }
-        BeforeTail { stage, end: timeline.end(), keys: remains.keys(|_, _| true), key_changes }
+        let remains = Remains::of(ledger);
+        BeforeTail { stage: remains.stage(), end: ledger.timeline().end(), keys: remains.keys(|_, _| true) }
     }
 }
 
@@ -252,29 +280,39 @@ pub struct Collector {
     /// Above the timestamps of all rows in files.
     files_end: Timestamp,
     before: Option<BeforeTail>,
+    elections: Vec<(Slot, Moment)>,
     /// The changes of keys in the tail, and for each shard and queue the number of its next one.
     key_changes: Vec<Change>,
     seen: BTreeMap<ShardId, BTreeMap<Option<UserName>, u64>>,
 }
 
 impl Collector {
-    /// Begins with a snapshot, or the first state. `chosen` is that of the replica's log. It applies nothing from `stop` on.
+    /// Begins with a snapshot, or the first state. `chosen` is that of the replica's log. It applies nothing from
+    /// `stop` on.
     pub fn new(ledger: Ledger, chosen: Slot, stop: Option<Step>) -> Collector {
-        let (step, key_changes, seen) = (Step { slot: ledger.applied(), done: 0 }, Vec::new(), BTreeMap::new());
-        let chosen = stop.map_or(chosen, |stop| chosen.min(stop.slot));
-        let files_end = ledger.timeline().next().timestamp;
-        let (has_stopped, is_at_hole, before) = (false, false, None);
-        Collector { ledger, chosen, stop, step, has_stopped, is_at_hole, files_end, before, key_changes, seen }
+        Collector {
+            chosen: stop.map_or(chosen, |stop| chosen.min(stop.slot)),
+            stop,
+            step: Step { slot: ledger.applied(), done: 0 },
+            has_stopped: false,
+            is_at_hole: false,
+            files_end: ledger.timeline().next().timestamp,
+            before: None,
+            elections: Vec::new(),
+            key_changes: Vec::new(),
+            seen: BTreeMap::new(),
+            ledger,
+        }
     }
 
-    /// Applies nothing more, because of damage: the log lacks the entry that it [wants](Collector::wants), or its stop is the step at
-    /// which another collector was [at a hole](Collector::is_at_hole).
+    /// Applies nothing more, because of damage: the log lacks the entry that it [wants](Collector::wants), or its stop
+    /// is the step at which another collector was [at a hole](Collector::is_at_hole).
     pub fn stop_at_hole(&mut self) {
         (self.has_stopped, self.is_at_hole) = (true, true);
     }
 
-    /// Whether damage has stopped it. If [`apply`](Collector::apply) has met an unreadable row, begin again as after a panic: to guess
-    /// whether the row has the entry's id could pay twice.
+    /// Whether damage has stopped it. If [`apply`](Collector::apply) has met an unreadable row, begin again as after a
+    /// panic: to guess whether the row has the entry's id could pay twice.
     pub fn is_at_hole(&self) -> bool {
         self.is_at_hole
     }
@@ -294,15 +332,15 @@ impl Collector {
         self.step
     }
 
-    /// Applies the next entry, chosen or not. `device` takes the indexes that are rebuilt, which may not fit into memory: one
-    /// damaged page replaces all runs of ids. Their files are deleted with the collector.
+    /// Applies the next entry, chosen or not. `device` takes the indexes that are rebuilt, which may not fit into
+    /// memory: one damaged page replaces all runs of ids. Their files are deleted with the collector.
     ///
     /// # Errors
     /// Those of `device`. The entry is then half applied, so drop the collector.
     ///
     /// # Panics
-    /// If the entry panics every replica. Begin again with its [`step`](Collector::step) as the stop: the commands before that
-    /// may have been acknowledged, and nothing after it may be applied without it (hazard B18).
+    /// If the entry panics every replica. Begin again with its [`step`](Collector::step) as the stop: the commands
+    /// before that may have been acknowledged, and nothing after it may be applied without it (hazard B18).
     pub fn apply<D: RowDevice>(&mut self, entry: Bytes, device: &mut D) -> Result<(), D::Error> {
         assert!(!self.has_stopped, "no entry is skipped");
         if self.before.is_none() && self.step.slot >= self.chosen {
@@ -317,6 +355,9 @@ impl Collector {
         self.has_stopped = is_at_stop(self.step);
         if self.has_stopped {
             return Ok(());
+        }
+        if Leadership::among(self.step.slot, [&entry]).next().is_some() {
+            self.elections.push((self.step.slot, self.ledger.timeline().mark()));
         }
         let stop = self.stop;
         self.ledger.begin(self.step.slot, entry);
@@ -375,8 +416,7 @@ impl Collector {
     /// # Errors
     /// Those of `emit`.
     pub fn finish<E>(self, mut emit: impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
-        let BeforeTail { stage, end, mut keys, key_changes } =
-            self.before.unwrap_or_else(|| BeforeTail::of(&self.ledger));
+        let BeforeTail { stage, end, keys } = self.before.unwrap_or_else(|| BeforeTail::of(&self.ledger));
         let (remains, mut writer) = (Remains::of(&self.ledger), Writer::default());
         (writer.contents.chosen, writer.contents.accepted) = (stage, remains.stage());
         writer.contents.stopped = self.has_stopped.then_some(self.step.slot);
@@ -384,8 +424,10 @@ impl Collector {
         // Their index may be lost, too.
         lost.iter_mut().for_each(|rows| rows.to = rows.to.min(Timestamp(self.files_end.0.saturating_sub(1))));
         (writer.contents.is_at_hole, writer.contents.lost) = (self.is_at_hole, lost);
-        key_changes.into_iter().try_for_each(|row| writer.row(row, 0, false, &mut emit))?;
-        self.key_changes.into_iter().try_for_each(|row| writer.row(row, 0, true, &mut emit))?;
+        writer.contents.elections = self.elections;
+        for change in self.key_changes {
+            writer.row(change.into(), 0, true, &mut emit)?;
+        }
         let mut accounts = remains.accounts().peekable();
         while accounts.peek().is_some() {
             let block = Block::Accounts(accounts.by_ref().take(PAGE_BYTES / size_of::<Account>()).collect());
@@ -393,8 +435,9 @@ impl Collector {
             writer.contents.accounts.push(number);
         }
         let versions = BTreeMap::from_iter(keys.iter().map(|it| (it.shard, it.version)));
-        keys.extend(remains.keys(|shard, version| versions.get(&shard) != Some(&version)));
-        writer.finish(keys, &mut emit)
+        writer.keys(keys, false, &mut emit)?;
+        writer.keys(remains.keys(|shard, version| versions.get(&shard) != Some(&version)), true, &mut emit)?;
+        writer.finish(&mut emit)
     }
 }
 
@@ -426,7 +469,7 @@ impl BackupCollector {
         if let Part::Changes(stretch) = part {
             stretch.transactions().try_for_each(|rows| self.books.apply(rows))?;
             let mut rows = stretch.rows.iter().filter(|row| !matches!(row.what, Changed::Key(_)));
-            rows.try_for_each(|row| self.writer.row(row.clone(), 0, false, &mut emit))?;
+            rows.try_for_each(|row| self.writer.row(row.clone().into(), 0, false, &mut emit))?;
         }
         self.tip = tip.clone();
         Ok(part.settle(tip, &mut self.books)?)
@@ -438,20 +481,22 @@ impl BackupCollector {
     /// Those of `emit`.
     pub fn finish<E>(mut self, mut emit: impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
         let mark = Moment { date: self.tip.complete, timestamp: self.tip.end };
-        let stage = Stage { mark, next: mark, ..Stage::default() };
-        (self.writer.contents.chosen, self.writer.contents.accepted) = (stage.clone(), stage);
-        let mut keys = Vec::new();
-        if self.tip.has_keys_at(self.tip.end) {
-            let version = (Timestamp(self.tip.end.0 - 1), u64::MAX);
-            keys.extend((0..self.layout.shards() as u16).map(|id| KeyTable {
-                shard: ShardId(id),
-                version,
-                rows: vec![],
-            }));
-            for (key, value) in self.books.keys {
-                keys[usize::from(self.layout.shard_of_key(&key).0)].rows.push((key, value));
-            }
+        self.writer.contents.unknown_keys = (!self.tip.has_keys_at(self.tip.end)).then_some(self.books.lost);
+        self.writer.contents.chosen = Stage { mark, next: mark, ..Stage::default() };
+        self.writer.contents.accepted = self.writer.contents.chosen.clone();
+        let last = Timestamp(mark.timestamp.0.saturating_sub(1));
+        let empty = |shard| KeyTable {
+            shard: ShardId(shard),
+            version: (last, u64::MAX),
+            rows: Vec::new(),
+            changes: Vec::new(),
+            gaps: vec![(last, KeyParts::default())],
+        };
+        let mut tables: Vec<KeyTable> = (0..self.layout.shards() as u16).map(empty).collect();
+        for (key, value) in self.books.keys {
+            tables[usize::from(self.layout.shard_of_key(&key).0)].rows.push((key, value));
         }
-        self.writer.finish(keys, &mut emit)
+        self.writer.keys(tables, false, &mut emit)?;
+        self.writer.finish(&mut emit)
     }
 }

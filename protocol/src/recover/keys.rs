@@ -1,91 +1,347 @@
-//! Chooses the newest copy of each shard's keys, and adds the writes that it lacks (rule 6).
+//! Finds the value of each key after the kept transactions.
+//!
+//! Keys have no permanent rows. Each shard begins with its newest copy, its *base*, and the recent changes that come
+//! with it. The writes that the base lacks are added, and those of transactions that are left out are undone. A write
+//! is *hidden* if the base has it, but has dropped its change; only a footprint then tells of it.
+//!
+//! A key never keeps a value that a transaction which is left out has written, or one that was computed from such a
+//! value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::collect::{KeyCopy, pages};
+use super::draft::{Draft, Proof, Write};
+use super::finding::Finding;
 use super::plan::{Owners, Source};
 use crate::ids::ShardId;
+use crate::ledger::history::footprint::{LocalEffects, part_hash};
+use crate::ledger::salvage::Doubt;
 use crate::message::changes::ShardKeys;
-use crate::model::{KeptTotals, Key, Value};
+use crate::model::{Key, KeyParts, Operation, Transaction, Value};
 use crate::placement::layout::Layout;
-use crate::planted::{Bug, planted};
-use crate::stream::Replay;
+use crate::planted::{Bug, is_planted};
 use crate::time::Timestamp;
 
-/// The copy that is used for a shard.
+/// A copy of a shard's keys.
 #[derive(Clone, Copy)]
 pub(super) struct Base<'a> {
     pub(super) source: usize,
     pub(super) copy: &'a KeyCopy,
     /// Whether it is that of the shard's healthy owner.
     is_current: bool,
+    /// The keys whose values it does not know.
+    unknown: Option<&'a KeyParts>,
+}
+
+impl Base<'_> {
+    /// The timestamp up to which changes of a key may be hidden; 0 if none is.
+    fn dropped(&self, key: &Key) -> Timestamp {
+        self.copy.gaps.iter().filter(|(_, parts)| parts.has(key)).map(|(until, _)| *until).max().unwrap_or_default()
+    }
+
+    fn knows(&self, key: &Key) -> bool {
+        self.unknown.is_none_or(|parts| !parts.has(key))
+    }
+
+    fn has(&self, write: &Write) -> bool {
+        write.holders.iter().any(|holder| holder.source == self.source && (self.copy.is_tail || !holder.is_tail))
+    }
+}
+
+/// The last known writes of a key. A timestamp of 0 means none.
+#[derive(Clone, Default)]
+struct Writes {
+    /// The last one that is kept, its value, and whether it follows all writes in the base.
+    kept: Timestamp,
+    value: Option<Value>,
+    is_after_base: bool,
+    /// The last one that is left out, and the last of those that the base has.
+    left_out: Timestamp,
+    left_out_in_base: Timestamp,
 }
 
 pub(super) struct Keys<'a> {
     layout: &'a Layout,
+    sources: Vec<Source<'a>>,
+    cut: Timestamp,
     pub(super) bases: BTreeMap<ShardId, Base<'a>>,
-    writes: BTreeMap<ShardId, BTreeMap<Key, Option<Value>>>,
+    pub(super) backups: BTreeMap<ShardId, Base<'a>>,
+    /// The older copies of the bases with unknown keys. They only tell the names and last values of these.
+    pub(super) replaced: BTreeMap<ShardId, Base<'a>>,
+    /// The sources that have taken part in no move since the cut, each with its shards. They have the footprint of
+    /// every later write to these, and every write that their own footprints count.
+    steady: BTreeMap<usize, BTreeSet<ShardId>>,
+    writes: BTreeMap<ShardId, BTreeMap<Key, Writes>>,
+    /// The last hidden write that is left out, by source and hash of the part; `None` for any part.
+    hidden: BTreeMap<(usize, Option<u32>), Timestamp>,
+    /// The hashes of the parts of all writes that are left out; `None` for any part.
+    left_out_parts: BTreeSet<Option<u32>>,
+}
+
+fn parts_of(local: &LocalEffects) -> Vec<Option<u32>> {
+    local.parts.all().map_or(vec![None], |parts| parts.iter().copied().map(Some).collect())
 }
 
 impl<'a> Keys<'a> {
-    pub(super) fn new(layout: &'a Layout, sources: &[Source<'a>], owners: &Owners<'_>) -> Keys<'a> {
+    pub(super) fn new(layout: &'a Layout, sources: &[Source<'a>], owners: &Owners<'_>, cut: Timestamp) -> Keys<'a> {
         let mut bases = BTreeMap::<ShardId, Base<'a>>::new();
-        for (source, it) in sources.iter().enumerate() {
-            let copies = it.contents.keys.iter().map(|copy| (copy.shard, copy));
-            // The writes of an uncertain tail are added one by one, so that they can be dropped.
-            let copies = if it.is_healthy { BTreeMap::from_iter(copies) } else { BTreeMap::from_iter(copies.rev()) };
+        let mut backups = BTreeMap::new();
+        let mut replaced = BTreeMap::new();
+        let mut steady = BTreeMap::new();
+        for (index, source) in sources.iter().enumerate() {
+            let contents = source.contents;
+            if source.went_back && source.mark.timestamp < cut && sources.iter().any(|other| other.group.is_none()) {
+                continue; // The backup has writes that this group has forgotten.
+            }
+            if !source.went_back && contents.accepted.moved < cut {
+                let owned = contents.accepted.holdings.iter().filter(|holding| holding.arrival.is_none());
+                steady.insert(index, owned.map(|holding| holding.shard).collect());
+            }
+            // The writes of an uncertain tail are added one by one, so that they need not be undone. Those of a move
+            // cannot be.
+            let copies = contents.keys.iter().map(|copy| (copy.shard, copy));
+            let uses_tail = source.is_healthy || contents.accepted.moved != contents.chosen.moved;
+            let copies: BTreeMap<_, _> = if uses_tail { copies.collect() } else { copies.rev().collect() };
             for (shard, copy) in copies {
-                let new = Base { source, copy, is_current: owners.of_shard(shard) == Some(source) };
-                let is_newer = |old: &Base<'_>| (new.is_current, new.copy.version) > (old.is_current, old.copy.version);
-                if bases
-                    .get(&shard)
-                    .is_none_or(|old| planted!(Bug::RecoverStaleKeys => !is_newer(old), else is_newer(old)))
-                {
-                    bases.insert(shard, new);
+                let unknown = contents.unknown_keys.as_ref();
+                let new = Base { source: index, copy, is_current: owners.of_shard(shard) == Some(index), unknown };
+                if source.group.is_none() {
+                    backups.insert(shard, new);
+                }
+                if unknown.is_some() && source.mark.timestamp < cut {
+                    continue; // The replicas reach further, and know all keys.
+                }
+                let is_newer = |old: &Base<'_>| (new.is_current, copy.version) > (old.is_current, old.copy.version);
+                if bases.get(&shard).is_none_or(|old| is_newer(old) != is_planted(Bug::RecoverStaleKeys)) {
+                    let old = bases.insert(shard, new);
+                    replaced.extend(old.filter(|_| unknown.is_some()).map(|old| (shard, old)));
                 }
             }
         }
-        Keys { layout, bases, writes: BTreeMap::new() }
-    }
-
-    /// Whether the copy in use lacks a write that the copy of `source` lacks.
-    pub(super) fn lacks(&self, source: usize, at: Timestamp, key: &Key) -> bool {
-        self.is_older(key, at) || self.bases[&self.layout.shard_of_key(key)].source == source
-    }
-
-    /// Whether the copy in use is from before a write at this timestamp.
-    pub(super) fn is_older(&self, key: &Key, at: Timestamp) -> bool {
-        self.bases.get(&self.layout.shard_of_key(key)).is_none_or(|base| !base.is_current && at > base.copy.version.0)
-    }
-
-    /// Adds a write that the copy of `source` lacks. They must come in the order of their timestamps.
-    pub(super) fn write(&mut self, source: usize, at: Timestamp, (key, value): (Key, Option<Value>)) {
-        if self.lacks(source, at, &key) {
-            self.writes.entry(self.layout.shard_of_key(&key)).or_default().insert(key, value);
+        Keys {
+            layout,
+            sources: sources.to_vec(),
+            cut,
+            bases,
+            backups,
+            replaced,
+            steady,
+            writes: BTreeMap::new(),
+            hidden: BTreeMap::new(),
+            left_out_parts: BTreeSet::new(),
         }
     }
 
-    /// The pages of a shard's scan, from the keys of its base. It lacks the kept totals of periods that are open in `books`, which
-    /// would count once these are closed again (hazard R12).
-    pub(super) fn scan(
-        &mut self,
+    fn base(&self, key: &Key) -> Option<Base<'a>> {
+        self.bases.get(&self.layout.shard_of_key(key)).copied()
+    }
+
+    fn writes_of(&self, key: &Key) -> Writes {
+        self.writes.get(&self.layout.shard_of_key(key)).and_then(|keys| keys.get(key)).cloned().unwrap_or_default()
+    }
+
+    fn writes_mut(&mut self, key: &Key) -> &mut Writes {
+        self.writes.entry(self.layout.shard_of_key(key)).or_default().entry(key.clone()).or_default()
+    }
+
+    /// Whether the base of a key is from before a timestamp.
+    fn is_base_before(&self, key: &Key, at: Timestamp) -> bool {
+        self.base(key).is_none_or(|base| !base.is_current && base.copy.version.0 < at)
+    }
+
+    pub(super) fn is_unknown(&self, key: &Key) -> bool {
+        self.base(key).is_some_and(|base| !base.knows(key))
+    }
+
+    fn is_steady(&self, base: Base<'_>) -> bool {
+        self.steady.get(&base.source).is_some_and(|shards| shards.contains(&base.copy.shard))
+    }
+
+    /// The timestamp up to which a key may have a hidden write that is not kept, or not known; 0 if it has none.
+    fn hidden_until(&self, key: &Key) -> Timestamp {
+        let Some(base) = self.base(key).filter(|base| base.dropped(key) >= self.cut || !base.knows(key)) else {
+            return Timestamp(0);
+        };
+        if !self.is_steady(base) {
+            return base.dropped(key);
+        }
+        let known = [Some(part_hash(key)), None].into_iter().filter_map(|part| self.hidden.get(&(base.source, part)));
+        known.max().copied().unwrap_or_default().min(base.dropped(key))
+    }
+
+    /// Whether the last write of a key so far may be one that is not kept.
+    pub(super) fn is_spoiled(&self, key: &Key) -> bool {
+        let writes = self.writes_of(key);
+        writes.left_out.max(self.hidden_until(key)) > writes.kept
+    }
+
+    /// The sources that have hidden writes of a transaction, each with their number.
+    fn hidden_writes<'d>(&self, draft: &'d Draft) -> Vec<(usize, &'d LocalEffects, usize)> {
+        let mut hidden = Vec::new();
+        for (source, shards) in self.steady.iter().filter(|(source, _)| draft.is_from(**source)) {
+            let Some(local) = self.sources[*source].group.and_then(|group| draft.local.get(&group)) else { continue };
+            let known = draft.writes.keys().filter(|key| shards.contains(&self.layout.shard_of_key(key))).count();
+            if known < local.keys as usize {
+                hidden.push((*source, local, local.keys as usize - known));
+            }
+        }
+        hidden
+    }
+
+    /// The number of a transaction's writes that survive.
+    pub(super) fn surviving_writes(&self, draft: &Draft) -> usize {
+        draft.writes.len() + self.hidden_writes(draft).iter().map(|(.., count)| count).sum::<usize>()
+    }
+
+    /// Whether a transaction may have found other values in the keys that it writes than the kept transactions leave
+    /// there.
+    pub(super) fn has_seen_other_values(&self, draft: &Draft) -> bool {
+        let is_of_other_branch = |key: &Key, write: &Write| {
+            let base = self.base(key).map(|base| base.source);
+            write.holders.iter().all(|holder| Some(holder.source) != base)
+                && write.holders.iter().any(|holder| self.sources[holder.source].went_back)
+        };
+        let is_left_out = |part: Option<u32>| match part {
+            Some(_) => self.left_out_parts.contains(&part) || self.left_out_parts.contains(&None),
+            None => !self.left_out_parts.is_empty(),
+        };
+        draft.writes.iter().any(|(key, write)| self.is_spoiled(key) || is_of_other_branch(key, write))
+            || self.hidden_writes(draft).into_iter().flat_map(|(_, local, _)| parts_of(local)).any(is_left_out)
+    }
+
+    /// Whether a key still has the value with which a source has voted. A stale survivor may hold an earlier attempt.
+    fn is_as_voted(&self, key: &Key, source: usize, vote: Timestamp) -> bool {
+        let is_base = self.base(key).is_some_and(|base| base.source == source);
+        (is_base || self.is_base_before(key, vote)) && self.writes_of(key).kept < vote
+    }
+
+    /// Adds the writes of a committed transaction that no survivor has applied, as far as they are known.
+    pub(super) fn complete(&self, draft: &mut Draft, transaction: &Transaction, doubts: &[(usize, &Doubt)]) {
+        let mut derived = BTreeMap::new();
+        let mut before = BTreeMap::new();
+        let mut locked = BTreeMap::new();
+        for (source, doubt) in doubts {
+            let is_valid = |key: &Key| doubt.since.is_none_or(|since| self.is_as_voted(key, *source, since.timestamp));
+            derived.extend(doubt.writes.iter().filter(|(key, _)| is_valid(key)).cloned());
+            for (key, value) in doubt.before.iter().filter(|(key, _)| is_valid(key)) {
+                if doubt.since.is_some() {
+                    locked.insert(key, value);
+                    before.entry(key).or_insert(value);
+                } else {
+                    before.insert(key, value);
+                }
+            }
+        }
+        let mut assigned = BTreeMap::new();
+        for operation in &transaction.operations {
+            match operation {
+                Operation::Put(put) => _ = assigned.insert(put.key.clone(), Some(put.value.clone())),
+                Operation::Delete(key) => _ = assigned.insert(key.clone(), None),
+                Operation::Append(append) => _ = assigned.remove(&append.key),
+                Operation::Add(add) => _ = assigned.remove(&add.key),
+                Operation::Swap(swap) => {
+                    for (key, other) in [(&swap.left, &swap.right), (&swap.right, &swap.left)] {
+                        // The other key must have got the value that this one still has.
+                        let given = draft.writes.get(other).map(|write| &write.value).or(before.get(key).copied());
+                        let is_unchanged = locked.get(key).is_some_and(|own| Some(*own) == given);
+                        if let Some(value) = before.get(other).filter(|_| is_unchanged) {
+                            derived.insert(key.clone(), (*value).clone());
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+        assigned.retain(|key, _| self.is_base_before(key, draft.at.timestamp));
+        for (key, value) in derived.into_iter().chain(assigned) {
+            draft.writes.entry(key).or_insert(Write { value, holders: Vec::new() });
+        }
+    }
+
+    /// Notes the next transaction as kept.
+    pub(super) fn keep(&mut self, draft: &Draft) {
+        for (key, write) in &draft.writes {
+            let is_in_tail_of =
+                |base: Base<'_>| !base.has(write) && write.holders.iter().any(|holder| holder.source == base.source);
+            let is_after_base = write.holders.is_empty()
+                || self.is_base_before(key, draft.at.timestamp)
+                || self.base(key).is_some_and(is_in_tail_of);
+            let writes = self.writes_mut(key);
+            writes.kept = draft.at.timestamp;
+            writes.value.clone_from(&write.value);
+            writes.is_after_base = is_after_base;
+        }
+    }
+
+    /// Notes the next transaction as left out.
+    pub(super) fn leave_out(&mut self, draft: &Draft) {
+        for (key, write) in &draft.writes {
+            self.left_out_parts.insert(Some(part_hash(key)));
+            self.writes_mut(key).left_out = draft.at.timestamp;
+            // The target of a move may still have a change that the base has dropped.
+            let is_applied = draft.proof == Proof::Chosen && !write.holders.is_empty();
+            if self
+                .base(key)
+                .is_some_and(|base| base.has(write) || is_applied && draft.at.timestamp <= base.dropped(key))
+            {
+                self.writes_mut(key).left_out_in_base = draft.at.timestamp;
+            }
+        }
+        for (source, local, _) in self.hidden_writes(draft) {
+            for part in parts_of(local) {
+                self.left_out_parts.insert(part);
+                self.hidden.insert((source, part), draft.at.timestamp);
+            }
+        }
+    }
+
+    /// Turns the keys of a shard's base into those of the result. `saved` are those of the backup.
+    pub(super) fn correct(
+        &self,
         shard: ShardId,
-        mut keys: BTreeMap<Key, Value>,
-        books: &Replay,
-        last: Timestamp,
-    ) -> Vec<ShardKeys> {
-        for (key, value) in self.writes.remove(&shard).unwrap_or_default() {
+        keys: &mut BTreeMap<Key, Value>,
+        saved: &BTreeMap<Key, Value>,
+    ) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        let mut suspects: BTreeSet<Key> =
+            self.writes.get(&shard).into_iter().flat_map(BTreeMap::keys).cloned().collect();
+        if let Some(base) = self.bases.get(&shard)
+            && (base.unknown.is_some() || base.copy.gaps.iter().any(|(until, _)| *until >= self.cut))
+            && (!self.is_steady(*base) || self.hidden.keys().any(|(source, _)| *source == base.source))
+        {
+            findings.push(Finding::UnknownKeys(shard));
+            suspects.extend(keys.keys().chain(saved.keys()).cloned());
+        }
+        let backup = self.backups.get(&shard);
+        for key in suspects {
+            let writes = self.writes_of(&key);
+            let dropped = self.base(&key).map_or(Timestamp(0), |base| base.dropped(&key));
+            let value = if writes.is_after_base || writes.kept >= dropped {
+                writes.value
+            } else if writes.left_out_in_base.max(self.hidden_until(&key)) <= writes.kept {
+                continue;
+            } else if backup.is_some_and(|backup| backup.knows(&key) && backup.copy.version.0 >= dropped) {
+                saved.get(&key).cloned()
+            } else {
+                findings.push(Finding::LostKey(key.clone(), keys.get(&key).cloned()));
+                None
+            };
             match value {
                 Some(value) => keys.insert(key, value),
                 None => keys.remove(&key),
             };
         }
-        keys.retain(|key, _| KeptTotals::closing_of(key).is_none_or(|it| it.before <= books.closed_before(it.ledger)));
-        let (mut scan, mut pages) = (Vec::new(), pages(keys).into_iter().peekable());
-        while scan.is_empty() || pages.peek().is_some() {
-            let rows = pages.next().unwrap_or_default();
-            scan.push(ShardKeys { rows, next: pages.peek().map(|page| page[0].0.clone()), last });
-        }
-        scan
+        findings
     }
+}
+
+/// The pages of a scan of one shard. There is at least one.
+pub(super) fn scan(keys: BTreeMap<Key, Value>, last: Timestamp) -> Vec<ShardKeys> {
+    let mut scan = Vec::new();
+    let mut pages = pages(keys).into_iter().peekable();
+    while scan.is_empty() || pages.peek().is_some() {
+        let rows = pages.next().unwrap_or_default();
+        scan.push(ShardKeys { rows, next: pages.peek().map(|page| page[0].0.clone()), last });
+    }
+    scan
 }

@@ -1,32 +1,32 @@
-//! Merges the rows of all salvages in the order of their timestamps.
+//! Goes through the transactions of all salvages in the order of their timestamps, and keeps each one or leaves it out.
 //!
-//! A block is only read when the merge reaches its first row. So memory grows with the accounts, the open holds and the keys of
-//! one shard. Of the history, it keeps the ids of damaged shards since the last moment that is known exactly: all of them if a group
-//! went back, or if a shard has no source.
+//! Every prefix of the result obeys the accounts' rules, and no id has two outcomes. A block is only read when the
+//! merge reaches its first row. So memory grows with the accounts, the open holds, the recent changes of keys, and the
+//! ids that damaged shards have decided since the first loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::collect::{Block, RowBlock, Salvage};
-use super::complete::{Draft, verdict};
-use super::contest::{Claim, Contest, Place};
-use super::keys::Keys;
-use super::mend::Journal;
-use super::plan::{Owners, Plan, Source, plan};
+use super::draft::{Draft, Found, Holder, Proof, transition_of, verdict};
+use super::evidence::{Evidence, ended_bundles, transfers_of};
+use super::finding::{Cause, Finding, LeftOut, NamedAccount};
+use super::keys::{Base, Keys, scan};
+use super::plan::{Owners, Plan, Source, WentBack, plan};
 use crate::ids::{AccountId, ClusterId, GroupId, ShardId, TxnId};
+use crate::ledger::history::footprint::name_hash;
 use crate::ledger::salvage::Doubt;
 use crate::message::changes::StreamOrigin;
-use crate::message::command::{Bundle, Verdict};
-use crate::message::txn::BundleVote;
 use crate::model::{
-    Account, Change, Changed, Decided, Fence, Key, Operation, Outcome, Posting, PostingKind, Sides, Subject,
-    Transaction, Transfer, TxnName,
+    Account, AccountName, Change, Changed, Decided, Fence, Flags, KeptTotals, Key, KeyParts, Label, Outcome,
+    PendingState, Record, Subject, Transaction, Transition, Value,
 };
-use crate::planted::{Bug, planted};
-use crate::stream::ReplayError;
-use crate::stream::chain::{FIRST, Part};
-use crate::time::{Moment, Timestamp};
-use crate::txn::bundle_verdicts;
-use crate::wire::codec::from_slice;
+use crate::planted::{Bug, is_planted};
+use crate::stream::chain::{FIRST, Part, Stretch};
+use crate::stream::{Replay, ReplayError};
+use crate::time::{Date, Moment, Timestamp};
+
+/// The size of a part's rows in memory, in bytes.
+const PART_BYTES: usize = 4 << 20;
 
 /// Why salvages cannot be merged.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -37,101 +37,21 @@ pub enum MergeError {
     /// They are of different clusters.
     #[error("the collected data is from two clusters, {0} and {1}; remove that of the wrong one")]
     Clusters(ClusterId, ClusterId),
-    /// These ledgers have shortfalls of these sums, and no suspense account.
-    #[error("lost changes leave shortfalls in {}; name a suspense account for each with --suspense LEDGER=ACCOUNT", sums(.0))]
-    NoSuspense(Vec<(u32, u128)>),
-    /// An account cannot be a suspense account.
-    #[error("the suspense account {0} {1}; choose an unused number, or an open account of the ledger without rules")]
-    Suspense(AccountId, &'static str),
     /// A salvage, by its index, was not made by a collector.
     #[error("the collected data is invalid; collect it again")]
     Invalid(usize),
     /// Rows of this group are unreadable, and no backup has all changes up to this timestamp.
     #[error("rows of {0} are lost, and no backup has them")]
     LostRows(GroupId, Timestamp),
-    /// The rows contradict each other.
+    /// Only the rows show that a group is not healthy. Merge again, and pass this to [`Merge::new`].
+    #[error("{} lacks its part of a committed transaction", .0.group)]
+    WentBack(WentBack),
+    /// The rows below the cut contradict each other.
     #[error("the collected data contradicts itself: {0}")]
     Books(#[from] ReplayError),
     /// The merged history does not lead to an account of a healthy group.
     #[error("the merged history does not lead to the totals that account {0} has in its healthy group")]
     Differs(AccountId),
-}
-
-fn sums(ledgers: &[(u32, u128)]) -> String {
-    Vec::from_iter(ledgers.iter().map(|(ledger, sum)| format!("ledger {ledger} ({sum})"))).join(", ")
-}
-
-/// Something that the recovery has decided.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Finding {
-    /// When the transaction took effect; for an aborted one, when it was prepared.
-    pub at: Moment,
-    /// The transaction.
-    pub txn: TxnId,
-    /// Its name, if it has one and that is known.
-    pub name: Option<TxnName>,
-    /// The decision.
-    pub what: Repair,
-}
-
-/// What the recovery has done with a transaction, or for it.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Repair {
-    /// It had committed, but not all of it was applied, or not all has survived.
-    Completed,
-    /// A survivor had accepted it, without knowing that it was chosen. It takes effect.
-    Adopted,
-    /// It was in a bundle that both groups had voted on, and gets this outcome.
-    BundleEnded(Outcome),
-    /// It was in doubt, and has no outcome. It may have been acknowledged, and can be sent again.
-    Aborted,
-    /// A survivor had accepted it, but it was not chosen, or might take the room of a certain change.
-    Dropped,
-    /// It has committed, but its record is lost, or a hold or an account that the record mentions.
-    RecordRebuilt,
-    /// It has committed, but a lost group had a share in it, and its operations are not known. Any of those that touched only
-    /// that group are lost, and a retry does not make up for them.
-    PartlyLost,
-    /// It has committed, but its write of this key is lost. The key keeps its old value.
-    KeyLost(Key),
-    /// The creation of one of its accounts is lost. The new account has no rule, name or user data.
-    AccountRecreated(AccountId),
-    /// The reopening of one of its accounts is lost.
-    AccountReopened(AccountId),
-    /// The freeze of one of its accounts forbids it, because an unfreezing or its forcing is lost. It counts as forced, and the
-    /// account stays frozen.
-    FreezePassed(AccountId),
-    /// It has closed a period, of which a transfer may be lost. The period is open again, and its kept totals are removed.
-    ClosingDropped(Fence),
-    /// The beginning of a hold that it ends is lost.
-    HoldRecreated(TxnId),
-    /// This hold has ended: it was adopted and had the id of one of its own, or it took its room and its end may be lost.
-    HoldVoided(TxnId),
-    /// Its funding is lost. This transfer with the suspense account comes right before it.
-    Suspense(Transfer),
-}
-
-impl Repair {
-    /// The name of the variant, in snake case.
-    pub fn kind(&self) -> &'static str {
-        match self {
-            Repair::Completed => "completed",
-            Repair::Adopted => "adopted",
-            Repair::BundleEnded(_) => "bundle_ended",
-            Repair::Aborted => "aborted",
-            Repair::Dropped => "dropped",
-            Repair::RecordRebuilt => "record_rebuilt",
-            Repair::PartlyLost => "partly_lost",
-            Repair::KeyLost(_) => "key_lost",
-            Repair::AccountRecreated(_) => "account_recreated",
-            Repair::AccountReopened(_) => "account_reopened",
-            Repair::FreezePassed(_) => "freeze_passed",
-            Repair::ClosingDropped(_) => "closing_dropped",
-            Repair::HoldRecreated(_) => "hold_recreated",
-            Repair::HoldVoided(_) => "hold_voided",
-            Repair::Suspense(_) => "suspense",
-        }
-    }
 }
 
 /// An output of a merge.
@@ -143,92 +63,120 @@ pub enum Merged {
     Finding(Finding),
 }
 
-/// What speaks for a row, the strongest first.
-#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-enum Evidence {
-    /// A chosen entry has written it.
-    Chosen,
-    /// It follows from both votes on a bundle.
-    Votes,
-    /// An entry has written it that may not be chosen.
-    Tail,
-}
-
-/// One source's copy of a row.
-struct Found {
-    evidence: Evidence,
-    source: usize,
-    /// `None` for a row that follows from votes.
-    block: Option<u64>,
-    /// For a change of a key: whether the source's copy of the keys lacks it. Otherwise it only proves its transaction.
-    is_write: bool,
-    /// See [`RowBlock::repeat`].
-    repeat: u32,
-    row: Change,
-}
-
 /// Turns salvages into the parts of a backup. Only the backup's end can be restored with keys.
 pub struct Merge<'a> {
     cluster: ClusterId,
     origin: &'a StreamOrigin,
     plan: Plan,
+    /// Everything below it is kept.
+    cut: Timestamp,
     sources: Vec<Source<'a>>,
+    /// The healthy owners, and those that went back.
     owners: Owners<'a>,
-    contest: Contest,
+    owners_gone_back: Owners<'a>,
+    evidence: Evidence<'a>,
     keys: Keys<'a>,
-    journal: Journal,
-    /// What the sources have prepared or just committed.
-    doubts: BTreeMap<TxnId, Vec<(usize, &'a Doubt)>>,
-    /// The ids that are in doubt and have no outcome so far.
-    open: BTreeMap<TxnId, (Moment, Option<&'a TxnName>)>,
-    /// The accounts that they touch.
-    unsettled: BTreeSet<AccountId>,
-    /// The rows that were read, and are not merged yet.
-    pending: BTreeMap<Place, Vec<Found>>,
+    books: Replay,
+    past: Past,
+    output: Output,
+}
+
+/// What a merge remembers of the transactions so far, besides the books and the keys.
+#[derive(Default)]
+struct Past {
+    /// The hashes of the names that transactions after the cut require, each with whether it has committed.
+    required_names: BTreeMap<u64, bool>,
+    /// The ids of the slots that reversals after the cut have found taken.
+    required_slots: BTreeSet<TxnId>,
+    /// The ids with an outcome, as far as a later transaction may need or repeat them.
+    decided: BTreeSet<TxnId>,
+    /// The ids that are in doubt, or only have an unproven outcome that is left out. A later transaction may still
+    /// decide them.
+    undecided: BTreeMap<TxnId, LeftOut>,
+    /// The earliest date of a decided transaction that is left out.
+    first_left_out: Option<Date>,
+    /// The accounts of the transactions that are left out.
+    left_out_accounts: BTreeSet<AccountId>,
+    /// The accounts of kept transactions that their groups still had in doubt.
+    completed_accounts: BTreeSet<AccountId>,
+    account_names: BTreeMap<AccountId, AccountName>,
+    /// Where a request that is sent again may find another state than it did.
+    reordered_accounts: BTreeSet<AccountId>,
+    reordered_keys: BTreeSet<Key>,
+}
+
+impl Past {
+    fn named(&self, account: AccountId) -> NamedAccount {
+        (account, self.account_names.get(&account).cloned())
+    }
+}
+
+/// Divides the kept rows into parts.
+#[derive(Default)]
+struct Output {
+    rows: Vec<Change>,
+    bytes: usize,
+    last: Timestamp,
+    ready: Vec<Merged>,
+}
+
+impl Output {
+    fn add(&mut self, at: Timestamp, rows: Vec<Change>) {
+        if self.bytes >= PART_BYTES && at > self.last {
+            self.end_part(at, Date(0));
+        }
+        self.bytes += rows.iter().map(Change::bytes).sum::<usize>();
+        self.rows.extend(rows);
+        self.last = at;
+    }
+
+    /// The changes of keys are not among the rows, so every part has a gap in them, and the backup ends with a scan.
+    fn end_part(&mut self, until: Timestamp, complete: Date) {
+        let rows = std::mem::take(&mut self.rows);
+        let trimmed = Some(Timestamp(until.0 - 1));
+        let stretch = Stretch { until, complete, trimmed, rows, lost: KeyParts::default() };
+        self.ready.push(Merged::Part(Part::Changes(stretch)));
+        self.bytes = 0;
+    }
 }
 
 impl<'a> Merge<'a> {
-    /// Plans the merge. `suspense` has the suspense account of each ledger; one that does not exist is created when it is needed.
+    /// Plans the merge. `went_back` is what earlier runs on the same salvages have [found](MergeError::WentBack).
     ///
     /// # Errors
-    /// If the salvages are of different clusters, or none has a state; if a suspense account has an impossible number;
-    /// if rows are lost that no backup has.
-    pub fn new(salvages: &'a [Salvage], suspense: BTreeMap<u32, AccountId>) -> Result<Merge<'a>, MergeError> {
-        Merge::after_going_back(salvages, suspense, &[])
-    }
-
-    /// The same if some groups were set back to copies of their disks. They are not healthy, so they get the sides that they have
-    /// forgotten. No backup may be among the salvages: it has payments that these groups may have made again.
-    ///
-    /// # Errors
-    /// As [`Merge::new`].
-    pub fn after_going_back(
-        salvages: &'a [Salvage],
-        suspense: BTreeMap<u32, AccountId>,
-        went_back: &[GroupId],
-    ) -> Result<Merge<'a>, MergeError> {
-        let usable = salvages.iter().position(|it| it.contents.is_some()).ok_or(MergeError::Empty)?;
-        let (Salvage { cluster, origin, .. }, layout) = (&salvages[usable], &salvages[usable].origin.layout);
-        if let Some(other) = salvages.iter().find(|it| it.cluster != *cluster) {
-            return Err(MergeError::Clusters(*cluster, other.cluster));
+    /// If the salvages are of different clusters, or none has a state; if rows are lost that no backup has.
+    pub fn new(salvages: &'a [Salvage], went_back: &[WentBack]) -> Result<Merge<'a>, MergeError> {
+        let usable = salvages.iter().find(|salvage| salvage.contents.is_some());
+        let Salvage { cluster, origin, .. } = usable.ok_or(MergeError::Empty)?;
+        for (index, salvage) in salvages.iter().enumerate() {
+            if salvage.cluster != *cluster {
+                return Err(MergeError::Clusters(*cluster, salvage.cluster));
+            }
+            if salvage.origin != *origin || !salvage.is_possible() {
+                return Err(MergeError::Invalid(index));
+            }
         }
-        if let Some(index) = salvages.iter().position(|it| it.origin != *origin || !it.is_possible()) {
-            return Err(MergeError::Invalid(index));
-        }
-        let is_special = |id: AccountId| id.0 == 0 || id.is_name_home() || id.is_definition() || layout.is_reserved(id);
-        if let Some(id) = suspense.values().find(|id| is_special(**id) || layout.shard_of(**id).is_none()) {
-            return Err(MergeError::Suspense(*id, "is reserved, or outside the ranges of the layout"));
-        }
-        let (plan, sources) = plan(layout, salvages, went_back);
-        let backups = sources.iter().filter(|it| it.group.is_none()).map(|it| it.certain().mark.timestamp);
-        let lost = plan.groups.iter().flat_map(|it| it.lost.iter().map(|rows| (rows.to, it.group)));
-        if let Some((to, group)) = lost.max().filter(|(to, _)| backups.max().is_none_or(|end| end <= *to)) {
+        let (plan, sources) = plan(origin, salvages, went_back);
+        let lost = plan.groups.iter().flat_map(|group| group.lost.iter().map(|rows| (rows.to, group.group)));
+        if let Some((to, group)) = lost.max().filter(|(to, _)| *to >= end_of_backup(&sources)) {
             return Err(MergeError::LostRows(group, to));
         }
-        let (owners, end) = (Owners::new(layout, &sources), end_of(&sources).timestamp);
-        let (keys, journal) = (Keys::new(layout, &sources, &owners), Journal::new(origin, suspense, end));
-        let (cluster, (contest, doubts, open, unsettled, pending)) = (*cluster, Default::default());
-        Ok(Merge { cluster, origin, plan, sources, owners, contest, keys, journal, doubts, open, unsettled, pending })
+        let cut = plan.exact_until.map_or(Timestamp(u64::MAX), |cut| cut.timestamp.max(FIRST));
+        let owners = Owners::new(&origin.layout, &sources, |source| source.is_healthy);
+        Ok(Merge {
+            cluster: *cluster,
+            origin,
+            plan,
+            cut,
+            evidence: Evidence::new(&sources),
+            keys: Keys::new(&origin.layout, &sources, &owners, cut),
+            books: Replay::new(origin),
+            past: Past { undecided: in_doubt(&sources), ..Past::default() },
+            output: Output::default(),
+            owners_gone_back: Owners::new(&origin.layout, &sources, |source| source.went_back),
+            sources,
+            owners,
+        })
     }
 
     /// What it will use, and what may be lost.
@@ -236,406 +184,467 @@ impl<'a> Merge<'a> {
         &self.plan
     }
 
-    /// The origin of the backup. The backup must have a new cluster id: its history is not that of the old cluster, whose cursors
-    /// are only valid while nothing is lost (hazard B15).
+    /// The origin of the backup. The backup must have a new cluster id: its history is not that of the old cluster,
+    /// whose cursors are only valid below the cut.
     pub fn origin(&self) -> StreamOrigin {
         let mut origin = self.origin.clone();
-        let cut = self.plan.exact_until.unwrap_or(end_of(&self.sources)).timestamp.max(FIRST);
-        origin.ancestors.iter_mut().for_each(|(_, earlier)| *earlier = cut.min(*earlier));
+        let cut = self.cut.min(self.end().timestamp);
+        for (_, earlier) in &mut origin.ancestors {
+            *earlier = cut.min(*earlier);
+        }
         origin.ancestors.push((self.cluster, cut));
         origin
     }
 
-    /// Merges. `read` returns a block, given the index of its salvage and its number.
+    /// A moment after all rows and votes of the sources.
+    fn end(&self) -> Moment {
+        let stages = self.sources.iter().flat_map(|source| source.stages());
+        stages.fold(Moment { timestamp: FIRST, ..Moment::default() }, |end, stage| end.latest(stage.next))
+    }
+
+    /// Merges. `read` returns a block, given the index of its salvage and its number. Returns the date before which
+    /// every transaction is kept, or `None` if all are. It is earlier than that of the cut if a group's clock was
+    /// behind.
     ///
     /// # Errors
-    /// Those of `read` and `out`, and any [`MergeError`]. The parts are then useless. [`MergeError::NoSuspense`] comes after all
-    /// findings.
+    /// Those of `read` and `out`, and any [`MergeError`]. The outputs are then useless.
     pub fn run<E: From<MergeError>>(
         mut self,
         mut read: impl FnMut(usize, u64) -> Result<Block, E>,
         mut out: impl FnMut(Merged) -> Result<(), E>,
-    ) -> Result<(), E> {
-        self.note_doubts();
-        self.end_bundles();
-        let all =
-            self.sources.iter().enumerate().flat_map(|(index, it)| it.contents.rows.iter().map(move |it| (index, *it)));
-        let mut blocks = Vec::from_iter(all);
+    ) -> Result<Option<Date>, E> {
+        let mut blocks = Vec::new();
+        for (index, source) in self.sources.iter().enumerate() {
+            blocks.extend(source.contents.rows.iter().map(|block| (index, *block)));
+        }
+        let mut rows = ended_bundles(&self.sources);
+        rows.retain(|found| self.origin.layout.shard_of(found.row.change.txn.first).is_some());
+        self.look_ahead(&rows);
+        // Each source has known the rows below its mark when it wrote its tail, so they compete with nothing.
+        let floor = self.sources.iter().map(|source| source.mark.timestamp).fold(self.cut, Timestamp::min);
+        blocks.sort_by_key(|(source, block)| self.proof(*source, block) == Proof::Chosen);
+        for (source, block) in blocks.iter().filter(|(_, block)| block.span.1 >= floor) {
+            let found = self.read_rows(*source, block, &mut read)?;
+            self.look_ahead(&found);
+        }
+
         blocks.sort_by_key(|(_, block)| block.span.0);
-        self.hold_contest(&blocks, &mut read)?;
-        self.count_turnover(&blocks, &mut read)?;
+        let mut waiting = BTreeMap::<(Timestamp, TxnId), Vec<Found>>::new();
         for next in blocks.iter().map(Some).chain([None]) {
-            while let Some(first) = self.pending.first_entry()
+            for found in rows {
+                waiting.entry((found.row.change.at.timestamp, found.row.change.txn)).or_default().push(found);
+            }
+            while let Some(first) = waiting.first_entry()
                 && next.is_none_or(|(_, block)| first.key().0 < block.span.0)
             {
-                let found = first.remove();
-                self.settle(found)?;
-                self.journal.ready.drain(..).try_for_each(&mut out)?;
+                self.settle(first.remove())?;
+                self.output.ready.drain(..).try_for_each(&mut out)?;
             }
-            let Some(&(source, block)) = next else { break };
-            let evidence = self.evidence(source, &block);
-            // The keys of a healthy group are taken after its tail, and those of any other before it.
-            let is_write = block.is_tail && !self.sources[source].is_healthy;
-            for row in self.rows(source, &block, &mut read)? {
-                self.add(Found { evidence, source, block: Some(block.number), is_write, repeat: block.repeat, row });
-            }
+            let Some((source, block)) = next else { break };
+            rows = self.read_rows(*source, block, &mut read)?;
         }
-        self.finish(&mut read, &mut out)
+        self.compare_accounts(&mut read)?;
+        self.finish(&mut read, &mut out)?;
+        // A backup does not show for certain that it has what a group has forgotten.
+        let forks = self.sources.iter().filter(|source| source.went_back).map(|source| source.mark.date);
+        Ok(self.plan.exact_until.map(|cut| forks.chain(self.past.first_left_out).fold(cut.date, Date::min)))
     }
 
-    fn evidence(&self, source: usize, block: &RowBlock) -> Evidence {
-        if block.is_tail && !self.sources[source].is_tail_chosen { Evidence::Tail } else { Evidence::Chosen }
+    fn proof(&self, source: usize, block: &RowBlock) -> Proof {
+        if block.is_tail && !self.sources[source].is_tail_chosen { Proof::Accepted } else { Proof::Chosen }
     }
 
-    fn rows<E: From<MergeError>>(
+    fn read_rows<E: From<MergeError>>(
         &self,
         source: usize,
-        RowBlock { number, span, .. }: &RowBlock,
+        block: &RowBlock,
         read: &mut impl FnMut(usize, u64) -> Result<Block, E>,
-    ) -> Result<Vec<Change>, E> {
-        let (salvage, span) = (self.sources[source].salvage, span.0.max(FIRST)..=span.1);
-        match read(salvage, *number)? {
-            Block::Rows(rows) if rows.iter().all(|row| span.contains(&row.at.timestamp)) => Ok(rows),
+    ) -> Result<Vec<Found>, E> {
+        let salvage = self.sources[source].salvage;
+        let span = block.span.0.max(FIRST)..=block.span.1;
+        let proof = self.proof(source, block);
+        let holder = Holder { source, is_tail: block.is_tail };
+        match read(salvage, block.number)? {
+            Block::Rows(rows) if rows.iter().all(|row| span.contains(&row.change.at.timestamp)) => {
+                Ok(rows.into_iter().map(|row| Found { proof, holder, row }).collect())
+            }
             _ => Err(MergeError::Invalid(salvage).into()),
         }
     }
 
-    fn add(&mut self, found: Found) {
-        self.pending.entry((found.row.at.timestamp, found.row.txn)).or_default().push(found);
-    }
-
-    fn note_doubts(&mut self) {
-        for (index, source) in self.sources.iter().enumerate() {
-            for doubt in source.stages().flat_map(|stage| &stage.doubts) {
-                self.doubts.entry(doubt.txn).or_default().push((index, doubt));
-                let Some(since) = doubt.since else { continue };
-                self.open.insert(doubt.txn, (since, doubt.transaction.as_ref().and_then(Transaction::name)));
-                self.contest.votes.entry((index, doubt.txn)).or_default().push((since.timestamp, doubt.digest));
+    /// Notes what late rows compete for, and what they require of earlier ones, so that the merge need not remember
+    /// every id.
+    fn look_ahead(&mut self, rows: &[Found]) {
+        for Found { proof, row, .. } in rows {
+            self.evidence.note(*proof, &row.change);
+            let required = row.footprint.as_ref().and_then(|footprint| footprint.required.all()).unwrap_or_default();
+            self.past.required_names.extend(required.iter().map(|name| (*name, false)));
+            // A reversal always requires its payment.
+            if let Changed::Outcome(decided) = &row.change.what
+                && !required.is_empty()
+            {
+                let records = decided.decoded().into_iter().chain(self.evidence.prepared_records(decided.id));
+                self.past.required_slots.extend(records.flat_map(|record| record.earlier_reversals()));
             }
         }
     }
 
-    /// Adds the rows of the bundles that have both votes. Their clients have their answers, and no group has a row (hazard B25).
-    fn end_bundles(&mut self) {
-        let mut votes = BTreeMap::<_, (&Bundle, [Option<(Evidence, usize, &BundleVote)>; 2])>::new();
-        for (index, source) in self.sources.iter().enumerate() {
-            let tail = if source.is_tail_chosen { Evidence::Votes } else { Evidence::Tail };
-            for (stage, evidence) in source.stages().zip([Evidence::Votes, tail]) {
-                for (bundle, vote) in &stage.bundles {
-                    let (_, both) = votes.entry(bundle.id).or_insert((bundle, [None; 2]));
-                    both[usize::from(source.group != Some(bundle.id.home))].get_or_insert((evidence, index, vote));
-                }
-            }
-        }
-        for (bundle, both) in votes.into_values() {
-            let transfers: Vec<Transfer> = from_slice(&bundle.body).unwrap_or_default();
-            for (_, source, vote) in both.into_iter().flatten() {
-                for (index, transfer) in (0..).zip(&transfers) {
-                    let (txn, vote_on) = (TxnId::from(transfer), (vote.at.timestamp, transfer.digest()));
-                    self.contest.votes.entry((source, txn)).or_default().push(vote_on);
-                    if vote.refused.binary_search_by_key(&index, |(index, _)| *index).is_err() {
-                        self.open.insert(txn, (vote.at, None));
-                    }
-                }
-            }
-            let [Some(home), Some(target)] = planted!(Bug::RecoverAbortsBundles => [None; 2], else both) else {
-                continue;
-            };
-            let (evidence, source) = (home.0, home.1).max((target.0, target.1));
-            let (at, verdicts) =
-                (home.2.at.latest(target.2.at), bundle_verdicts(bundle, &home.2.refused, &target.2.refused));
-            let verdicts = BTreeMap::from_iter(verdicts);
-            for (index, transfer) in (0..).zip(transfers) {
-                let Some(what) = ended(transfer, verdicts.get(&index).copied().unwrap_or(Verdict::Commit)) else {
-                    continue;
-                };
-                let row = Change { at, txn: TxnId::from(&transfer), by: bundle.by.of(index).user().cloned(), what };
-                if self.origin.layout.shard_of(transfer.debit).is_some() {
-                    self.add(Found { evidence, source, block: None, is_write: false, repeat: 0, row });
-                }
-            }
-        }
-    }
-
-    /// Finds the certain rows that compete with uncertain ones. They may come later in the history.
-    fn hold_contest<E: From<MergeError>>(
-        &mut self,
-        blocks: &[(usize, RowBlock)],
-        read: &mut impl FnMut(usize, u64) -> Result<Block, E>,
-    ) -> Result<(), E> {
-        self.pending.values().flatten().for_each(|found| self.contest.enter(&found.row.what));
-        let (certain, uncertain): (Vec<_>, Vec<_>) =
-            blocks.iter().partition(|(source, block)| self.evidence(*source, block) == Evidence::Chosen);
-        for &(source, block) in uncertain {
-            self.rows(source, &block, read)?.iter().for_each(|row| self.contest.enter(&row.what));
-        }
-        // Each source has known the rows below its mark when it wrote its tail.
-        let floor =
-            self.sources.iter().map(|it| it.certain().mark.timestamp).min().filter(|_| !self.contest.is_empty());
-        for &(source, block) in certain.into_iter().filter(|(_, it)| floor.is_some_and(|floor| it.span.1 >= floor)) {
-            self.rows(source, &block, read)?.iter().for_each(|row| self.contest.award(row));
-        }
-        Ok(())
-    }
-
-    /// Adds up what each account gets from the first loss on.
-    fn count_turnover<E: From<MergeError>>(
-        &mut self,
-        blocks: &[(usize, RowBlock)],
-        read: &mut impl FnMut(usize, u64) -> Result<Block, E>,
-    ) -> Result<(), E> {
-        let Some(Moment { timestamp: since, .. }) = self.plan.exact_until else { return Ok(()) };
-        for (source, block) in blocks.iter().filter(|(_, block)| block.span.1 >= since) {
-            let rows = self.rows(*source, block, read)?;
-            rows.iter()
-                .filter(|row| row.at.timestamp >= since)
-                .for_each(|row| self.journal.turnover.add_row(&row.what));
-        }
-        self.pending.values().flatten().for_each(|found| self.journal.turnover.add_row(&found.row.what));
-        let actions = self.doubts.values().flatten().flat_map(|(_, doubt)| &doubt.transaction);
-        actions.flat_map(|it| &it.operations).for_each(|operation| self.journal.turnover.add_operation(operation));
-        Ok(())
-    }
-
-    /// Merges the rows of one transaction.
+    /// Keeps the transaction of these rows, or leaves it out.
     fn settle(&mut self, mut found: Vec<Found>) -> Result<(), MergeError> {
-        // The first source gives the rows that have no identity, so one that may lack some comes last.
-        found.sort_by_key(|it| (it.evidence, !self.sources[it.source].contents.lost.is_empty(), it.source, it.block));
-        let (evidence, Change { at, txn, .. }) = (found[0].evidence, &found[0].row);
-        let (at, txn) = (*at, *txn);
-        if found.iter().any(|it| it.evidence != evidence) {
-            // A tail that was not chosen may have given the same id another outcome at the same timestamp.
-            let of =
-                |is: &dyn Fn(&Found) -> bool| verdict(txn, found.iter().filter(|it| is(it)).map(|it| &it.row.what));
-            let both = of(&|it| it.evidence == evidence).zip(of(&|it| it.evidence != evidence));
-            if both.is_some_and(|(stronger, weaker)| stronger != weaker) {
-                found.retain(|it| it.evidence == evidence);
-            }
+        found.sort_by_key(|found| found.proof);
+        // A tail that was not chosen may have given the same id another outcome at the same timestamp.
+        let strongest = found.partition_point(|other| other.proof == found[0].proof);
+        let verdict_of =
+            |rows: &[Found]| rows.iter().find_map(|found| verdict(found.row.change.txn, &found.row.change.what));
+        if let Some(weaker) = verdict_of(&found[strongest..])
+            && verdict_of(&found[..strongest]).is_some_and(|stronger| stronger != weaker)
+            && let Some(rival) = Draft::join(found.split_off(strongest))
+        {
+            self.evidence.depose(&rival);
+            self.keys.leave_out(&rival);
         }
-        let tails = found.iter().filter(|it| it.evidence == Evidence::Tail);
-        let is_forked = tails.clone().any(|it| self.contest.forked.contains(&it.source));
-        // A vote may be chosen although its bundle has come to nothing.
-        let writers = Vec::from_iter(tails.filter(|it| it.block.is_some()).map(|it| it.source));
-        let has_home = self.owners.of(Subject::Account(txn.first)).is_some()
-            || found.iter().any(|it| !self.sources[it.source].is_healthy);
-        let mut draft = Draft::join(at, txn, found.into_iter().map(|it| (it.source, it.is_write, it.repeat, it.row)));
-        let mut doubts = self.doubts.get(&txn).cloned().unwrap_or_default();
-        doubts.retain(|(_, doubt)| draft.commits(doubt));
-        // Rows without an outcome may fit several contents, but an id commits only one.
-        let digest = doubts.first().map(|(_, doubt)| doubt.digest);
-        doubts.retain(|(_, doubt)| Some(doubt.digest) == digest);
-        if planted!(Bug::RecoverPresumesAbort => doubts.iter().any(|(_, it)| it.since.is_some()), else false) {
+        let Some(mut draft) = Draft::join(found) else { return Ok(()) };
+        let doubts = self.evidence.doubts_of(&draft);
+        if is_planted(Bug::RecoverPresumesAbort) && doubts.iter().any(|(_, doubt)| doubt.since.is_some()) {
             return Ok(());
         }
-        let action = doubts.iter().find_map(|(_, doubt)| doubt.transaction.as_ref());
-        draft.add_outcome(digest);
-        let (name, loss) = self.complete(&mut draft, action, has_home);
-        let is_unsafe = || is_forked || self.is_complete_at(at) || self.journal.is_tight(&draft);
-        let is_refuted = || (evidence == Evidence::Tail && is_unsafe()) || !self.admits(&draft, action);
-        if evidence != Evidence::Chosen && planted!(Bug::RecoverTrustsTail => false, else is_refuted()) {
-            self.contest.forked.extend(writers);
-            self.journal.report(&draft, name.as_ref(), Repair::Dropped);
+        for row in &draft.rows {
+            if let Some(Transition::Created((new, Some(Label::Account { name, .. })))) = transition_of(row) {
+                self.past.account_names.insert(new.id, name.clone());
+            }
+        }
+        if draft.proof == Proof::Chosen {
+            self.check_owners(&draft)?;
+        }
+        let transaction = doubts.iter().find_map(|(_, doubt)| doubt.transaction.as_ref());
+        if self.is_refuted(&draft, transaction) {
+            self.evidence.depose(&draft);
+            self.leave_out(&draft, Cause::Undecided);
             return Ok(());
         }
-        let mut findings = Vec::from_iter(match evidence {
-            Evidence::Tail => Some(Repair::Adopted),
-            Evidence::Votes => draft.verdict().map(|(outcome, _)| Repair::BundleEnded(outcome)),
-            Evidence::Chosen if draft.is_completed || doubts.iter().any(|(_, it)| it.since.is_some()) => {
-                Some(Repair::Completed)
+        let completed = self.complete(&mut draft, transaction, &doubts);
+        if draft.proof == Proof::Chosen && draft.at.timestamp < self.cut {
+            if completed.is_err() {
+                let fault = "an account or a hold that it needs is missing".to_owned();
+                return Err(ReplayError::Impossible { at: draft.at.timestamp, txn: draft.txn, fault }.into());
             }
-            Evidence::Chosen => None,
-        });
-        findings.extend(loss.into_iter().chain(self.drop_closings(&mut draft)));
-        findings.extend(action.into_iter().flat_map(|it| self.lost_keys(&draft, it, &doubts)).map(Repair::KeyLost));
-        self.write_keys(&mut draft, &doubts, &mut findings);
-        self.note_outcomes(&mut draft, evidence, !doubts.is_empty());
-        findings.into_iter().for_each(|what| self.journal.report(&draft, name.as_ref(), what));
-        self.journal.append(&mut draft, name.as_ref(), &|id| self.owners.of(Subject::Account(id)).is_none())
-    }
-
-    /// Whether the certain rows include all rows of a moment.
-    fn is_complete_at(&self, at: Moment) -> bool {
-        let mut backups = self.sources.iter().filter(|it| it.group.is_none());
-        self.plan.exact_until.is_none_or(|exact| at.timestamp < exact.timestamp)
-            || backups.any(|it| at.timestamp < it.certain().mark.timestamp)
-    }
-
-    /// Takes out the closings whose periods may lack a lost transfer, because they would claim to be final (hazard R12).
-    fn drop_closings(&self, draft: &mut Draft) -> Vec<Repair> {
-        let closings = || draft.rows.iter().filter_map(Changed::updated).filter(|it| it.account.is_definition());
-        if closings().next().is_none() || self.is_complete_at(draft.at) {
-            return Vec::new();
+        } else if let Err(cause) = completed.and_then(|()| self.admit(&draft)) {
+            self.leave_out(&draft, cause);
+            return Ok(());
         }
-        let fences = closings().map(|it| Fence { ledger: it.ledger, before: it.after.closed_before });
-        let is_new = |it: &Fence| it.before > self.journal.books.closed_before(it.ledger);
-        let findings = fences.filter(is_new).map(Repair::ClosingDropped).collect();
-        draft.rows.retain(|row| row.updated().is_none_or(|it| !it.account.is_definition()));
-        findings
+        self.keep(&draft)
     }
 
-    /// Whether an uncertain transaction agrees with the history.
-    fn admits(&self, draft: &Draft, action: Option<&Transaction>) -> bool {
-        self.contest.admits(draft, action, &self.owners)
-            && !draft.decided().any(|id| self.journal.decided.contains(&id))
-            && self.journal.fits(draft)
+    /// A healthy group has applied its part of a proven transaction, or waits for the decision. That finds a group
+    /// which went back before any other node had learned how far it had come, or further than its log shows.
+    fn check_owners(&self, draft: &Draft) -> Result<(), MergeError> {
+        for account in draft.accounts().chain(draft.decided().map(|id| id.first)) {
+            let gone_back = self.owners_gone_back.of(Subject::Account(account));
+            let gone_back = gone_back.filter(|owner| draft.at.timestamp < self.sources[*owner].mark.timestamp);
+            if let Some(owner) = self.owners.of(Subject::Account(account)).or(gone_back)
+                && !draft.is_from(owner)
+                && !self.evidence.has_voted(owner, draft)
+                && self.sources[owner].contents.lost.is_empty()
+                && let Some(group) = self.sources[owner].group
+            {
+                return Err(MergeError::WentBack(WentBack { group, lacks: draft.at }));
+            }
+        }
+        Ok(())
     }
 
-    /// Derives the missing rows. Returns the transaction's name, and what could not be derived. `has_home` if the group of its id
-    /// has left its rows.
+    /// Whether a transaction is not part of the history that the chosen entries and the backup tell.
+    fn is_refuted(&self, draft: &Draft, transaction: Option<&Transaction>) -> bool {
+        let at = draft.at.timestamp;
+        match draft.proof {
+            Proof::Chosen => {
+                draft.holders.iter().all(|holder| self.sources[holder.source].went_back)
+                    && at < end_of_backup(&self.sources)
+            }
+            _ if is_planted(Bug::RecoverTrustsTail) => false,
+            Proof::Accepted if at < self.cut.max(end_of_backup(&self.sources)) => true,
+            Proof::Accepted | Proof::Votes => self.evidence.refutes(draft, transaction, &self.owners),
+        }
+    }
+
+    /// Derives the effects that no survivor has applied. Fails unless the transaction then has all of them.
     fn complete(
         &self,
         draft: &mut Draft,
-        action: Option<&Transaction>,
-        has_home: bool,
-    ) -> (Option<TxnName>, Option<Repair>) {
-        let books = &self.journal.books;
-        let may_lack_rows = self.plan.exact_until.is_some_and(|exact| draft.at.timestamp >= exact.timestamp);
-        let record = draft.outcome().and_then(|it| it.decoded());
-        let is_whole = match (action, &record) {
-            (Some(it), _) => {
-                draft.execute(&Vec::from_iter((0..).zip(it.operations.iter().cloned())), &it.labels, books)
+        transaction: Option<&Transaction>,
+        doubts: &[(usize, &Doubt)],
+    ) -> Result<(), Cause> {
+        let may_lack_effects = draft.at.timestamp >= self.cut && !draft.is_single();
+        let mut has_operations = true;
+        if let Some(transaction) = transaction {
+            draft.add_record(transaction);
+            self.keys.complete(draft, transaction, doubts);
+            draft.execute((0..).zip(&transaction.operations), &transaction.labels, &self.books)?;
+        } else if may_lack_effects
+            && !is_planted(Bug::RecoverIgnoresRecords)
+            && let Some(record) = record_of(draft)
+        {
+            let operations = record.operations.iter().map(|(index, operation)| (*index, operation));
+            draft.execute(operations, &record.labels, &self.books)?;
+        } else {
+            has_operations = false;
+        }
+        draft.add_sides(&self.books);
+        // Even a rejection may lack its record: after a move, the clean-up may remove a record before its outcome.
+        let lacks_record = draft.txn.first.is_name_home() && draft.outcome().is_none_or(|own| own.record.is_none());
+        if lacks_record && draft.at.timestamp >= self.cut {
+            return Err(Cause::Incomplete);
+        }
+        if may_lack_effects {
+            let footprint = draft.footprint.as_ref().ok_or(Cause::Incomplete)?;
+            let has_effects = (has_operations || draft.has_all_rows())
+                && self.keys.surviving_writes(draft) == footprint.keys as usize;
+            if !has_effects && !is_planted(Bug::RecoverKeepsHalf) {
+                return Err(Cause::Incomplete);
             }
-            (None, Some(it)) if may_lack_rows && it.decision.outcome == Outcome::Committed => {
-                planted!(Bug::RecoverIgnoresRecords => true, else draft.execute(&it.operations, &it.labels, books))
-            }
-            (None, _) => true,
-        };
-        draft.add_sides(books);
-        let is_unknown = may_lack_rows && action.is_none() && record.is_none() && draft.may_have_operations();
-        let loss = match draft.add_record(action) || !is_whole {
-            true => Some(Repair::RecordRebuilt),
-            false => (is_unknown && (draft.is_completed || !has_home)).then_some(Repair::PartlyLost),
-        };
-        (record.map(|it| it.name).or(action.and_then(Transaction::name).cloned()), loss)
+        }
+        draft.remove_unchanged(&self.books);
+        Ok(())
     }
 
-    /// The keys that a transaction writes in groups whose survivors have not even prepared it.
-    fn lost_keys(&self, draft: &Draft, action: &Transaction, doubts: &[(usize, &Doubt)]) -> BTreeSet<Key> {
-        let subjects = action.operations.iter().filter(|it| it.writes()).flat_map(Operation::subjects).flatten();
-        let keys = subjects.filter_map(|it| if let Subject::Key(key) = it { Some(key) } else { None });
-        let prepared =
-            doubts.iter().filter(|(_, it)| it.since.is_some()).flat_map(|(_, it)| it.writes.iter().chain(&it.before));
-        let known = BTreeSet::from_iter(prepared.map(|(key, _)| key).chain(&draft.written));
-        keys.filter(|key| !known.contains(key) && self.keys.is_older(key, draft.at.timestamp)).cloned().collect()
+    /// Checks that a whole transaction can follow those that are kept.
+    fn admit(&self, draft: &Draft) -> Result<(), Cause> {
+        if draft.decided().any(|id| self.past.decided.contains(&id)) {
+            return Err(Cause::IdTaken);
+        }
+        if !self.has_requirements(draft) {
+            return Err(Cause::Dependent);
+        }
+        let mut closings = draft.rows.iter().filter_map(Changed::updated).filter_map(Fence::of);
+        if closings.any(|closing| !self.has_whole_period(closing, draft))
+            || draft.writes.keys().any(|key| self.is_total_of_open_period(key))
+        {
+            return Err(Cause::OpenPeriod);
+        }
+        if self.books.allows(&draft.changes()) { Ok(()) } else { Err(Cause::Rule) }
     }
 
-    fn write_keys(&mut self, draft: &mut Draft, doubts: &[(usize, &Doubt)], findings: &mut Vec<Repair>) {
+    fn has_requirements(&self, draft: &Draft) -> bool {
+        let mut ended = draft.rows.iter().filter_map(Changed::hold).filter(|hold| hold.state != PendingState::Open);
+        if ended.any(|hold| self.books.open_hold(TxnId::from(&hold.transfer)).is_none()) {
+            return false;
+        }
+        let Some(footprint) = &draft.footprint else { return true };
+        let Some(names) = footprint.required.all() else { return false };
+        // A new reversal only counts those before the first free slot, so a gap would let it pay back too much.
+        let record = if names.is_empty() { None } else { record_of(draft) };
+        record.iter().flat_map(Record::earlier_reversals).all(|slot| self.past.decided.contains(&slot))
+            && names.iter().all(|name| self.past.required_names.get(name) == Some(&true))
+            && !(footprint.reads_keys && self.keys.has_seen_other_values(draft))
+    }
+
+    /// Whether no posting of a period can be missing at its closing: every survivor had the fence before its loss, and
+    /// everything that was admitted until then is kept.
+    fn has_whole_period(&self, closing: Fence, draft: &Draft) -> bool {
+        let covers = |fence: &Fence| fence.ledger == closing.ledger && fence.before >= closing.before;
+        let mut survivors = self.sources.iter().filter(|source| source.group.is_some() && !source.is_healthy);
+        survivors.all(|source| !source.went_back && source.certain().fences.iter().any(covers))
+            && self.plan.missing.is_empty()
+            && self.plan.awaited.is_empty()
+            && self.past.first_left_out.is_none()
+            && self.past.undecided.values().all(|other| other.at.timestamp >= draft.at.timestamp)
+    }
+
+    /// Such totals would count once their period is closed again.
+    fn is_total_of_open_period(&self, key: &Key) -> bool {
+        KeptTotals::closing_of(key).is_some_and(|closing| closing.before > self.books.closed_before(closing.ledger))
+    }
+
+    fn is_damaged(&self, subject: Subject<'_>) -> bool {
+        self.owners.of(subject).is_none()
+    }
+
+    fn keep(&mut self, draft: &Draft) -> Result<(), MergeError> {
         let at = draft.at.timestamp;
-        // A stale survivor may hold an earlier attempt, with older values.
-        let last = doubts.iter().map(|(_, doubt)| doubt.attempt).max();
-        let current = doubts.iter().filter(|(_, doubt)| Some(doubt.attempt) == last);
-        let before = BTreeMap::from_iter(current.flat_map(|(_, doubt)| &doubt.before).map(|(key, it)| (key, it)));
-        for &(source, doubt) in doubts.iter().filter(|(_, doubt)| doubt.since.is_some()) {
-            doubt.writes.iter().for_each(|write| self.keys.write(source, at, write.clone()));
-            for operation in doubt.transaction.iter().flat_map(|it| &it.operations) {
-                let Operation::Swap(swap) = operation else { continue };
-                for (key, other) in [(&swap.left, &swap.right), (&swap.right, &swap.left)] {
-                    let is_written = draft.keys.iter().any(|(_, (written, _))| written == key);
-                    if is_written || doubt.before.iter().all(|(own, _)| own != key) || !self.keys.lacks(source, at, key)
-                    {
-                        continue;
-                    }
-                    let lost = Repair::KeyLost(key.clone());
-                    match before.get(other) {
-                        Some(value) => self.keys.write(source, at, (key.clone(), (*value).clone())),
-                        None if !findings.contains(&lost) => findings.push(lost),
-                        None => {}
-                    }
-                }
-            }
+        let rows = draft.changes();
+        self.books.apply(&rows)?;
+        self.output.add(at, rows);
+        if at >= self.cut {
+            self.note_order(draft);
         }
-        draft.keys.drain(..).for_each(|(source, write)| self.keys.write(source, at, write));
-    }
-
-    /// Records that the ids of a transaction have their outcomes.
-    fn note_outcomes(&mut self, draft: &mut Draft, evidence: Evidence, was_in_doubt: bool) {
-        let (place, txn) = (draft.place(), draft.txn);
-        // An adopted change may have taken the id of an operation that only the transaction's action reveals.
-        draft.rows.retain(
-            |row| !matches!(row, Changed::Outcome(it) if it.id != txn && self.contest.is_lost(Claim::Id(it.id), place)),
-        );
-        if was_in_doubt || self.open.contains_key(&txn) {
-            self.unsettled
-                .extend(draft.rows.iter().filter_map(Changed::sided).flat_map(|(it, _)| [it.debit, it.credit]));
-            self.unsettled.extend(draft.rows.iter().filter_map(Changed::updated).map(|it| it.account));
+        self.keys.keep(draft);
+        if self.evidence.is_open(draft.txn) {
+            self.past.completed_accounts.extend(draft.accounts());
         }
-        let may_be_lost = self.plan.exact_until.is_some_and(|exact| place.0 >= exact.timestamp);
+        // A healthy group has checked its own ids against each other, and so has any other below its mark.
+        let is_after_loss =
+            at >= self.cut || self.sources.iter().any(|source| source.went_back && at >= source.mark.timestamp);
         for id in draft.decided() {
-            self.open.remove(&id);
-            if may_be_lost && self.owners.of(Subject::Account(id.first)).is_none() {
-                self.journal.decided.insert(id);
+            self.past.undecided.remove(&id);
+            let may_repeat = self.evidence.is_open(id) || is_after_loss && self.is_damaged(Subject::Account(id.first));
+            if may_repeat || self.past.required_slots.contains(&id) {
+                self.past.decided.insert(id);
             }
         }
-        for what in draft.rows.iter().filter(|_| evidence != Evidence::Chosen) {
-            self.contest.award(&Change { at: draft.at, txn, by: None, what: what.clone() });
+        if draft.txn.first.is_name_home() && draft.outcome().is_some_and(|own| own.outcome == Outcome::Committed) {
+            self.past.required_names.entry(name_hash(draft.txn.id)).and_modify(|is_kept| *is_kept = true);
+        }
+        Ok(())
+    }
+
+    /// Notes where a kept transaction can change the result of an earlier one that is sent again. One without a trace
+    /// has only touched damaged shards.
+    fn note_order(&mut self, draft: &Draft) {
+        let has_rule = |id: AccountId, rule| self.books.account(id).is_some_and(|account| account.flags.has(rule));
+        let mut accounts = draft.unchanged.clone();
+        for row in &draft.rows {
+            if let Some((transfer, _)) = row.sided() {
+                accounts.extend(Some(transfer.debit).filter(|id| has_rule(*id, Flags::DEBITS_MUST_NOT_EXCEED_CREDITS)));
+                accounts
+                    .extend(Some(transfer.credit).filter(|id| has_rule(*id, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS)));
+            } else if let Some(transition @ (Transition::Switched(_) | Transition::Updated(_))) = transition_of(row) {
+                accounts.extend(transition.accounts());
+            }
+        }
+        accounts.retain(|id| self.is_damaged(Subject::Account(*id)) || self.past.left_out_accounts.contains(id));
+        self.past.reordered_accounts.extend(accounts);
+        for key in draft.writes.keys() {
+            if self.is_damaged(Subject::Key(key)) || self.keys.is_spoiled(key) {
+                self.past.reordered_keys.insert(key.clone());
+            }
         }
     }
 
-    /// Reports what stays in doubt, checks the result, and adds the keys.
-    fn finish<E: From<MergeError>>(
-        mut self,
+    fn leave_out(&mut self, draft: &Draft, cause: Cause) {
+        self.keys.leave_out(draft);
+        let accounts: BTreeSet<AccountId> = draft.accounts().chain(draft.unchanged.iter().copied()).collect();
+        self.past.left_out_accounts.extend(&accounts);
+        let prepared = self.past.undecided.remove(&draft.txn);
+        let left_out = LeftOut {
+            at: draft.at,
+            txn: draft.txn,
+            name: record_of(draft).map(|record| record.name).or(prepared.and_then(|prepared| prepared.name)),
+            accounts: accounts.into_iter().map(|account| self.past.named(account)).collect(),
+            cause,
+        };
+        if draft.at.timestamp >= self.cut || draft.proof == Proof::Chosen {
+            self.past.first_left_out = Some(self.past.first_left_out.unwrap_or(draft.at.date).min(draft.at.date));
+        }
+        if draft.proof == Proof::Chosen {
+            self.output.ready.push(Merged::Finding(Finding::LeftOut(left_out)));
+        } else if !self.past.decided.contains(&draft.txn) {
+            self.past.undecided.insert(draft.txn, left_out);
+        }
+    }
+
+    /// Checks the result against the live accounts of the healthy groups, which do not depend on any row.
+    fn compare_accounts<E: From<MergeError>>(
+        &self,
         read: &mut impl FnMut(usize, u64) -> Result<Block, E>,
-        out: &mut impl FnMut(Merged) -> Result<(), E>,
     ) -> Result<(), E> {
-        for (txn, (at, name)) in std::mem::take(&mut self.open) {
-            out(Merged::Finding(Finding { at, txn, name: name.cloned(), what: Repair::Aborted }))?;
-        }
-        if !self.journal.lacking.is_empty() {
-            return Err(MergeError::NoSuspense(self.journal.lacking.into_iter().collect()).into());
-        }
-        for source in self.sources.iter().filter(|it| it.is_healthy) {
+        let state = |account: &Account| {
+            let Account { debits_posted, credits_posted, debits_pending, credits_pending, terms, .. } = *account;
+            ([debits_posted, credits_posted, debits_pending, credits_pending], terms)
+        };
+        for source in self.sources.iter().filter(|source| source.is_healthy) {
             for number in &source.contents.accounts {
                 let Block::Accounts(accounts) = read(source.salvage, *number)? else {
                     return Err(MergeError::Invalid(source.salvage).into());
                 };
-                accounts.iter().try_for_each(|live| self.compare(live))?;
+                for live in accounts.iter().filter(|live| !self.past.left_out_accounts.contains(&live.id)) {
+                    let agrees = |merged: &Account| {
+                        if self.past.completed_accounts.contains(&live.id) {
+                            merged.debits_posted >= live.debits_posted && merged.credits_posted >= live.credits_posted
+                        } else {
+                            state(merged) == state(live)
+                        }
+                    };
+                    if !self.books.account(live.id).is_some_and(agrees) {
+                        return Err(MergeError::Differs(live.id).into());
+                    }
+                }
             }
-        }
-        let (end, last) = (end_of(&self.sources), self.journal.last);
-        let until = end.timestamp.max(last.next());
-        self.journal.end_part(until, end.date);
-        self.journal.ready.drain(..).try_for_each(&mut *out)?;
-        for shard in (0..self.origin.layout.shards() as u16).map(ShardId) {
-            let (base, mut keys) = (self.keys.bases.get(&shard).copied(), BTreeMap::new());
-            for (source, number) in base.iter().flat_map(|it| it.copy.blocks.iter().map(|number| (it.source, *number)))
-            {
-                let salvage = self.sources[source].salvage;
-                let Block::Keys(rows) = read(salvage, number)? else { return Err(MergeError::Invalid(salvage).into()) };
-                keys.extend(rows);
-            }
-            let mut pages = self.keys.scan(shard, keys, &self.journal.books, Timestamp(until.0 - 1)).into_iter();
-            pages.try_for_each(|page| out(Merged::Part(Part::Keys(page))))?;
         }
         Ok(())
     }
 
-    /// Checks the result against the live state of a healthy group, which does not depend on any row.
-    fn compare(&self, live: &Account) -> Result<(), MergeError> {
-        let totals = |it: &Account| [it.debits_posted, it.credits_posted, it.debits_pending, it.credits_pending];
-        let terms = |it: &Account| (it.terms.overdraft_limit, it.terms.frozen);
-        let may_differ = self.unsettled.contains(&live.id) || self.journal.suspense.get(&live.ledger) == Some(&live.id);
-        let agrees = |merged: &Account| match may_differ {
-            true => merged.debits_posted >= live.debits_posted && merged.credits_posted >= live.credits_posted,
-            false => totals(merged) == totals(live) && terms(merged) == terms(live),
-        };
-        if self.journal.books.account(live.id).is_some_and(agrees) { Ok(()) } else { Err(MergeError::Differs(live.id)) }
+    /// Passes on the last rows, the keys, and the remaining findings.
+    fn finish<E: From<MergeError>>(
+        &mut self,
+        read: &mut impl FnMut(usize, u64) -> Result<Block, E>,
+        out: &mut impl FnMut(Merged) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let end = self.end();
+        let until = end.timestamp.max(self.output.last.next());
+        self.output.end_part(until, end.date);
+        self.output.ready.drain(..).try_for_each(&mut *out)?;
+        for left_out in std::mem::take(&mut self.past.undecided).into_values() {
+            out(Merged::Finding(Finding::LeftOut(left_out)))?;
+        }
+        for shard in (0..self.origin.layout.shards() as u16).map(ShardId) {
+            let mut keys = self.read_keys(self.keys.bases.get(&shard), read)?;
+            for (key, value) in self.read_keys(self.keys.replaced.get(&shard), read)? {
+                if self.keys.is_unknown(&key) {
+                    keys.entry(key).or_insert(value);
+                }
+            }
+            let saved = self.read_keys(self.keys.backups.get(&shard), read)?;
+            for finding in self.keys.correct(shard, &mut keys, &saved) {
+                out(Merged::Finding(finding))?;
+            }
+            for (key, value) in keys.extract_if(.., |key, _| self.is_total_of_open_period(key)) {
+                out(Merged::Finding(Finding::LostKey(key, Some(value))))?;
+            }
+            for page in scan(keys, Timestamp(until.0 - 1)) {
+                out(Merged::Part(Part::Keys(page)))?;
+            }
+        }
+        let accounts = self.past.reordered_accounts.iter().map(|id| Finding::AccountOrder(self.past.named(*id)));
+        let keys = self.past.reordered_keys.iter().cloned().map(Finding::KeyOrder);
+        accounts.chain(keys).map(Merged::Finding).try_for_each(out)
+    }
+
+    fn read_keys<E: From<MergeError>>(
+        &self,
+        base: Option<&Base<'_>>,
+        read: &mut impl FnMut(usize, u64) -> Result<Block, E>,
+    ) -> Result<BTreeMap<Key, Value>, E> {
+        let mut keys = BTreeMap::new();
+        let Some(base) = base else { return Ok(keys) };
+        let salvage = self.sources[base.source].salvage;
+        for number in &base.copy.blocks {
+            let Block::Keys(rows) = read(salvage, *number)? else { return Err(MergeError::Invalid(salvage).into()) };
+            keys.extend(rows);
+        }
+        Ok(keys)
     }
 }
 
-/// A moment after all rows and votes of the sources.
-fn end_of(sources: &[Source<'_>]) -> Moment {
-    let stages = sources.iter().flat_map(|it| it.stages());
-    stages.fold(Moment { timestamp: FIRST, ..Moment::default() }, |end, stage| end.latest(stage.next))
+fn record_of(draft: &Draft) -> Option<Record> {
+    draft.outcome().and_then(Decided::decoded)
 }
 
-/// The row that the end of its bundle gives a transfer.
-fn ended(transfer: Transfer, verdict: Verdict) -> Option<Changed> {
-    let outcome = verdict.outcome().filter(|_| verdict.is_final())?;
-    Some(match verdict.rejection() {
-        None => Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone }),
-        Some(rejection) => {
-            let (id, digest) = (TxnId::from(&transfer), Some(transfer.digest()));
-            Changed::Outcome(Box::new(Decided { id, outcome, digest, blame: rejection.blame, record: None }))
+/// The timestamp below which a backup has all rows; 0 without one.
+fn end_of_backup(sources: &[Source<'_>]) -> Timestamp {
+    let backups = sources.iter().filter(|source| source.group.is_none());
+    backups.map(|backup| backup.mark.timestamp).max().unwrap_or_default()
+}
+
+/// The transactions on which a source has voted yes.
+fn in_doubt(sources: &[Source<'_>]) -> BTreeMap<TxnId, LeftOut> {
+    let mut votes = Vec::new();
+    for stage in sources.iter().flat_map(|source| source.stages()) {
+        for doubt in &stage.doubts {
+            let name = doubt.transaction.as_ref().and_then(Transaction::name).cloned();
+            votes.extend(doubt.since.map(|since| (since, doubt.txn, name)));
         }
-    })
+        for (bundle, vote) in &stage.bundles {
+            for (index, transfer) in (0..).zip(transfers_of(bundle)) {
+                if vote.refused.binary_search_by_key(&index, |(index, _)| *index).is_err() {
+                    votes.push((vote.at, TxnId::from(&transfer), None));
+                }
+            }
+        }
+    }
+    votes.sort_by_key(|(at, ..)| at.timestamp);
+    let mut in_doubt = BTreeMap::new();
+    for (at, txn, name) in votes {
+        in_doubt.entry(txn).or_insert(LeftOut { at, txn, name, accounts: Vec::new(), cause: Cause::Undecided });
+    }
+    in_doubt
 }

@@ -1,14 +1,16 @@
-//! Chooses a replica of each group, and finds out what may be lost (rule 1).
+//! Chooses a replica of each group, and finds out what may be lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::collect::{Contents, ReplicaLog, Salvage};
 use crate::ids::{AccountId, GroupId, NodeId, ShardId, Slot};
 use crate::ledger::salvage::{Holding, LostRows, Stage};
+use crate::message::changes::StreamOrigin;
 use crate::model::{Members, Subject};
 use crate::placement::layout::Layout;
 use crate::quorum::Quorum;
-use crate::time::Moment;
+use crate::time::{Date, Moment};
+use crate::wal::lineage::{Leadership, LogMark};
 
 /// What a merge will use, and what it cannot vouch for.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -17,14 +19,17 @@ pub struct Plan {
     pub groups: Vec<GroupPlan>,
     /// The shards that no healthy group has.
     pub damaged: Vec<ShardId>,
-    /// Those of them that no replica has, or from which an account has moved to such a place. All that is left of them is in the
-    /// backup, in the rows of other groups, and in copies of unknown age.
+    /// Those of them that no replica has, or from which an account has moved to such a place. All that is left of them
+    /// is in the backup, in the rows of other groups, and in copies of unknown age.
     pub missing: Vec<ShardId>,
-    /// The groups that have left neither a majority nor a shard, but which a healthy group needs to end a bundle or a swap. A closed
-    /// group looks like a lost one, so it may be among them.
+    /// The groups that have left neither a majority nor a shard, but which a healthy group needs to end a bundle or a
+    /// swap. A closed group looks like a lost one, so it may be among them.
     pub awaited: Vec<GroupId>,
-    /// Nothing is lost that has a lower timestamp, or an earlier date; `None` if nothing is lost at all.
+    /// The cut: the sources have every row with a lower timestamp, or an earlier date. `None` if they have all rows.
     pub exact_until: Option<Moment>,
+    /// Whether a backup is not used, because it has followed one branch of a forked log, and so may have half a
+    /// transaction.
+    pub ignores_backup: bool,
 }
 
 /// What is left of a group.
@@ -40,7 +45,8 @@ pub struct GroupPlan {
     pub chosen: Option<NodeId>,
     /// Whether that state has everything that the group has acknowledged.
     pub is_healthy: bool,
-    /// Whether it was set back to a copy of its disks. It may have gone on since, so its mark does not tell what it lacks.
+    /// Whether a majority has forgotten chosen entries, for example with old copies of its disks. It may have gone on
+    /// since.
     pub went_back: bool,
     /// The entry that could not be applied to its end.
     pub stopped: Option<Slot>,
@@ -52,6 +58,15 @@ pub struct GroupPlan {
     pub lost: Vec<LostRows>,
 }
 
+/// A group that lacks its part of a committed transaction, although its log seems complete up to there.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct WentBack {
+    /// The group.
+    pub group: GroupId,
+    /// The moment of that transaction.
+    pub lacks: Moment,
+}
+
 /// A salvage that is used.
 #[derive(Clone, Copy)]
 pub(super) struct Source<'a> {
@@ -60,7 +75,11 @@ pub(super) struct Source<'a> {
     /// `None` for a backup.
     pub(super) group: Option<GroupId>,
     pub(super) is_healthy: bool,
-    /// Whether its tail is as certain as the rest: its replica could be elected, or the tail is the beginning of a chosen entry that panics.
+    pub(super) went_back: bool,
+    /// It has all rows of its shards below this.
+    pub(super) mark: Moment,
+    /// Whether its tail is as certain as the rest: its replica could be elected, or the tail is the beginning of a
+    /// chosen entry that panics.
     pub(super) is_tail_chosen: bool,
     pub(super) contents: &'a Contents,
 }
@@ -91,43 +110,167 @@ fn is_electable(best: &ReplicaLog, all: &[&ReplicaLog], members: &Members) -> bo
     !members.voters.is_empty() && Quorum::new(members.voters.len()).is_quorum(votes.count())
 }
 
-fn choose(group: GroupId, salvages: &[Salvage], went_back: bool) -> (GroupPlan, Option<Source<'_>>) {
-    let of_group = salvages.iter().enumerate().filter_map(|(index, it)| {
-        Some((index, it.replica.as_ref().filter(|log| log.group == group)?, it.contents.as_ref()))
-    });
-    let logs = Vec::from_iter(of_group.clone().map(|(_, log, _)| log));
-    let usable = of_group.filter_map(|(index, log, contents)| Some((index, log, contents?)));
-    let is_healthy = |(_, log, it): &(usize, &ReplicaLog, &Contents)| {
-        // During a change of members, the old voters may have chosen entries, too.
-        let (old, new) = (it.chosen.members.as_ref(), it.accepted.members.as_ref());
-        it.stopped.is_none()
-            && new.is_some()
-            && old.into_iter().chain(new).all(|members| is_electable(log, &logs, members))
-            && logs.iter().all(|other| other.chosen <= log.length)
-    };
-    let elected =
-        usable.clone().filter(is_healthy).max_by_key(|(_, log, it)| (it.lost.is_empty(), log.accepted, log.length));
-    // Without a majority, a higher ballot does not show that a log has what another replica knows to be chosen.
-    let best = elected.or_else(|| {
-        usable.max_by_key(|(_, log, it)| {
-            let reach = it.stopped.unwrap_or(log.length);
-            (log.chosen.min(reach), log.accepted, reach, it.stopped.is_some(), !it.is_at_hole, it.lost.is_empty())
-        })
-    });
-    let nodes = BTreeSet::from_iter(logs.iter().map(|log| log.node)).into_iter().collect();
-    let plan = GroupPlan { group, nodes, went_back, ..GroupPlan::default() };
-    let Some((salvage, log, contents)) = best else { return (plan, None) };
-    let is_healthy = elected.is_some() && !went_back;
-    let is_tail_chosen = elected.is_some() || contents.stopped.is_some_and(|slot| slot < log.chosen);
-    let source = Source { salvage, group: Some(group), is_healthy, is_tail_chosen, contents };
-    let (voters, mark) = (contents.accepted.members.as_ref().map_or(0, |it| it.voters.len()), source.certain().mark);
-    let (stopped, is_at_hole, lost) = (contents.stopped, contents.is_at_hole, contents.lost.clone());
-    (GroupPlan { voters, chosen: Some(log.node), is_healthy, stopped, mark, is_at_hole, lost, ..plan }, Some(source))
+/// A collected replica with a state.
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    salvage: usize,
+    log: &'a ReplicaLog,
+    contents: &'a Contents,
 }
 
-/// The shards of which some of the sources do not have everything. A copy only counts if the record of its commit survives: after
-/// a cancelled move, the shard has gone on elsewhere. And only in a healthy group: any other may have the copy of an earlier
-/// handover, which failed, and its mark says nothing of what the source has written since.
+impl<'a> Candidate<'a> {
+    fn could_lead(self, logs: &[&ReplicaLog]) -> bool {
+        // During a change of members, the old voters may have chosen entries, too.
+        let mut members = self.contents.chosen.members.iter().chain(&self.contents.accepted.members);
+        self.contents.stopped.is_none()
+            && self.contents.accepted.members.is_some()
+            && members.all(|members| is_electable(self.log, logs, members))
+            && logs.iter().all(|other| other.chosen <= self.log.length)
+    }
+
+    /// Its chosen entries, without the elections at their end.
+    fn last_write(self) -> Option<LogMark> {
+        let Stage { lineage, applied, .. } = &self.contents.chosen;
+        Some(lineage.last_write(lineage.mark(*applied)?))
+    }
+
+    fn has(self, mark: LogMark) -> bool {
+        self.contents.accepted.lineage.has(self.contents.accepted.applied, mark)
+    }
+
+    /// Whether it has chosen other entries in the place of those of a mark.
+    fn contradicts(self, mark: LogMark) -> bool {
+        !self.has(mark) && self.contents.chosen.lineage.contradicts(self.contents.chosen.applied, mark)
+    }
+
+    /// Its mark before the election at a slot; `None` if that is older than its snapshot.
+    fn mark_before(self, election: Slot) -> Option<Moment> {
+        self.contents.elections.iter().find(|(slot, _)| *slot == election).map(|(_, mark)| *mark)
+    }
+
+    /// Its mark when its log left that of some lost entries, if that is known. A group that has gone back holds an
+    /// election before it writes again.
+    fn mark_at_fork(self, lost: LogMark) -> Option<Moment> {
+        if !self.contradicts(lost) {
+            return Some(self.contents.chosen.mark);
+        }
+        let other = lost.leadership;
+        let may_be_shared = |own: &Leadership| {
+            *own == other || own.slot < other.slot && own.ballot.round < other.ballot.round && own.date <= other.date
+        };
+        self.mark_before(self.contents.chosen.lineage.all().iter().find(|own| !may_be_shared(own))?.slot)
+    }
+
+    /// The same if the other log is that of a collected replica.
+    fn mark_shared_with(self, other: Candidate<'a>) -> Option<Moment> {
+        let first_of_its_own = |(one, other): (Candidate<'a>, Candidate<'a>)| {
+            let theirs = other.contents.chosen.lineage.all();
+            let since = theirs.first()?.slot;
+            let own =
+                one.contents.chosen.lineage.all().iter().find(|own| own.slot >= since && !theirs.contains(own))?;
+            Some((own.slot, one.mark_before(own.slot)))
+        };
+        [(self, other), (other, self)].into_iter().filter_map(first_of_its_own).min_by_key(|(slot, _)| *slot)?.1
+    }
+
+    /// The same if only the moment of a lost row is known.
+    fn mark_below(self, lost: Moment) -> Option<Moment> {
+        let Contents { chosen, elections, .. } = self.contents;
+        let marks = elections.iter().filter(|(slot, _)| *slot < chosen.applied).map(|(_, mark)| *mark);
+        marks.chain([chosen.mark]).rfind(|mark| mark.timestamp <= lost.timestamp)
+    }
+
+    fn source(self, is_healthy: bool) -> Source<'a> {
+        let Candidate { salvage, log, contents } = self;
+        Source {
+            salvage,
+            group: Some(log.group),
+            is_healthy,
+            went_back: false,
+            mark: if is_healthy { contents.accepted.mark } else { contents.chosen.mark },
+            is_tail_chosen: is_healthy || contents.stopped.is_some_and(|slot| slot < log.chosen),
+            contents,
+        }
+    }
+}
+
+/// The entries of a group that a node or a backup has seen chosen, and that no operator has dismissed.
+fn chosen_marks(group: GroupId, salvages: &[Salvage], candidates: &[Candidate<'_>]) -> Vec<LogMark> {
+    let seen = salvages.iter().flat_map(|salvage| &salvage.marks.seen).filter(|(of, _)| *of == group);
+    let marks = seen.map(|(_, mark)| *mark).chain(candidates.iter().filter_map(|candidate| candidate.last_write()));
+    let dismissed = salvages.iter().flat_map(|salvage| &salvage.marks.dismissed).filter(|(of, _)| *of == group);
+    marks.filter(|mark| !dismissed.clone().any(|(_, other)| other.includes(*mark))).collect()
+}
+
+/// Chooses the replica that stands for a group. If its log has forked, and both branches have writes, each gets one.
+fn choose<'a>(
+    group: GroupId,
+    salvages: &'a [Salvage],
+    went_back: &[WentBack],
+    founding: Moment,
+) -> (GroupPlan, Vec<Source<'a>>) {
+    let mut logs = Vec::new();
+    let mut candidates = Vec::new();
+    for (salvage, Salvage { replica, contents, .. }) in salvages.iter().enumerate() {
+        let Some(log) = replica.as_ref().filter(|log| log.group == group) else { continue };
+        logs.push(log);
+        candidates.extend(contents.as_ref().map(|contents| Candidate { salvage, log, contents }));
+    }
+    let marks = chosen_marks(group, salvages, &candidates);
+    let lost_rows = went_back.iter().filter(|found| found.group == group).map(|found| found.lacks);
+    let has_all =
+        |candidate: Candidate<'_>| lost_rows.clone().count() == 0 && marks.iter().all(|mark| candidate.has(*mark));
+    let has_forked = |candidate: Candidate<'_>| marks.iter().any(|mark| candidate.contradicts(*mark));
+    // Without a majority, a higher ballot does not show that a log has what another replica knows to be chosen.
+    candidates.sort_by_key(|candidate| {
+        let Candidate { log, contents, .. } = candidate;
+        let reach = contents.stopped.unwrap_or(log.length);
+        let intact = (contents.stopped.is_some(), !contents.is_at_hole, contents.lost.is_empty());
+        (!has_forked(*candidate), log.chosen.min(reach), log.accepted, reach, intact)
+    });
+    let electable = candidates.iter().filter(|other| other.could_lead(&logs) && has_all(**other));
+    let elected = electable.max_by_key(|other| (other.contents.lost.is_empty(), other.log.accepted, other.log.length));
+    let nodes = logs.iter().map(|log| log.node).collect::<BTreeSet<_>>().into_iter().collect();
+    let Some(&best) = elected.or(candidates.last()) else {
+        return (GroupPlan { group, nodes, ..GroupPlan::default() }, Vec::new());
+    };
+    let is_lost = |mark: LogMark| marks.contains(&mark) && best.contradicts(mark);
+    let rival = candidates.iter().copied().rfind(|other| other.last_write().is_some_and(is_lost));
+    let mut sources = Vec::new();
+    for candidate in std::iter::once(best).chain(rival) {
+        let mut source = candidate.source(elected.is_some());
+        source.went_back = !has_all(candidate) && (candidate.could_lead(&logs) || has_forked(candidate));
+        if source.went_back {
+            // If the place of a fork is unknown, only the founding of the cluster is certain.
+            for lost in marks.iter().copied().filter(|mark| !candidate.has(*mark)) {
+                let rival = rival.filter(|rival| rival.has(lost) || best.has(lost));
+                let fork = rival.map_or_else(|| candidate.mark_at_fork(lost), |rival| best.mark_shared_with(rival));
+                source.mark = source.mark.earliest(fork.unwrap_or(founding));
+            }
+            for lost in lost_rows.clone() {
+                source.mark = source.mark.earliest(candidate.mark_below(lost).unwrap_or(founding)).earliest(lost);
+            }
+        }
+        sources.push(source);
+    }
+    let plan = GroupPlan {
+        group,
+        nodes,
+        voters: best.contents.accepted.members.as_ref().map_or(0, |members| members.voters.len()),
+        chosen: Some(best.log.node),
+        is_healthy: elected.is_some(),
+        went_back: sources[0].went_back,
+        stopped: best.contents.stopped,
+        mark: sources.iter().map(|source| source.mark).fold(sources[0].mark, Moment::earliest),
+        is_at_hole: best.contents.is_at_hole,
+        lost: sources.iter().flat_map(|source| source.contents.lost.clone()).collect(),
+    };
+    (plan, sources)
+}
+
+/// The shards of which some of the sources do not have everything. A copy only counts if the record of its commit
+/// survives: after a cancelled move, the shard has gone on elsewhere. And only in a healthy group: any other may have
+/// the copy of an earlier handover, which failed, and its mark says nothing of what the source has written since.
 fn uncovered(layout: &Layout, sources: &[Source<'_>], counts: impl Fn(&Source<'_>) -> bool) -> Vec<ShardId> {
     let committed = BTreeSet::from_iter(sources.iter().flat_map(|it| &it.certain().departed));
     let holdings = Vec::from_iter(sources.iter().filter(|it| counts(it)).flat_map(|source| {
@@ -139,42 +282,76 @@ fn uncovered(layout: &Layout, sources: &[Source<'_>], counts: impl Fn(&Source<'_
     (0..layout.shards() as u16).map(ShardId).filter(|shard| !covered.contains(shard)).collect()
 }
 
-/// The groups from which a state needs something that does not move with their shards, and since when. A client may have its answer
-/// already: from the refusal of a bundle's target, or from the home of a swap, whose record has the values that are still to be written.
+/// The groups from which a state needs something that does not move with their shards, and since when. A client may
+/// have its answer already: from the refusal of a bundle's target, or from the home of a swap, whose record has the
+/// values that are still to be written.
 fn needs(stage: &Stage) -> impl Iterator<Item = (GroupId, Moment)> {
     let swaps = stage.doubts.iter().filter(|it| !it.before.is_empty());
     let homes = swaps.filter_map(|it| Some((it.attempt.home, it.since?)));
     stage.bundles.iter().map(|(bundle, vote)| (bundle.id.target, vote.at)).chain(homes)
 }
 
-/// The plan for some salvages, and those of them that it uses.
-pub(super) fn plan<'a>(layout: &Layout, salvages: &'a [Salvage], went_back: &[GroupId]) -> (Plan, Vec<Source<'a>>) {
-    let groups = BTreeSet::from_iter(salvages.iter().filter_map(|it| Some(it.replica?.group)));
-    let (groups, sources): (_, Vec<_>) =
-        groups.into_iter().map(|group| choose(group, salvages, went_back.contains(&group))).unzip();
-    let mut sources = Vec::from_iter(sources.into_iter().flatten());
-    let (damaged, missing) = (uncovered(layout, &sources, |it| it.is_healthy), uncovered(layout, &sources, |_| true));
-    // A mark speaks for the shards of its state, wherever they have gone since.
-    let stale = sources.iter().filter(|it| !it.is_healthy && it.holdings().next().is_some());
-    let is_unbounded = !missing.is_empty() || !went_back.is_empty();
-    let marks = stale.clone().map(|it| it.certain().mark).chain(is_unbounded.then(Moment::default));
-    let healthy = sources.iter().filter(|it| it.is_healthy);
-    let covered = BTreeSet::from_iter(healthy.clone().chain(stale).filter_map(|it| it.group));
-    let unmet = Vec::from_iter(healthy.flat_map(|it| needs(it.certain())).filter(|it| !covered.contains(&it.0)));
-    let awaited = BTreeSet::from_iter(unmet.iter().map(|(group, _)| *group)).into_iter().collect();
-    let mut exact_until = marks.chain(unmet.iter().map(|(_, since)| *since)).reduce(Moment::earliest);
-    for (salvage, it) in salvages.iter().enumerate().filter(|(_, it)| it.replica.is_none()) {
-        let Some(contents) = &it.contents else { continue };
-        // A backup that ends within a gap of the keys has the ledger, but cannot vouch for everything.
-        if !contents.keys.is_empty() {
-            exact_until = exact_until.map(|mark| mark.latest(contents.chosen.mark));
-        }
-        sources.push(Source { salvage, group: None, is_healthy: false, is_tail_chosen: true, contents });
-    }
-    (Plan { groups, damaged, missing, awaited, exact_until }, sources)
+/// Whether a backup has followed a group after that went back.
+fn has_followed_fork(backup: &Salvage, source: &Source<'_>) -> bool {
+    let Stage { lineage, applied, .. } = &source.contents.accepted;
+    let is_after_fork = |mark: &LogMark| {
+        let election = source.contents.elections.iter().find(|(slot, _)| *slot == mark.leadership.slot);
+        election.map_or(source.mark.date == Date(0), |(_, before)| before.timestamp >= source.mark.timestamp)
+    };
+    let mut marks = backup.marks.seen.iter().filter(|(group, _)| source.went_back && source.group == Some(*group));
+    marks.any(|(_, mark)| lineage.has(*applied, *mark) && is_after_fork(mark))
 }
 
-/// Tells which healthy source owns an account or a key.
+/// The plan for some salvages, and those of them that it uses.
+pub(super) fn plan<'a>(
+    origin: &StreamOrigin,
+    salvages: &'a [Salvage],
+    went_back: &[WentBack],
+) -> (Plan, Vec<Source<'a>>) {
+    let restored = origin.ancestors.last().map(|(_, cut)| *cut);
+    let founding = Moment { timestamp: restored.unwrap_or_default(), date: Date(0) };
+    let collected: BTreeSet<GroupId> = salvages.iter().filter_map(|salvage| Some(salvage.replica?.group)).collect();
+    let mut groups = Vec::new();
+    let mut sources = Vec::new();
+    for group in collected {
+        let (plan, chosen) = choose(group, salvages, went_back, founding);
+        groups.push(plan);
+        sources.extend(chosen);
+    }
+    let damaged = uncovered(&origin.layout, &sources, |source| source.is_healthy);
+    let missing = uncovered(&origin.layout, &sources, |_| true);
+    // A mark speaks for the shards of its state, wherever they have gone since.
+    let stale = sources.iter().filter(|source| source.went_back || !source.is_healthy && source.holdings().count() > 0);
+    let marks = stale.clone().map(|source| source.mark).chain((!missing.is_empty()).then(Moment::default));
+    let healthy = sources.iter().filter(|source| source.is_healthy);
+    let covered: BTreeSet<GroupId> = healthy.clone().chain(stale).filter_map(|source| source.group).collect();
+    let needed = healthy.flat_map(|source| needs(source.certain()));
+    let unmet: Vec<_> = needed.filter(|(group, _)| !covered.contains(group)).collect();
+    let awaited = unmet.iter().map(|(group, _)| *group).collect::<BTreeSet<_>>().into_iter().collect();
+    let mut exact_until = marks.chain(unmet.iter().map(|(_, since)| *since)).reduce(Moment::earliest);
+    let mut ignores_backup = false;
+    for (salvage, backup) in salvages.iter().enumerate().filter(|(_, salvage)| salvage.replica.is_none()) {
+        let Some(contents) = &backup.contents else { continue };
+        if sources.iter().any(|source| has_followed_fork(backup, source)) {
+            ignores_backup = true;
+            continue;
+        }
+        let mark = contents.chosen.mark;
+        exact_until = exact_until.map(|cut| cut.latest(mark));
+        sources.push(Source {
+            salvage,
+            group: None,
+            is_healthy: false,
+            went_back: false,
+            mark,
+            is_tail_chosen: true,
+            contents,
+        });
+    }
+    (Plan { groups, damaged, missing, awaited, exact_until, ignores_backup }, sources)
+}
+
+/// Tells which of some sources owns an account or a key.
 pub(super) struct Owners<'a> {
     layout: &'a Layout,
     shards: BTreeMap<ShardId, (usize, &'a Holding)>,
@@ -182,9 +359,9 @@ pub(super) struct Owners<'a> {
 }
 
 impl<'a> Owners<'a> {
-    pub(super) fn new(layout: &'a Layout, sources: &[Source<'a>]) -> Owners<'a> {
+    pub(super) fn new(layout: &'a Layout, sources: &[Source<'a>], counts: fn(&Source<'_>) -> bool) -> Owners<'a> {
         let mut owners = Owners { layout, shards: BTreeMap::new(), guests: BTreeMap::new() };
-        for (index, source) in sources.iter().enumerate().filter(|(_, it)| it.is_healthy) {
+        for (index, source) in sources.iter().enumerate().filter(|(_, source)| counts(source)) {
             for holding in source.holdings().filter(|it| it.arrival.is_none()) {
                 owners.shards.insert(holding.shard, (index, holding));
                 owners.guests.extend(holding.guests.iter().map(|guest| (*guest, index)));

@@ -112,6 +112,15 @@ impl Changed {
         if let Transition::Updated(updated) = &**transition { Some(updated) } else { None }
     }
 
+    /// The accounts that it changes, if any. Both are the same unless it is a posting or a hold.
+    pub fn accounts(&self) -> Option<[AccountId; 2]> {
+        match self {
+            Changed::Posted(posting) => Some([posting.transfer.debit, posting.transfer.credit]),
+            Changed::Transition(transition) => Some(transition.accounts()),
+            Changed::Outcome(_) | Changed::Key(_) => None,
+        }
+    }
+
     /// The hold that it begins or ends, if any.
     pub fn hold(&self) -> Option<&PendingTransfer> {
         let Changed::Transition(transition) = self else { return None };

@@ -5,11 +5,12 @@
 //!
 //! Any poster can write any note, and tags may collide. So a tag only makes a record a candidate, which the reader checks.
 
+use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::ids::AccountId;
+use crate::ids::{AccountId, TransferId, TxnId};
 use crate::time::{Date, Dated};
-use crate::wire::codec::{Decode, DecodeError, Reader, wire_newtype, wire_struct};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, wire_newtype, wire_struct};
 
 use super::name::{account_in_note, unescape};
 use super::operation::Operation;
@@ -96,6 +97,27 @@ impl Facets {
     }
 }
 
+impl Record {
+    /// For each transfer that it reverses, the id of the slot before its own, which it has found taken.
+    pub fn earlier_reversals(&self) -> Vec<TxnId> {
+        let Ok(Note { earlier: Some(payment), steps, .. }) = Note::read(&self.note) else { return Vec::new() };
+        let id = |leg: u64, slot: u64| {
+            let mut bytes = Vec::new();
+            encode_array_len(&mut bytes, 4);
+            for field in [&"reversal" as &dyn Encode, &payment, &leg, &slot] {
+                field.encode(&mut bytes);
+            }
+            TransferId(u128::from_be_bytes(Sha256::digest(bytes).as_chunks().0[0]))
+        };
+        let earlier = |step: &Step<'_>| {
+            let slot = step.slot.checked_sub(1)?;
+            let own = id(step.leg, step.slot);
+            Some(TxnId { id: id(step.leg, slot), first: transfers(self).find(|transfer| transfer.id == own)?.debit })
+        };
+        steps.iter().filter_map(earlier).collect()
+    }
+}
+
 /// The transfers that a record posts or holds.
 fn transfers(record: &Record) -> impl Iterator<Item = &Transfer> {
     record.operations.iter().filter_map(|(_, operation)| match operation {
@@ -107,6 +129,8 @@ fn transfers(record: &Record) -> impl Iterator<Item = &Transfer> {
 /// What a note of version 1 claims. `docs/internals/names.md#notes` has its format.
 #[derive(Default)]
 struct Note<'a> {
+    /// The name of the earlier payment.
+    earlier: Option<&'a str>,
     steps: Vec<Step<'a>>,
     /// The name of the earlier payment, the reference, and the values of the metadata.
     texts: Vec<&'a str>,
@@ -117,6 +141,8 @@ struct Step<'a> {
     ledger: u32,
     accounts: [&'a str; 2],
     amount: u128,
+    leg: u64,
+    slot: u64,
 }
 
 impl<'a> Note<'a> {
@@ -127,12 +153,15 @@ impl<'a> Note<'a> {
             return Err(DecodeError::Number);
         }
         let (_digest, _kind) = (reader.bin()?, reader.uint()?);
-        note.texts.extend(reader.optional_text()?);
+        note.earlier = reader.optional_text()?;
+        note.texts.extend(note.earlier);
         for _ in 0..reader.array_within(0, Facets::STEPS_LIMIT)? {
             reader.array_of(8)?;
             let (_effect, ledger) = (reader.uint()?, u32::decode(reader)?);
-            note.steps.push(Step { ledger, accounts: [reader.text()?, reader.text()?], amount: reader.uint128()? });
-            let (_code, _leg, _slot) = (reader.uint()?, reader.uint()?, reader.uint()?);
+            let accounts = [reader.text()?, reader.text()?];
+            let amount = reader.uint128()?;
+            let _code = reader.uint()?;
+            note.steps.push(Step { ledger, accounts, amount, leg: reader.uint()?, slot: reader.uint()? });
         }
         let _hold = Option::<u32>::decode(reader)?;
         note.texts.extend(reader.optional_text()?);

@@ -72,16 +72,55 @@ pub struct Replay {
 impl Replay {
     /// The books before the first change, with the opening accounts.
     pub fn new(origin: &StreamOrigin) -> Replay {
-        let (accounts, holds, keys, lost, charted) = Default::default();
-        let (places, is_in_gap, has_updates) = (Table::new(0, 64), false, false);
-        let mut books =
-            Replay { accounts, places, holds, keys, lost, is_in_gap, outcomes: 0, charted, has_updates, late: None };
+        let mut books = Replay::empty(64);
         for window in Opening::with_reserved(origin) {
             // An origin from outside may overflow a reserved account. A check then finds that the books differ.
             window.transactions().for_each(|rows| _ = books.apply(rows));
         }
         books.accounts.iter_mut().for_each(|(_, has_posted)| *has_posted = false);
         books
+    }
+
+    /// Books without accounts, whose table has this number of parts.
+    fn empty(parts: usize) -> Replay {
+        Replay {
+            accounts: Vec::new(),
+            places: Table::new(0, parts),
+            holds: BTreeMap::new(),
+            keys: BTreeMap::new(),
+            lost: KeyParts::default(),
+            is_in_gap: false,
+            outcomes: 0,
+            charted: BTreeMap::new(),
+            has_updates: false,
+            late: None,
+        }
+    }
+
+    /// Whether the accounts, their rules and the closed periods allow these rows as the next transaction. This is stricter than
+    /// [`apply`](Replay::apply), which must take everything that old backups have.
+    pub fn allows(&self, transaction: &[Change]) -> bool {
+        let rows = || transaction.iter().map(|row| &row.what);
+        let mut trial = Replay { has_updates: self.has_updates, ..Replay::empty(1) };
+        let accounts: BTreeSet<AccountId> = rows().filter_map(Changed::accounts).flatten().collect();
+        for account in accounts.into_iter().filter_map(|id| self.account(id)) {
+            trial.places.insert(account.id, trial.accounts.len());
+            trial.accounts.push((*account, false));
+        }
+        for id in rows().filter_map(Changed::hold).map(|hold| TxnId::from(&hold.transfer)) {
+            trial.holds.extend(self.open_hold(id).map(|open| (id, (*open, None))));
+        }
+        if trial.apply_rows(transaction).is_err() {
+            return false;
+        }
+        let is_closed = |books: &Replay, id| books.account(id).is_some_and(|account| account.flags.has(Flags::CLOSED));
+        let is_refused = |transfer: &Transfer| {
+            [transfer.debit, transfer.credit].into_iter().any(|id| is_closed(self, id) && is_closed(&trial, id))
+                || self.account(transfer.credit).is_some_and(|account| account.terms.frozen == Freeze::All)
+        };
+        let begun = rows().filter(|row| row.hold().is_none_or(|hold| hold.state == PendingState::Open));
+        !begun.filter_map(Changed::sided).any(|(transfer, _)| is_refused(transfer))
+            && transaction.first().is_none_or(|first| !self.is_late(rows(), first.at.date))
     }
 
     /// An account.
@@ -150,14 +189,14 @@ impl Replay {
     }
 
     /// Whether the next transaction, with these rows and this date, posts into a closed period.
-    pub fn is_late<'a>(&self, mut rows: impl Iterator<Item = &'a Changed>, at: Date) -> bool {
+    fn is_late<'a>(&self, mut rows: impl Iterator<Item = &'a Changed>, at: Date) -> bool {
         let is_closed = |it: &Transfer| it.effective_date(at) < self.closed_before(it.ledger);
         self.has_updates && rows.any(|row| matches!(row, Changed::Posted(it) if is_closed(&it.transfer)))
     }
 
     /// The accounts whose freezes forbid the rows of the next transaction. A forced update lifts the whole freeze here, because a
-    /// recovery marks credits and holds that way, too (hazard R31).
-    pub fn frozen_against<'a>(&self, rows: impl Iterator<Item = &'a Changed> + Clone) -> BTreeSet<AccountId> {
+    /// recovery by version 0.3.0 marked credits and holds that way, too.
+    fn frozen_against<'a>(&self, rows: impl Iterator<Item = &'a Changed> + Clone) -> BTreeSet<AccountId> {
         let mut against = BTreeSet::new();
         if !self.has_updates {
             return against;

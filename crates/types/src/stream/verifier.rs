@@ -134,7 +134,7 @@ fn agrees_with_outcome(rows: &[Change]) -> Result<(), &'static str> {
             }
             // The amount may be that of the hold, which is not in the record.
             Operation::Post(_) => captures += 1,
-            // A recovery drops a closing that it cannot vouch for, but no record (hazard R12).
+            // A recovery by version 0.3.0 could drop a closing, and keep its record.
             Operation::Update(it) if it.closed_before.is_none() && !updated.contains(&it.account) => {
                 return Err("lacks an update that its record lists");
             }

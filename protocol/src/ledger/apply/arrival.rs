@@ -308,4 +308,5 @@ fn arrive(state: &mut LedgerState, id: MoveId, at: Moment, left: Term) {
         else at.timestamp
     );
     state.clock.raise(timestamp); // Changes after the arrival must sort after the move (rule C5).
+    state.clock.moved = state.clock.last;
 }

@@ -358,7 +358,7 @@ impl Ending {
                 state.post_all(&[posting.named()], stamp, None);
             }
             Verdict::Reject(rejection) if !is_home => {
-                state.history.pin(txn, Some(transfer.digest()), Some(rejection), stamp);
+                state.history.pin(txn, Some(transfer.digest()), Some(rejection), None, stamp);
             }
             Verdict::Reject(rejection) => {
                 if state.view().outcome(txn).is_none() {

@@ -300,6 +300,7 @@ pub(super) fn commit(state: &mut LedgerState, handover: Handover, summary: &Shar
     };
     state.moves.departures.entry(id).and_modify(|departure| departure.term = term);
     let at = state.clock.fresh(); // Above every mark that the group has reported for them (rule C5).
+    state.clock.moved = at.timestamp;
     enter(state, id, DeparturePhase::Committed(at), outputs);
 }
 

@@ -7,6 +7,7 @@ use super::balances::Legs;
 use super::terms::Aftermath;
 use crate::collections::small_map::SmallMap;
 use crate::ids::{TransferId, TxnId};
+use crate::ledger::history::footprint::{Footprint, LocalEffects, part_hash};
 use crate::ledger::meter::Sample;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::{nested, swapped};
@@ -15,7 +16,7 @@ use crate::ledger::shards::scope::Scope;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Stamp;
 use crate::model::{
-    Key, Label, NewAccount, Operation, OperationReply, PendingRef, PendingState, Swap, Transaction, Transfer,
+    Flags, Key, Label, NewAccount, Operation, OperationReply, PendingRef, PendingState, Swap, Transaction, Transfer,
     Transition, Value,
 };
 use crate::placement::Share;
@@ -32,7 +33,9 @@ impl LedgerState {
         mut writes: SmallMap<Key, Option<Value>>,
         values: &[OperationReply],
         stamp: Stamp,
-    ) {
+    ) -> Footprint {
+        let unchanged = unchanged_accounts(self.shards.scope(listed), transaction);
+        let mut local = LocalEffects { group: self.shards.group(), unchanged, ..LocalEffects::default() };
         let labels = LazyCell::new(|| transaction.labels_by_account());
         for new in transaction.creations() {
             if self.shards.scope(listed).lookup(new.id) == Lookup::NotFound {
@@ -48,8 +51,12 @@ impl LedgerState {
         let before = self.shards.key_sums().bytes;
         let idle = appended_nothing(transaction);
         for (key, value) in writes.into_entries() {
-            let is_change = !idle.contains(&key) || self.shards.value(&key) != value.as_ref();
-            if is_change && self.shards.scope(listed).owns(&key) {
+            if !self.shards.scope(listed).owns(&key) {
+                continue;
+            }
+            local.keys += 1;
+            local.parts.insert(part_hash(&key));
+            if !idle.contains(&key) || self.shards.value(&key) != value.as_ref() {
                 self.history.meter.count(|| Sample::Key(self.shards.map().shard_of_key(&key)));
                 self.shards.set_key(&key, value, self.clock.applied, stamp);
             }
@@ -67,6 +74,7 @@ impl LedgerState {
         for (named, operation) in nested(self.shards.scope(listed), txn, transaction) {
             self.record(named, Some(operation.digest()), None, stamp);
         }
+        Footprint::of(txn, transaction, local)
     }
 
     /// Executes an operation on a pending transfer, or one that closes or opens an account.
@@ -91,6 +99,21 @@ impl LedgerState {
             _ => {}
         }
     }
+}
+
+/// The number of accounts in a scope that a transaction creates, closes or opens although they are like that already.
+fn unchanged_accounts(scope: Scope<'_>, transaction: &Transaction) -> u32 {
+    let is_closed = |account| match scope.lookup(account) {
+        Lookup::Local(place) => Some(scope.account(place).flags.has(Flags::CLOSED)),
+        _ => None,
+    };
+    let is_unchanged = |operation: &&Operation| match operation {
+        Operation::Create(new) => is_closed(new.id).is_some(),
+        Operation::Close(account) => is_closed(*account) == Some(true),
+        Operation::Open(account) => is_closed(*account) == Some(false),
+        _ => false,
+    };
+    transaction.operations.iter().filter(is_unchanged).count() as u32
 }
 
 /// The keys to which a transaction appends nothing. If that leaves a key as it is, its whole value need not go into the stream again.

@@ -5,6 +5,7 @@
 
 use super::transfer::record_with;
 use crate::ids::TxnId;
+use crate::ledger::history::footprint::Footprint;
 use crate::ledger::history::records::EncodedRecord;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Stamp;
@@ -20,6 +21,7 @@ pub(super) fn settle(
     (digest, transaction): (ContentDigest, Option<&Transaction>),
     rejection: Option<Rejection>,
     prepared: Option<&EncodedRecord>,
+    footprint: Option<Footprint>,
     stamp: Stamp,
 ) -> Option<Decision> {
     let decision = Decision::of(rejection, stamp.date);
@@ -27,7 +29,7 @@ pub(super) fn settle(
     let made = transaction.filter(|_| prepared.is_none()).and_then(|it| Record::of(it, decision));
     let made = made.map(|record| EncodedRecord::of(&record));
     let record = prepared.or(made.as_ref());
-    record_with(state, stamp.txn, Some(digest), rejection, record, stamp);
+    record_with(state, stamp.txn, Some(digest), rejection, record, footprint, stamp);
     record.map(|_| decision)
 }
 
@@ -36,7 +38,7 @@ pub(super) fn cancel(state: &mut LedgerState, name: Option<TxnName>, stamp: Stam
     let record = name.map(|name| Record::cancelled(name, stamp.date));
     let encoded = record.as_ref().map(EncodedRecord::of);
     let encoded = planted!(Bug::CancelWithoutRecord => None, else encoded);
-    record_with(state, stamp.txn, None, Some(Reason::Cancelled.into()), encoded.as_ref(), stamp);
+    record_with(state, stamp.txn, None, Some(Reason::Cancelled.into()), encoded.as_ref(), None, stamp);
     let result = TransferResult::Done(Outcome::Rejected(Reason::Cancelled));
     TransactionDone { decision: record.map(|record| record.decision), ..result.into() }
 }

@@ -10,6 +10,7 @@ use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet, WaitPoint};
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
 use crate::ledger::admission::queue::{QueuedKind, QueuedTransfer, Requester};
+use crate::ledger::history::footprint::Footprint;
 use crate::ledger::history::outcomes::assert_open;
 use crate::ledger::history::records::EncodedRecord;
 use crate::ledger::meter::Sample;
@@ -122,7 +123,7 @@ impl LedgerState {
                 self.post_all(&[alone(transfer, checksum, &effects).named()], stamp, None);
                 Submitted::Committed
             }
-            Fit::Later if !self.admission.queue().has_place_for(by) || closing.is_some() => {
+            Fit::Later if !self.admission.queue().places_for(by).admits(1) || closing.is_some() => {
                 Submitted::now(TransferResult::Retry)
             }
             Fit::Later => {
@@ -183,7 +184,7 @@ impl LedgerState {
         rejection: Option<Rejection>,
         stamp: Stamp,
     ) {
-        record_with(self, txn, digest, rejection, None, stamp);
+        record_with(self, txn, digest, rejection, None, None, stamp);
     }
 
     /// Posts transfers that have passed all checks. They are posted together: each account obeys its rules before and
@@ -335,13 +336,14 @@ pub(super) fn record_with(
     digest: Option<ContentDigest>,
     rejection: Option<Rejection>,
     record: Option<&EncodedRecord>,
+    footprint: Option<Footprint>,
     stamp: Stamp,
 ) {
     if rejection.is_some() {
         state.history.meter.count(|| Sample::at(txn.first));
     }
     let stamp = planted!(Bug::OutcomeStampedLocally => state.clock.stamp(stamp.by, stamp.txn), else stamp);
-    let checksum = state.history.record(txn, digest, rejection, record, stamp);
+    let checksum = state.history.record(txn, digest, rejection, record, footprint, stamp);
     own::count_outcome(&mut state.shards, txn, checksum);
 }
 

@@ -21,6 +21,7 @@ macro_rules! in_log {
 
 pub(crate) mod attribute;
 pub(crate) mod balances;
+pub(crate) mod footprint;
 pub(crate) mod holes;
 pub(crate) mod linked;
 pub(crate) mod outcomes;
@@ -71,6 +72,8 @@ pub(crate) struct History {
     pub(crate) meter: Meter,
     /// The bytes of rows that may wait behind a flush. Replicas differ in it.
     pub(crate) backlog_limit: u64,
+    /// Whether any number of rows may wait instead, because the disk has no room for them.
+    pub(crate) is_backlog_unlimited: bool,
 }
 
 impl History {
@@ -84,6 +87,7 @@ impl History {
             records: RowLog::new(seed, parts),
             prefetch: Prefetch::default(),
             backlog_limit: u64::MAX,
+            is_backlog_unlimited: false,
             rows_by_shard: vec![0; residents.shards.len()],
             residents: Arc::new(residents),
             residents_since: Slot(0),
@@ -192,6 +196,9 @@ impl History {
 
     /// Whether more rows wait to be flushed than memory should hold.
     pub(crate) fn flush_lags(&self) -> bool {
+        if self.is_backlog_unlimited {
+            return false;
+        }
         let backlog: u64 = Log::ALL.into_iter().map(|log| in_log!(self, log, rows => rows.backlog_bytes())).sum();
         backlog > self.backlog_limit || Log::ALL.into_iter().any(|log| in_log!(self, log, rows => rows.flush_lags()))
     }
@@ -213,6 +220,7 @@ pub(crate) fn compress_chunk(history: &mut History) -> bool {
 
 /// The rows with which loading a later snapshot can begin.
 pub(crate) fn into_known(mut history: History) -> History {
+    history.is_backlog_unlimited = false;
     (history.is_stale, history.prefetch) = (sweep::is_needed(&history), Prefetch::default());
     Log::ALL.into_iter().for_each(|log| in_log!(&mut history, log, rows => rows.keep_full_chunks()));
     history

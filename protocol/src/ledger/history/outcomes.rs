@@ -9,6 +9,7 @@
 
 use bytes::Bytes;
 
+use super::footprint::Footprint;
 use super::linked::Log;
 use super::posted::PostedRow;
 use super::prefetch::Lookup;
@@ -52,7 +53,7 @@ impl Known {
 }
 
 /// The outcome of an id.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct OutcomeRow {
     /// The digest of the content.
     pub(crate) digest: ContentDigest,
@@ -75,8 +76,10 @@ pub(crate) struct OutcomeRow {
     pub(crate) stay: u64,
     /// For a rejection: its cause.
     pub(crate) blame: Option<Blame>,
+    /// For the commit of a transaction with operations, unless it comes from a backup.
+    pub(crate) footprint: Option<Footprint>,
 }
-wire_struct!(OutcomeRow { digest, any, outcome, at, within, posted, records, by, is_pinned, stay; blame });
+wire_struct!(OutcomeRow { digest, any, outcome, at, within, posted, records, by, is_pinned, stay; blame, footprint });
 
 impl OutcomeRow {
     pub(crate) fn origin(&self, position: u64) -> Origin {
@@ -178,11 +181,13 @@ impl History {
         digest: Option<ContentDigest>,
         rejection: Option<Rejection>,
         record: Option<&EncodedRecord>,
+        footprint: Option<Footprint>,
         stamp: Stamp,
     ) -> u128 {
         assert_open(self, txn);
-        let row = new_row(self, txn, digest, rejection, stamp);
-        push(self, txn, row);
+        let named = (txn, OutcomeRow { footprint, ..new_row(self, txn, digest, rejection, stamp) });
+        push(self, &named);
+        let (_, row) = named;
         let sum = checksum::of_outcome(row.at, row.within.unwrap_or(txn), &row.decided(txn, None));
         sum.wrapping_add(record.map_or(0, |record| record.store(self, txn, &row)))
     }
@@ -194,11 +199,13 @@ impl History {
         txn: TxnId,
         digest: Option<ContentDigest>,
         rejection: Option<Rejection>,
+        footprint: Option<Footprint>,
         stamp: Stamp,
     ) {
         if rejection.is_none() || self.find(txn).is_none() {
-            let row = OutcomeRow { is_pinned: true, ..new_row(self, txn, digest, rejection, stamp) };
-            self.outcomes.push(&(txn, row), hash(txn, &row));
+            let row = OutcomeRow { is_pinned: true, footprint, ..new_row(self, txn, digest, rejection, stamp) };
+            let hash = hash(txn, &row);
+            self.outcomes.push(&(txn, row), hash);
         }
     }
 }
@@ -229,7 +236,7 @@ fn compare(history: &History, txn: TxnId, is: impl Fn(&Transfer) -> bool, digest
 /// Adds the outcome of an id that arrives with its first account.
 pub(crate) fn import(history: &mut History, txn: TxnId, row: OutcomeRow) {
     let row = OutcomeRow { posted: history.posted.len(), records: history.records.len(), is_pinned: false, ..row };
-    push(history, txn, row);
+    push(history, &(txn, row));
 }
 
 fn new_row(
@@ -259,12 +266,14 @@ fn new_row(
         is_pinned: false,
         stay: 0,
         blame,
+        footprint: None,
     }
 }
 
-fn push(history: &mut History, txn: TxnId, row: OutcomeRow) {
+fn push(history: &mut History, named: &Named) {
+    let (txn, row) = named;
     count_row_of(history, txn.first, row.origin(history.outcomes.len()));
-    history.outcomes.push(&(txn, row), hash(txn, &row));
+    history.outcomes.push(named, hash(*txn, row));
 }
 
 pub(super) fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {
@@ -274,13 +283,11 @@ pub(super) fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {
     };
     let within = row.within.map_or(0, |whole| xxhash_rust::xxh3::xxh3_128(&to_vec(&whole)));
     let blame = row.blame.map_or(0, |blame| xxhash_rust::xxh3::xxh3_128(&to_vec(&blame)));
+    let details = within ^ blame ^ row.footprint.as_ref().map_or(0, Footprint::checksum);
     RowHasher::new(b'i')
         .put(&txn.id.0.to_be_bytes())
         .put(&txn.first.0.to_be_bytes())
-        .put(
-            &(row.digest.checksum() ^ within ^ blame ^ (u128::from(row.records) << 64 | u128::from(row.stay)))
-                .to_be_bytes(),
-        )
+        .put(&(row.digest.checksum() ^ details ^ (u128::from(row.records) << 64 | u128::from(row.stay))).to_be_bytes())
         .put(&[tag, u8::from(row.any) | u8::from(row.is_pinned) << 1])
         .put(&row.at.date.0.to_be_bytes())
         .put(&row.at.timestamp.0.to_be_bytes())

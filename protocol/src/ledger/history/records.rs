@@ -10,24 +10,30 @@
 //! Each fragment has a [`Tagging`], by which lists find the record. Each replica derives it, also for a record
 //! that a move or a restore brings. Only a record that cannot be decoded has none.
 
+use std::cell::RefCell;
+
 use bytes::Bytes;
 
 use super::attribute::Attribute;
 use super::linked::Log;
-use super::outcomes::OutcomeRow;
+use super::outcomes::{Named, OutcomeRow};
+use super::prefetch::Lookup;
 use super::residents::Origin;
 use super::{History, ROW_DISK_BYTES, count_row_of};
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::Indexed;
-use crate::model::{Decision, Facets, Record, Tag, checksum};
+use crate::lsm::row_log::RowLog;
+use crate::model::{Decision, Facets, Record, Tag, TxnName, checksum};
 use crate::time::{Date, Moment, Timestamp};
-use crate::wire::codec::{Encode, encode_array_len, from_slice, wire_struct};
+use crate::wire::codec::{Decode, Encode, Reader, encode_array_len, from_slice, wire_struct};
 
 /// The maximum number of a record's bytes in a row. That of a payment with a fee fits one.
 const FRAGMENT: usize = 512;
 /// The maximum number of a record's tags in a row, which must stay below 1 KiB.
 const TAGS: usize = 64;
+/// The number of rows that hold the longest name, a decision, and as many ledgers as a user can be limited to.
+const HEAD_ROWS: u64 = 2;
 
 /// A part of an encoded record.
 #[derive(Clone)]
@@ -177,12 +183,48 @@ pub(crate) fn gather(
 impl History {
     /// The record of a name whose home is here, and the user of its outcome.
     pub(crate) fn record_of(&self, txn: TxnId) -> Option<(Record, UserNumber)> {
-        let (position, row) = self.outcomes.find_map(txn, |position, (_, row)| {
-            let counts = self.residents.shard_of(txn.first, row.origin(position)).is_some();
-            (counts && !row.is_pinned).then_some((position, *row))
-        })?;
+        let (position, row) = outcome_at_home(self, txn)?;
         Some((from_slice(&encoded(self, position, &row)?).ok()?, row.by))
     }
+}
+
+fn outcome_at_home(history: &History, txn: TxnId) -> Option<(u64, OutcomeRow)> {
+    history.outcomes.find_map(txn, |position, (_, row)| {
+        let counts = history.residents.shard_of(txn.first, row.origin(position)).is_some();
+        (counts && !row.is_pinned).then(|| (position, row.clone()))
+    })
+}
+
+/// The ledgers of a name whose home is here. Only the head of its record is read, so this is also `None` if they are
+/// too many for any user with a list of ledgers.
+pub(crate) fn ledgers_of(history: &History, txn: TxnId) -> Option<Vec<u32>> {
+    history.prefetch.check(Lookup::Ledgers(txn));
+    let (position, row) = outcome_at_home(history, txn)?;
+    let mut head = Vec::new();
+    for next in row.records..history.records.len().min(row.records.saturating_add(HEAD_ROWS)) {
+        let fragment = history.records.at(next).filter(|fragment| fragment.outcome.0 == position)?;
+        head.extend_from_slice(&fragment.bytes);
+        if fragment.is_last {
+            break;
+        }
+    }
+    let mut reader = Reader::new(&head);
+    reader.array_len().ok()?;
+    TxnName::decode(&mut reader).ok()?;
+    Decision::decode(&mut reader).ok()?;
+    Decode::decode(&mut reader).ok()
+}
+
+/// The rows that [`ledgers_of`] may read. A move may change which outcome counts, so this covers all of them.
+pub(super) fn head_positions(outcomes: &RowLog<Named>, txn: TxnId) -> Vec<u64> {
+    let positions = RefCell::new(Vec::new());
+    outcomes.find_map(txn, |_, (_, row)| {
+        if !row.is_pinned {
+            positions.borrow_mut().extend(row.records..row.records.saturating_add(HEAD_ROWS));
+        }
+        None::<()>
+    });
+    positions.into_inner()
 }
 
 /// The encoded record of the outcome at a position, if it has one.

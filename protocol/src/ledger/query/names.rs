@@ -123,7 +123,7 @@ impl Names {
         self.bytes += OVERHEAD + name.len();
     }
 
-    /// The name of a named account; an empty one if a recovery has created the account again without knowing its name.
+    /// The name of a named account; an empty one if a recovery by 0.3.0 has created the account again without knowing its name.
     pub(super) fn get(&self, account: AccountId) -> Option<&str> {
         let (hash, place) =
             (hash(account), |number: u64| (&self.chunks[number as usize / CHUNK], number as usize % CHUNK));

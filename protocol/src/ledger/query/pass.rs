@@ -294,7 +294,7 @@ impl Dealer<'_> {
             return false;
         }
         let found = self.outcomes.at(position);
-        if found.is_some_and(|(_, row)| row.posted.min(self.posted.len()) > self.at.posted) {
+        if found.as_ref().is_some_and(|(_, row)| row.posted.min(self.posted.len()) > self.at.posted) {
             return false;
         }
         self.at.outcomes += 1;

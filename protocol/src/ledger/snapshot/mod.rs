@@ -124,16 +124,16 @@ struct Head {
 }
 
 /// The number of fields of [`Head`]. The first is the level, and those of the clock are encoded inline.
-const HEAD_FIELDS: u32 = 16;
+const HEAD_FIELDS: u32 = 17;
 
 impl Encode for Head {
     fn encode(&self, out: &mut Vec<u8>) {
         let Head { group, limits, capacity, clock, arrivals, map, shards, counts } = self;
-        let Clock { applied, time, date, last, leader, lineage, members, ages } = clock;
+        let Clock { applied, time, date, last, leader, lineage, members, ages, moved } = clock;
         let level = clock.level();
         encode_array_len(out, HEAD_FIELDS as usize);
         let first: [&dyn Encode; 4] = [&level, group, limits, capacity];
-        let clock: [&dyn Encode; 8] = [applied, time, date, last, leader, lineage, members, ages];
+        let clock: [&dyn Encode; 9] = [applied, time, date, last, leader, lineage, members, ages, moved];
         let rest: [&dyn Encode; 4] = [arrivals, map, shards, counts];
         first.iter().chain(&clock).chain(&rest).for_each(|field| field.encode(out));
     }
@@ -168,6 +168,7 @@ impl Head {
                 lineage: Decode::decode(reader)?,
                 members: Decode::decode(reader)?,
                 ages: Decode::decode(reader)?,
+                moved: Decode::decode(reader)?,
             },
             arrivals: Decode::decode(reader)?,
             map: Decode::decode(reader)?,

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use drachma_actors::storage::{self, StorageError, Survivor};
 use drachma_config::LogSettings;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::recover::{Contents, LostRows, Salvage};
+use drachma_protocol::recover::{Contents, LostRows, Marks, Salvage};
 use drachma_protocol::time::Date;
 
 use super::file::{self, SalvageFile};
@@ -163,8 +163,10 @@ fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
         drop(bar);
         contents.iter().for_each(|contents| remark_losses(contents, &name));
         let (cluster, origin) = (survivor.identity.cluster, survivor.origin());
-        file.add(Salvage { cluster, origin, replica: Some(replica), contents });
+        file.add(Salvage { cluster, origin, replica: Some(replica), contents, marks: Marks::default() });
     }
+    let cluster = survivor.identity.cluster;
+    file.add(Salvage { cluster, origin: survivor.origin(), replica: None, contents: None, marks: survivor.marks() });
     warnings.iter().for_each(|warning| output::remark(format!("warning: {warning}")));
     let now = Date(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
     let stored = storage::stored_access(&survivor.path).map_err(unusable)?;

@@ -156,7 +156,10 @@ mod tests {
         let hashes = noise.chunks(192).map(|it| noise.slice_ref(it)).cycle();
         let blocks: Vec<Extent> = (0..360_000).zip(hashes).map(|(offset, hash)| (offset, 1, hash)).collect();
         let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() };
-        let salvages = vec![(Salvage { cluster: ClusterId(1), origin, replica: None, contents: None }, blocks)];
+        let salvages = vec![(
+            Salvage { cluster: ClusterId(1), origin, replica: None, contents: None, marks: Default::default() },
+            blocks,
+        )];
         let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
         // The blocks are a hole in a sparse file.
         let length = OBJECT_LIMIT as u64;

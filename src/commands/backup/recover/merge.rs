@@ -8,7 +8,7 @@ use drachma_backup::{Assembly, Backup, KnownUsers, Verified};
 use drachma_formats::date;
 use drachma_protocol::placement::access::AccessVersion;
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::recover::{BackupCollector, Merge, MergeError, Merged, Salvage};
+use drachma_protocol::recover::{BackupCollector, Marks, Merge, MergeError, Merged, Salvage, WentBack};
 use drachma_protocol::stream::ReplayError;
 
 use super::file::{self, SalvageFile};
@@ -26,7 +26,6 @@ pub(super) const REPORT: &str = "report.jsonl";
 impl From<MergeError> for Failure {
     fn from(error: MergeError) -> Failure {
         match error {
-            MergeError::NoSuspense(_) => Failure::usage(error),
             MergeError::LostRows(_, to) => Failure::usage(error).hint(format!(
                 "pass --backup with one that has all changes up to {}. Or let the surviving nodes repair each other, and collect \
                  them again; see docs/guides/recover.md",
@@ -34,10 +33,24 @@ impl From<MergeError> for Failure {
             )),
             MergeError::Books(_) | MergeError::Differs(_) => Failure::failed(error)
                 .hint(
-                "if any node has run since another was collected, stop all nodes, and collect them again. If a group was ever set \
-                 back to a copy of its disks, name it with --went-back",
+                "if any node has run since another was collected, stop all nodes, and collect them again",
             ),
             _ => Failure::failed(error),
+        }
+    }
+}
+
+/// Why a run of the merge has no result.
+enum Interruption {
+    WentBack(WentBack),
+    Failed(Failure),
+}
+
+impl From<MergeError> for Interruption {
+    fn from(error: MergeError) -> Interruption {
+        match error {
+            MergeError::WentBack(found) => Interruption::WentBack(found),
+            error => Interruption::Failed(error.into()),
         }
     }
 }
@@ -55,10 +68,6 @@ pub(super) fn url(path: &Path) -> Result<&str, Failure> {
 
 /// Merges the files in `directory`, shows the result, and asks whether to keep it.
 pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Result<(), Failure> {
-    let suspense = BTreeMap::from_iter(args.suspense.iter().copied());
-    if suspense.len() < args.suspense.len() {
-        return Err(Failure::usage("--suspense names a ledger twice"));
-    }
     let Collected { mut files, mut warnings, mut users, newest_named } = open_all(directory)?;
     let (_lock, result, report_path) = (occupy(directory)?, directory.join(BACKUP), directory.join(REPORT));
     if result.exists() || report_path.exists() && !unfinished(&result).exists() {
@@ -81,32 +90,50 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     let places = Vec::from_iter(files.iter().flat_map(|file| (0..file.salvages.len()).map(move |index| (file, index))));
     let salvages = Vec::from_iter(places.iter().map(|(file, index)| file.salvages[*index].0.clone()));
     salvages.iter().try_for_each(|it| drachma_backup::fits_memory(&it.origin))?;
-    let merge = Merge::after_going_back(&salvages, suspense, &args.went_back)?;
-    if let Some(group) = args.went_back.iter().find(|group| merge.plan().groups.iter().all(|it| it.group != **group)) {
-        return Err(Failure::usage(format!("--went-back: no replica of {group} was collected")));
-    }
-    let (mut report, draft) = (Report::new(&report_path, merge.plan(), warnings)?, begin_directory(&result)?);
-    report.show_plan(format)?;
-
-    let mut assembly = runtime.block_on(Assembly::create(url(&draft)?, merge.origin()))?;
-    let (mut bar, mut blocks) = (Bar::new(), 0);
     let total: usize = places.iter().map(|(file, index)| file.salvages[*index].1.len()).sum();
-    let read = |salvage: usize, number| {
-        blocks += 1;
-        bar.show(f64::min(blocks as f64 / total as f64, 1.0), || format!("merged {blocks} blocks"));
-        places[salvage].0.block(places[salvage].1, number)
+    let draft = unfinished(&result);
+    // Each further run has an earlier mark for one group, below the first row that it lacks.
+    let mut went_back = Vec::new();
+    let (report, mut assembly, resend_from) = loop {
+        let merge = Merge::new(&salvages, &went_back)?;
+        let mut report = Report::new(&report_path, merge.plan(), warnings.clone())?;
+        begin_directory(&result)?;
+        report.show_plan(format)?;
+        let mut assembly = runtime.block_on(Assembly::create(url(&draft)?, merge.origin()))?;
+        let mut bar = Bar::new();
+        let mut blocks = 0;
+        let read = |salvage: usize, number| {
+            blocks += 1;
+            bar.show(f64::min(blocks as f64 / total as f64, 1.0), || format!("merged {blocks} blocks"));
+            places[salvage].0.block(places[salvage].1, number).map_err(Interruption::Failed)
+        };
+        let write = |merged| {
+            let written = match merged {
+                Merged::Part(part) => runtime.block_on(assembly.add(&part)).map_err(Failure::from),
+                Merged::Finding(finding) => report.add(&finding),
+            };
+            written.map_err(Interruption::Failed)
+        };
+        match merge.run(read, write) {
+            Ok(resend_from) => break (report, assembly, resend_from),
+            Err(Interruption::Failed(failure)) => return Err(failure),
+            Err(Interruption::WentBack(found)) => {
+                warnings.push(format!(
+                    "{} lacks its part of a transaction of {}, so it is merged as a group that went back in time. If \
+                     its nodes have run since they were collected, collect them again instead",
+                    found.group,
+                    date::show(found.lacks.date.0)
+                ));
+                went_back.push(found);
+            }
+        }
     };
-    merge.run(read, |merged| match merged {
-        Merged::Part(part) => Ok(runtime.block_on(assembly.add(&part))?),
-        Merged::Finding(finding) => report.add(&finding),
-    })?;
-    drop(bar);
     runtime.block_on(assembly.flush())?;
     runtime.block_on(assembly.add_users(&users))?;
     let verified = runtime.block_on(verify(url(&draft)?))?;
-    report.end(&verified, format)?;
+    report.end(&verified, resend_from, format)?;
     if !args.yes {
-        confirm::confirm(&format!("this accepts these losses and repairs, and writes {}", result.display()))?;
+        confirm::confirm(&format!("this accepts these losses, and writes {}", result.display()))?;
     }
     finish(&report_path)?;
     finish(&result)?;
@@ -186,14 +213,15 @@ async fn of_backup(
     let mut file = SalvageFile::new(tempfile::tempfile_in(directory).map_err(at(directory))?, directory);
     drachma_backup::fits_memory(backup.origin())?;
     if !backup.has_keys() {
-        output::remark(format!("warning: {url} ends within a gap of its keys, so only its ledger is used"));
+        output::remark(format!("warning: {url} ends within a gap of its keys, so some keys may be lost"));
     }
     output::remark(format!("{url} has all changes before {}", date::show(backup.complete().0)));
     let mut collector = BackupCollector::new(backup.origin());
     let read = backup.each_part(|part, tip| collector.add(part, tip, |block| file.push(block)));
     shown(&backup, "read", read).await?;
     let contents = Some(collector.finish(|block| file.push(block))?);
-    file.add(Salvage { cluster: backup.cluster(), origin: backup.origin().clone(), replica: None, contents });
+    let marks = Marks { seen: backup.marks(), dismissed: Vec::new() };
+    file.add(Salvage { cluster: backup.cluster(), origin: backup.origin().clone(), replica: None, contents, marks });
     Ok(file)
 }
 

@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use drachma_actors::storage::private;
-use drachma_protocol::ids::{AccountId, GroupId};
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
@@ -72,28 +71,15 @@ enum RecoverCommand {
 
 #[derive(Args, Debug)]
 struct MergeArgs {
-    /// The account that covers lost funding in a ledger, both by number, such as 1=9000; can be repeated
-    #[arg(long, value_name = "LEDGER=ACCOUNT", value_parser = suspense)]
-    suspense: Vec<(u32, AccountId)>,
     /// Also use this backup of the old cluster: a directory, or s3://BUCKET/PREFIX
     #[arg(long, value_name = "URL", value_parser = crate::cli::files::location)]
     backup: Option<String>,
     /// The file with that backup's encryption key
     #[arg(long, value_name = "FILE", requires = "backup")]
     key: Option<PathBuf>,
-    /// A group that was set back to a copy of its disks; it gets its lost sides of transfers back. Can be repeated
-    #[arg(long, value_name = "GROUP", conflicts_with = "backup")]
-    went_back: Vec<GroupId>,
     /// Continue without asking; required without a terminal
     #[arg(long)]
     yes: bool,
-}
-
-fn suspense(text: &str) -> Result<(u32, AccountId), String> {
-    let pair = text.split_once('=').and_then(|(ledger, account)| ledger.parse().ok().zip(account.parse().ok()));
-    let advice = "expected the number of a ledger and the number of an account, such as 978=9000, because a stopped cluster \
-                  cannot look up names. Without this option, the merge prints the numbers of the ledgers that need it";
-    pair.ok_or_else(|| advice.to_owned())
 }
 
 /// Runs `drachma backup recover`.

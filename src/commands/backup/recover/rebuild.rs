@@ -88,8 +88,7 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
 /// Describes what a merge depends on. A node that has run since has other logs.
 fn inputs(args: &RecoverArgs, survivors: &[Survivor]) -> String {
     let logs = BTreeMap::from_iter(survivors.iter().map(|it| (it.identity.node, (it.identity.cluster, &it.replicas))));
-    let super::MergeArgs { backup, suspense, went_back, .. } = &args.merge;
-    format!("backup {backup:?}\nsuspense {suspense:?}\nwent back {went_back:?}\nlogs {logs:?}\n")
+    format!("backup {:?}\nlogs {logs:?}\n", args.merge.backup)
 }
 
 /// Checks what the merge would use besides the survivors, before these are marked.

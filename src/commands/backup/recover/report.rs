@@ -7,9 +7,8 @@ use std::path::{Path, PathBuf};
 
 use drachma_backup::Verified;
 use drachma_formats::date;
-use drachma_protocol::model::Outcome;
-use drachma_protocol::recover::{Finding, GroupPlan, LostRows, Plan, Repair};
-use drachma_protocol::time::Timestamp;
+use drachma_protocol::recover::{Finding, GroupPlan, LeftOut, LostRows, NamedAccount, Plan};
+use drachma_protocol::time::{Date, Timestamp};
 use serde_json::json;
 
 use super::{at, begin_file, unfinished};
@@ -28,17 +27,18 @@ pub(super) struct Report {
     path: PathBuf,
     plan: Plan,
     warnings: Vec<String>,
-    /// For each kind of finding: their number, and the first transactions.
+    /// For each kind of finding: their number, and the first examples.
     kinds: BTreeMap<&'static str, (u64, Vec<String>)>,
-    /// For each ledger: the sum that its suspense account has paid.
-    suspense: BTreeMap<u32, u128>,
 }
 
 impl Report {
     /// Begins the unfinished file for `path`.
-    pub(super) fn new(path: &Path, plan: &Plan, warnings: Vec<String>) -> Result<Report, Failure> {
-        let (file, (kinds, suspense)) = (BufWriter::new(begin_file(path)?), Default::default());
-        Ok(Report { file, path: unfinished(path), plan: plan.clone(), warnings, kinds, suspense })
+    pub(super) fn new(path: &Path, plan: &Plan, mut warnings: Vec<String>) -> Result<Report, Failure> {
+        if plan.ignores_backup {
+            warnings.push("the backup is not used, because it was continued after a group went back".to_owned());
+        }
+        let file = BufWriter::new(begin_file(path)?);
+        Ok(Report { file, path: unfinished(path), plan: plan.clone(), warnings, kinds: BTreeMap::new() })
     }
 
     /// Shows what is known before the merge runs.
@@ -47,7 +47,7 @@ impl Report {
         if format == Format::Json {
             return Ok(());
         }
-        let Plan { groups, damaged, missing, awaited, exact_until } = &self.plan;
+        let Plan { groups, damaged, missing, awaited, .. } = &self.plan;
         output::print(format, &GROUPS, &Vec::from_iter(groups.iter().map(group_row)))?;
         for (shards, what) in [(damaged, "Shards without a healthy group"), (missing, "Shards on no surviving disk")] {
             if !shards.is_empty() {
@@ -63,42 +63,25 @@ impl Report {
         if !awaited.is_empty() {
             output::line(format!("Lost groups that transactions in doubt wait for: {}", output::list(awaited)))?;
         }
-        Ok(output::line(match exact_until {
-            None => "Nothing is lost.".to_owned(),
-            Some(it) => format!(
-                "Changes from {} on may be lost. Resend every request since then that was committed or unknown, under its id.",
-                date::show(it.date.0)
-            ),
-        })?)
+        Ok(())
     }
 
     /// Writes a finding.
     pub(super) fn add(&mut self, finding: &Finding) -> Result<(), Failure> {
-        let Finding { at: moment, txn, name, what } = finding;
-        let (count, examples) = self.kinds.entry(what.kind()).or_default();
+        let (count, examples) = self.kinds.entry(finding.kind()).or_default();
         *count += 1;
         if examples.len() < EXAMPLES {
-            examples.push(name.as_ref().map_or_else(|| txn.to_string(), ToString::to_string));
+            examples.push(subject(finding));
         }
-        if let Repair::Suspense(transfer) = what {
-            let sum = self.suspense.entry(transfer.ledger).or_default();
-            *sum = sum.saturating_add(transfer.amount);
-        }
-        let mut fields = vec![
-            ("kind", Cell::text(what.kind())),
-            ("at", Cell::moment(moment.date)),
-            ("id", Cell::text(txn.id)),
-            ("first", Cell::number(txn.first)),
-            ("name", Cell::maybe(name.as_ref())),
-        ];
-        fields.extend(details(what));
+        let mut fields = vec![("kind", Cell::text(finding.kind()))];
+        fields.extend(details(finding));
         let line = output::json(&Object(fields)).map_err(Failure::failed)?;
         writeln!(self.file, "{line}").map_err(at(&self.path))
     }
 
     /// Writes and shows the summary.
-    pub(super) fn end(mut self, verified: &Verified, format: Format) -> Result<(), Failure> {
-        let Plan { groups, damaged, missing, awaited, exact_until } = &self.plan;
+    pub(super) fn end(mut self, verified: &Verified, resend_from: Option<Date>, format: Format) -> Result<(), Failure> {
+        let Plan { groups, damaged, missing, awaited, .. } = &self.plan;
         let lost = groups.iter().flat_map(|it| it.lost.iter().map(|rows| (it.group, rows)));
         let lost = Vec::from_iter(lost.map(|(group, LostRows { what, count, from, to })| {
             json!({ "group": group.to_string(), "what": what, "count": count, "from": shown(*from), "to": shown(*to) })
@@ -106,13 +89,12 @@ impl Report {
         let groups = groups.iter().map(|group| Object(GROUPS.into_iter().zip(group_row(group)).collect()));
         let [damaged, missing] = [damaged, missing].map(|all| Vec::from_iter(all.iter().map(ToString::to_string)));
         let counts = BTreeMap::from_iter(self.kinds.iter().map(|(kind, (count, _))| (*kind, *count)));
-        let sums = BTreeMap::from_iter(self.suspense.iter().map(|(ledger, sum)| (ledger.to_string(), sum.to_string())));
-        let resend = exact_until.map(|it| it.date.0);
+        let resend = resend_from.map(|date| date.0);
         let summary = json!({
             "kind": "summary", "resend_from": resend.map(date::show), "resend_from_us": resend,
             "groups": Vec::from_iter(groups), "damaged_shards": damaged, "missing_shards": missing, "lost_rows": lost,
             "awaited_groups": Vec::from_iter(awaited.iter().map(ToString::to_string)),
-            "transactions": verified.transactions, "findings": counts, "suspense": sums, "warnings": self.warnings,
+            "transactions": verified.transactions, "findings": counts, "warnings": self.warnings,
         });
         writeln!(self.file, "{summary}").and_then(|()| self.file.flush()).map_err(at(&self.path))?;
         if format == Format::Json {
@@ -123,11 +105,13 @@ impl Report {
                 self.kinds.iter().map(|(kind, it)| vec![Cell::text(kind), Cell::number(it.0), Cell::list(&it.1)]);
             output::print(format, &["finding", "count", "first"], &Vec::from_iter(rows))?;
         }
-        for (ledger, sum) in &self.suspense {
-            output::line(format!("The suspense account of ledger {ledger} pays {sum}."))?;
-        }
-        let (transactions, findings) = (verified.transactions, counts.values().sum::<u64>());
-        Ok(output::line(format!("The result is verified: {transactions} transactions, {findings} findings."))?)
+        output::line(format!("The result is verified: it has {} transactions.", verified.transactions))?;
+        let Some(resend) = resend.map(date::show) else { return Ok(output::line("Nothing is lost.")?) };
+        Ok(output::line(format!(
+            "Transactions from {resend} on may be missing, in any group, and some have left no trace.\n\
+             Resend every request since then that was committed or unknown, under its name or id, and in its order.\n\
+             The result may differ where the report says `order`, and for conditions, sweeps and holds that expire."
+        ))?)
     }
 }
 
@@ -157,26 +141,38 @@ fn group_row(group: &GroupPlan) -> Vec<Cell> {
     ]
 }
 
-fn details(repair: &Repair) -> Vec<(&'static str, Cell)> {
-    match repair {
-        Repair::Completed | Repair::Adopted | Repair::Aborted | Repair::Dropped => Vec::new(),
-        Repair::RecordRebuilt | Repair::PartlyLost => Vec::new(),
-        Repair::BundleEnded(Outcome::Committed) => vec![("outcome", Cell::text("committed"))],
-        Repair::BundleEnded(Outcome::Rejected(reason)) => {
-            vec![("outcome", Cell::text("rejected")), ("reason", Cell::text(reason))]
-        }
-        Repair::KeyLost(key) => vec![("key", Cell::Bytes(key.as_bytes().to_vec()))],
-        Repair::AccountRecreated(id) | Repair::AccountReopened(id) | Repair::FreezePassed(id) => {
-            vec![("account", Cell::number(*id))]
-        }
-        Repair::ClosingDropped(it) => vec![("ledger", Cell::number(it.ledger)), ("before", Cell::moment(it.before))],
-        Repair::HoldRecreated(hold) | Repair::HoldVoided(hold) => vec![("hold", Cell::text(hold))],
-        Repair::Suspense(it) => vec![
-            ("transfer", Cell::text(it.id)),
-            ("ledger", Cell::number(it.ledger)),
-            ("from", Cell::number(it.debit)),
-            ("to", Cell::number(it.credit)),
-            ("amount", Cell::number(it.amount)),
+fn account((id, name): &NamedAccount) -> String {
+    name.as_ref().map_or_else(|| id.to_string(), ToString::to_string)
+}
+
+/// What a finding is about, for the terminal.
+fn subject(finding: &Finding) -> String {
+    match finding {
+        Finding::LeftOut(LeftOut { name: Some(name), .. }) => name.to_string(),
+        Finding::LeftOut(LeftOut { txn, .. }) => txn.id.to_string(),
+        Finding::LostKey(key, _) | Finding::KeyOrder(key) => key.as_bytes().escape_ascii().to_string(),
+        Finding::UnknownKeys(shard) => shard.to_string(),
+        Finding::AccountOrder(named) => account(named),
+    }
+}
+
+fn details(finding: &Finding) -> Vec<(&'static str, Cell)> {
+    let bytes = |bytes: &[u8]| Cell::Bytes(bytes.to_vec());
+    match finding {
+        Finding::LeftOut(LeftOut { at, txn, name, accounts, cause }) => vec![
+            ("cause", Cell::text(cause.name())),
+            ("at", Cell::moment(at.date)),
+            ("id", Cell::text(txn.id)),
+            ("first", Cell::number(txn.first)),
+            ("name", Cell::maybe(name.as_ref())),
+            ("accounts", Cell::list(accounts.iter().map(account))),
         ],
+        Finding::LostKey(key, value) => vec![
+            ("key", bytes(key.as_bytes())),
+            ("last_value", value.as_ref().map_or(Cell::None, |value| bytes(value.as_bytes()))),
+        ],
+        Finding::UnknownKeys(shard) => vec![("shard", Cell::text(shard))],
+        Finding::AccountOrder((id, name)) => vec![("account", Cell::number(*id)), ("name", Cell::maybe(name.as_ref()))],
+        Finding::KeyOrder(key) => vec![("key", bytes(key.as_bytes()))],
     }
 }

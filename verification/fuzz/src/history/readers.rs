@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_formats::date;
 use drachma_protocol::format::FORMAT;
-use drachma_protocol::ids::{AccountId, ClusterId, GroupId, ShardId, Slot, TxnId};
+use drachma_protocol::ids::{ClusterId, GroupId, ShardId, Slot, TxnId};
 use drachma_protocol::ledger::{Ledger, QueryState, Restore};
 use drachma_protocol::lsm::MemoryDevice;
 use drachma_protocol::message::changes::{ChangesCall, StreamOrigin};
@@ -18,7 +18,7 @@ use drachma_protocol::model::{
     Transition,
 };
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::recover::{Block, Collector, Merge, MergeError, Merged, Repair, ReplicaLog, Salvage};
+use drachma_protocol::recover::{Block, Collector, Finding, Marks, Merge, MergeError, Merged, ReplicaLog, Salvage};
 use drachma_protocol::stream::chain::{FIRST, PART_LIMIT, Part, Tip, unpack};
 use drachma_protocol::stream::{Question, Reader, Replay, Step, Verifier};
 use drachma_protocol::time::{Date, Dated, Timestamp};
@@ -153,7 +153,13 @@ fn collect(group: &Group, origin: &StreamOrigin, remains: Remains) -> Vec<(Salva
             maybe_truncated: false,
         });
         (
-            Salvage { cluster: CLUSTER, origin: origin.clone(), replica, contents: Some(contents.clone()) },
+            Salvage {
+                cluster: CLUSTER,
+                origin: origin.clone(),
+                replica,
+                contents: Some(contents.clone()),
+                marks: Marks::default(),
+            },
             blocks.clone(),
         )
     });
@@ -261,39 +267,34 @@ impl Backup {
         self.assert_books(&cluster);
     }
 
-    /// Recovers the cluster of which this is the whole backup. The result invents no posting, and has all that the survivors are
-    /// sure of.
+    /// Recovers the cluster of which this is the whole backup. The result invents no posting, has each transaction whole or
+    /// not at all, and lists those that it leaves out.
     pub(super) fn recover(&self, cluster: &Cluster, remains: &[Remains]) -> Backup {
         let disks = cluster.groups.iter().zip(remains).flat_map(|(group, it)| collect(group, &self.origin, *it));
         let (salvages, blocks): (Vec<_>, Vec<_>) = disks.unzip();
-        let suspense = BTreeMap::from([(hostile::LEDGER, AccountId(99))]);
-        let merge = Merge::new(&salvages, suspense).expect("a replica has survived");
-        let (origin, mut parts, mut repairs) = (merge.origin(), Vec::new(), Vec::new());
+        let merge = Merge::new(&salvages, &[]).expect("a replica has survived");
+        let origin = merge.origin();
+        let mut parts = Vec::new();
+        let mut left_out = Vec::new();
         let read = |salvage: usize, number: u64| Ok::<_, MergeError>(blocks[salvage][number as usize].clone());
         let merged = merge.run(read, |merged| {
             match merged {
                 Merged::Part(part) => parts.push(part),
-                Merged::Finding(finding) => repairs.push(finding.what),
+                Merged::Finding(Finding::LeftOut(finding)) => left_out.push(finding.txn),
+                Merged::Finding(_) => {}
             }
             Ok(())
         });
-        assert_eq!(merged, Ok(()), "a recovery from {remains:?}");
+        assert_eq!(merged.err(), None, "a recovery from {remains:?}");
         let recovered = Backup::verified(origin, parts);
-        let (real, found) = (self.postings(), recovered.postings());
-        for (key, (transfer, count)) in &found {
-            let is_real = real.get(key).is_some_and(|(_, real)| count <= real);
-            assert!(
-                is_real || repairs.contains(&Repair::Suspense(*transfer)),
-                "{remains:?} gives {count} of {transfer:?}"
-            );
-        }
-        for (salvage, blocks) in salvages.iter().zip(&blocks) {
-            let is_sure = salvage.replica.is_some_and(|it| it.chosen == it.length);
-            let rows = blocks.iter().flat_map(|block| if let Block::Rows(rows) = block { &rows[..] } else { &[] });
-            for row in rows.filter(|_| is_sure) {
-                let Changed::Posted(it) = row.what else { continue };
-                let key = (row.txn, to_vec(&it.transfer));
-                assert_eq!(found.get(&key), real.get(&key), "{remains:?} keeps what a survivor has applied");
+        let kept: Vec<TxnId> = recovered.rows().filter(|row| row.what.hold().is_none()).map(|row| row.txn).collect();
+        let mut expected = self.postings();
+        expected.retain(|(txn, _), _| kept.contains(txn));
+        assert_eq!(recovered.postings(), expected, "{remains:?} keeps whole transactions");
+        for block in blocks.iter().flatten() {
+            let Block::Rows(rows) = block else { continue };
+            for row in rows.iter().map(|row| &row.change).filter(|row| matches!(row.what, Changed::Posted(_))) {
+                assert!(kept.contains(&row.txn) || left_out.contains(&row.txn), "{remains:?} hides {row:?}");
             }
         }
         recovered

@@ -292,28 +292,17 @@ pub(crate) fn statement(it: &Statement, posted: &[Posted]) -> Verdict {
 
 /// Checks that a record is that of its name and outcome, and lists exactly the transfers that were posted under it.
 fn named(end: &End<'_>, (txn, outcome): (TxnId, Outcome), record: &Record, posted: BTreeSet<TxnId>) -> Verdict {
-    // A recovery cannot derive the posting of a capture whose hold is lost, and reports that. Only restored clusters lack one.
-    // The posting may still be there: a move copies and sweeps postings and holds separately, and a recovery takes any row that is left.
-    let is_lost = |hold: TxnId| {
-        let mut all = end.furthest().flat_map(|(_, replica)| &replica.pending);
-        !end.shape.ancestors.is_empty()
-            && !all.any(|it| TxnId::from(&it.transfer) == hold && it.state == PendingState::Posted)
-    };
     let posting = |(index, operation): &(u32, Operation)| {
-        let (id, first, may_lack) = match operation {
-            Operation::Transfer(transfer) => (transfer.id, transfer.debit, false),
-            Operation::Post(post) => (post.id, post.debit, is_lost(post.named().txn)),
+        let (id, first) = match operation {
+            Operation::Transfer(transfer) => (transfer.id, transfer.debit),
+            Operation::Post(post) => (post.id, post.debit),
             _ => return None,
         };
-        let posting = TxnId { id: if id == TransferId(0) { txn.posting(*index as usize) } else { id }, first };
-        (!may_lack || posted.contains(&posting)).then_some(posting)
+        Some(TxnId { id: if id == TransferId(0) { txn.posting(*index as usize) } else { id }, first })
     };
     let listed: BTreeSet<TxnId> =
         record.operations.iter().filter(|_| outcome == Outcome::Committed).filter_map(posting).collect();
-    // A recovery cannot derive a lost name from its hash, so it names the record after the id. Only restored clusters have such
-    // records, and their outcomes and postings are checked like all others.
-    let is_rebuilt = !end.shape.ancestors.is_empty() && record.name.as_str() == format!("incomplete:{}", txn.id.0);
-    if !(is_rebuilt || record.name.txn(end.map) == txn) || record.decision.outcome != outcome || listed != posted {
+    if record.name.txn(end.map) != txn || record.decision.outcome != outcome || listed != posted {
         return Err(format!("{txn} is {outcome:?} and has posted {posted:?}, but its record is {record:?}"));
     }
     Ok(())
@@ -335,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_posting_of_a_capture_whose_hold_a_recovery_has_lost_is_optional() {
+    fn a_name_has_exactly_the_postings_of_its_record_also_after_a_recovery() {
         let capture = Operation::Post(PostPending { id: TransferId(8), debit: AccountId(1), ..PostPending::default() });
         let operations = vec![(0, Operation::Transfer(transfer())), (1, capture)];
         let mut record = Record { operations, ..Record::cancelled("order".parse().unwrap(), Date(1)) };
@@ -348,7 +337,7 @@ mod tests {
             let decided = (record.name.txn(&shape.map), Outcome::Committed);
             named(&End::new(&shape, &history, &groups, None), decided, &record, posted).is_ok()
         };
-        assert!(passes(false, &[7, 8]) && passes(true, &[7, 8]) && passes(true, &[7]));
+        assert!(passes(false, &[7, 8]) && passes(true, &[7, 8]) && !passes(true, &[7]));
         assert!(!passes(false, &[7]) && !passes(true, &[8]) && !passes(true, &[7, 9]));
     }
 

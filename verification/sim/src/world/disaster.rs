@@ -14,13 +14,12 @@ use drachma_protocol::lsm::{MemoryDevice, readable};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::recover::{
-    BackupCollector, Block, Collector, Contents, Merge, Merged, Plan, ReplicaLog, Salvage, Step,
+    BackupCollector, Block, Collector, Contents, Finding, Marks, Merge, Merged, Plan, ReplicaLog, Salvage, Step,
 };
 use drachma_protocol::rng::Rng;
 use drachma_protocol::stream::chain::{BackupFounding, Part};
 use drachma_protocol::wal::record::Recovered;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
-use drachma_workload::hostile;
 
 use super::World;
 use super::census::Group;
@@ -35,9 +34,6 @@ use crate::draw::{exponential, pick, shuffle};
 const LOOK_EVERY: u64 = 250_000;
 /// How often a disaster is put off until groups have something in doubt.
 const TRIES: u32 = 400;
-/// The number of the first suspense account among the fresh accounts of a group. No client uses them.
-const SUSPENSE: u64 = 7_991;
-const CLUSTER: ClusterId = ClusterId(1);
 
 type Failure = Box<dyn Error>;
 
@@ -277,8 +273,8 @@ impl Remains {
         Ok((Some(collector.finish(store(&mut blocks))?), blocks))
     }
 
-    /// The log of each group that the plan uses; `None` if an earlier state passes for a healthy group. That of a sole voter must,
-    /// and then nothing is promised.
+    /// The log of each group that the plan uses; `None` if an earlier state passes for a healthy group. That of a sole voter does unless
+    /// another group knows better, and then nothing is promised.
     ///
     /// A group that the plan calls healthy must have all that any replica has applied, and a sound one must be called so.
     fn used<'a>(&'a self, world: &World<'_>, plan: &Plan) -> Result<Option<Vec<Used<'a>>>, Failure> {
@@ -332,15 +328,23 @@ fn strike(world: &mut World<'_>, rng: &mut Rng) -> Result<(), Failure> {
     for survivor in remains.survivors.iter().map(Some).chain(has_backup.then_some(None)) {
         let (contents, own) = survivor.map_or_else(|| collect_backup(world), |it| remains.collect(world, it))?;
         let replica = survivor.map(|it| ReplicaLog::new(it.group, it.node.1, &it.recovered));
-        salvages.push(from_slice(&to_vec(&Salvage { cluster: CLUSTER, origin: origin.clone(), replica, contents }))?);
+        let mut marks = Marks::default();
+        if let Some(survivor) = survivor {
+            marks.add(survivor.group, &survivor.recovered);
+        }
+        salvages.push(from_slice(&to_vec(&Salvage {
+            cluster: world.cluster(),
+            origin: origin.clone(),
+            replica,
+            contents,
+            marks,
+        }))?);
         blocks.push(own);
     }
     if salvages.iter().all(|it| it.contents.is_none()) {
         return Ok(());
     }
-    let accounts = (SUSPENSE..).map(|number| shape.fresh_account(shape.groups[0].0, number));
-    let suspense = BTreeMap::from_iter([1, 2, hostile::LEDGER].into_iter().zip(accounts));
-    let merge = Merge::new(&salvages, suspense.clone())?;
+    let merge = Merge::new(&salvages, &[])?;
     let (plan, origin) = (merge.plan().clone(), merge.origin());
     let Some(used) = remains.used(world, &plan)? else { return Ok(()) };
     let (mut parts, mut findings) = (Vec::new(), Vec::new());
@@ -353,10 +357,33 @@ fn strike(world: &mut World<'_>, rng: &mut Rng) -> Result<(), Failure> {
         }
         Ok(())
     });
-    merged.map_err(|error| format!("{error}; the plan is {plan:?}"))?;
-    let (at, stop) = (world.now, remains.poisoned.as_ref().map(|(.., stop)| stop));
-    let disaster =
-        Disaster { at, plan: &plan, used, stop, has_backup, suspense, origin: &origin, parts: &parts, findings };
+    let resend_from = merged.map_err(|error| format!("{error}; the plan is {plan:?}"))?;
+    let mut traces = Vec::new();
+    for (survivor, blocks) in remains.survivors.iter().zip(&blocks) {
+        let is_used = plan.groups.iter().any(|own| own.group == survivor.group && own.chosen == Some(survivor.node.1));
+        for block in blocks.iter().filter(|_| is_used) {
+            if let Block::Rows(rows) = from_slice(block)? {
+                traces.extend(rows.into_iter().map(|row| row.change));
+            }
+        }
+    }
+    let stop = remains.poisoned.as_ref().map(|(.., stop)| stop);
+    let has_all = |group| used.iter().any(|own| own.group == group && own.log.starts_with(chosen(world, group)));
+    let is_covered = plan.missing.is_empty() && plan.awaited.is_empty();
+    let is_current = stop.is_none() && is_covered && world.census.data().all(|group| has_all(group.id()));
+    let disaster = Disaster {
+        at: world.now,
+        plan: &plan,
+        used,
+        stop,
+        has_backup,
+        is_current,
+        traces,
+        resend_from,
+        origin: &origin,
+        parts: &parts,
+        findings,
+    };
     let found = world.checkers.ask(|checker| checker.on_disaster(&disaster));
     world.check(found);
     count(world, &disaster);
@@ -364,14 +391,22 @@ fn strike(world: &mut World<'_>, rng: &mut Rng) -> Result<(), Failure> {
     Ok(())
 }
 
-fn count(world: &mut World<'_>, Disaster { plan, stop, has_backup, findings, .. }: &Disaster<'_>) {
+fn count(world: &mut World<'_>, Disaster { plan, stop, has_backup, is_current, findings, .. }: &Disaster<'_>) {
     let cases = [
         ("nothing lost", plan.exact_until.is_none()),
         ("majority lost", plan.exact_until.is_some()),
+        ("current survivor", plan.exact_until.is_some() && *is_current),
+        ("went back", plan.groups.iter().any(|group| group.went_back)),
         ("shard lost", !plan.missing.is_empty()),
         ("entry stopped", stop.is_some()),
         ("backup merged", *has_backup),
     ];
     let cases = cases.into_iter().filter_map(|(name, is_so)| is_so.then_some(name));
-    cases.chain(findings.iter().map(|it| it.what.kind())).for_each(|name| world.count(Kind::Disaster, name));
+    let name = |finding: &Finding| match finding {
+        Finding::LeftOut(left_out) => left_out.cause.name(),
+        other => other.kind(),
+    };
+    for name in cases.chain(findings.iter().map(name)) {
+        world.count(Kind::Disaster, name);
+    }
 }

@@ -3,35 +3,42 @@
 //! The run goes on after a disaster, so there are three kinds of true rows:
 //!
 //! - *Applied* before it, on any replica. The promises are about these.
-//! - Written by the *tail* of a healthy group: the entries of its best collected log that no replica had applied. An election could
-//!   have chosen them, so the recovery must keep them, even if the run discards them later.
-//! - *Future* rows. They show what a transaction that was in doubt really does. A healthy group that writes one for a transaction
-//!   of the result had prepared it, so the recovery had all that it needs to derive the row. That is why most is judged at the end.
+//! - Written by the *tail* of a healthy group: the entries of its best collected log that no replica had applied. An
+//!   election could have chosen them, so the recovery must keep them, even if the run discards them later.
+//! - *Future* rows. They show what a transaction that was in doubt really does. A healthy group that writes one for a
+//!   transaction of the result had prepared it, so the recovery had all that it needs to derive the row. That is why
+//!   most is judged at the end.
 //!
-//! What a healthy group has applied is only promised while it has the shard or account. After a move to a lost group, it may have
-//! swept the rows. Repairs shift later timestamps, so a transaction is known by its date and id.
+//! Each transaction of the result is whole and has happened, every other one with a trace is listed, and with current
+//! survivors none is missing. The keys are those that the kept requests give when they run in order. `resend` then
+//! plays the clients.
+
+mod resend;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use drachma_protocol::ids::{AccountId, GroupId, ShardId, Slot, TxnId};
-use drachma_protocol::ledger::Ledger;
+use drachma_protocol::ids::{GroupId, Slot, TxnId};
 use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::message::moves::HistoryCursor;
+use drachma_protocol::message::command::{Begin, Command, CommandKind, Content, Entry, Submission};
 use drachma_protocol::model::{
-    Change, Changed, KeptTotals, Key, Label, Outcome, Posting, PostingKind, Sides, Transfer, Transition, Value,
+    Change, Changed, Condition, Decided, Flags, KeptTotals, Key, Operation, Outcome, PendingState, Posting,
+    PostingKind, Sides, Transaction, Transfer, Transition, Value,
 };
-use drachma_protocol::recover::{Finding, Plan, Repair};
+use drachma_protocol::recover::{Cause, Finding, LeftOut, Plan};
 use drachma_protocol::stream::chain::Part;
 use drachma_protocol::time::{Date, Moment, Timestamp};
 use drachma_protocol::wire::codec::from_slice;
 
+use super::Cut;
 use super::backups::verify;
 use super::replay::{decided, transition, with_sides};
-use super::{Cut, is_before};
 use crate::backup;
 use crate::checkers::{Chosen, End, Verdict};
 use crate::shop::LEDGER;
+
+/// The number of a run's recoveries after which the requests are resent. That needs a restore.
+const RESENT: usize = 4;
 
 /// A loss, and its recovery.
 pub struct Disaster<'a> {
@@ -45,8 +52,12 @@ pub struct Disaster<'a> {
     pub stop: Option<&'a Stop>,
     /// Whether it had a backup, too.
     pub has_backup: bool,
-    /// The suspense account of each ledger.
-    pub suspense: BTreeMap<u32, AccountId>,
+    /// Whether every group has a survivor with all entries that any replica has applied.
+    pub is_current: bool,
+    /// The rows on the replicas that it has used.
+    pub traces: Vec<Change>,
+    /// The date from which its report tells clients to resend.
+    pub resend_from: Option<Date>,
     /// The origin of the result.
     pub origin: &'a StreamOrigin,
     /// The result.
@@ -77,7 +88,7 @@ pub struct Stop {
     pub rows: Vec<Change>,
 }
 
-type Place = (Date, TxnId);
+type Place = (Timestamp, TxnId);
 
 /// A row, and the entry that has written it.
 struct Fact {
@@ -93,13 +104,15 @@ pub(super) struct Recoveries {
     facts: Vec<Fact>,
     /// The last entry of each group around which rows may have been copied, or left behind.
     moved: BTreeMap<GroupId, Slot>,
+    /// The transactions in all logs, by the checksums of their digests.
+    requests: BTreeMap<u128, Transaction>,
     results: Vec<Recovered>,
 }
 
 /// Transactions without their keys, each side of a transfer as a row of its own.
 #[derive(Default)]
 struct Stream {
-    transactions: BTreeMap<Place, (Timestamp, Vec<Changed>)>,
+    transactions: BTreeMap<Place, (Date, Vec<Changed>)>,
     outcomes: BTreeMap<TxnId, Outcome>,
 }
 
@@ -107,7 +120,6 @@ struct Stream {
 #[derive(Default)]
 struct Healthy {
     groups: BTreeSet<GroupId>,
-    shards: BTreeSet<ShardId>,
     tails: Vec<Change>,
     /// The transfers of the bundles that are open in two of them, each with the timestamp that follows from the votes.
     voted: BTreeSet<(Timestamp, TxnId)>,
@@ -120,14 +132,18 @@ struct Recovered {
     /// The number of facts before the disaster.
     applied: usize,
     healthy: Healthy,
-    suspense: Vec<AccountId>,
+    origin: StreamOrigin,
+    /// Only if the requests are to be resent.
+    parts: Option<Vec<Part>>,
+    /// The transactions of which a survivor has a row.
+    traces: BTreeSet<Place>,
     stream: Stream,
     keys: BTreeMap<Key, Value>,
     findings: Vec<Finding>,
 }
 
 fn place(row: &Change) -> Place {
-    (row.at.date, row.txn)
+    (row.at.timestamp, row.txn)
 }
 
 fn sides(row: &Changed) -> Vec<Changed> {
@@ -148,8 +164,8 @@ fn is_same(one: &Changed, other: &Changed) -> bool {
     }
 }
 
-/// The row as a recovery derives it. A group whose clock is behind the date of a new hold counts the timeout from its own date, which
-/// is unknown until it applies the commit.
+/// The row as a recovery derives it. A group whose clock is behind the date of a new hold counts the timeout from its
+/// own date, which is unknown until it applies the commit.
 fn with_whole_timeout(row: &Change) -> Change {
     let mut row = row.clone();
     if let Changed::Transition(it) = &mut row.what
@@ -160,10 +176,49 @@ fn with_whole_timeout(row: &Change) -> Change {
     row
 }
 
-/// The suspense account that a row creates for the huge shortfalls of one account.
-fn own_suspense(row: &Change) -> Option<AccountId> {
-    let Transition::Created((new, Some(Label::Account { name, .. }))) = transition(&row.what)? else { return None };
-    name.as_str().starts_with("suspense:").then_some(new.id)
+/// The row of a transaction's own outcome.
+fn own_outcome(txn: TxnId, rows: &[Changed]) -> Option<&Decided> {
+    rows.iter().find_map(|row| match row {
+        Changed::Outcome(decided) if decided.id == txn => Some(&**decided),
+        _ => None,
+    })
+}
+
+/// A side of a transfer; for a hold, with its state and the posted amount.
+type Side = (Transfer, Sides, Option<(PendingState, u128)>);
+
+/// The sides of a transaction's postings and holds, in order.
+fn money(rows: &[Changed]) -> Vec<Side> {
+    let side = |row: &Changed| {
+        let (transfer, sides) = row.sided()?;
+        Some((*transfer, sides, row.hold().map(|hold| (hold.state, hold.posted))))
+    };
+    let mut sides: Vec<_> = rows.iter().filter_map(side).collect();
+    sides.sort_unstable();
+    sides
+}
+
+/// Runs the writes of a committed transaction.
+fn write_keys(keys: &mut BTreeMap<Key, Value>, transaction: &Transaction) {
+    for operation in &transaction.operations {
+        match operation {
+            Operation::Put(put) => _ = keys.insert(put.key.clone(), put.value.clone()),
+            Operation::Delete(key) => _ = keys.remove(key),
+            Operation::Append(append) => {
+                let longer = keys.remove(&append.key).unwrap_or_default().extended(&append.value);
+                keys.insert(append.key.clone(), longer.unwrap_or_default());
+            }
+            Operation::Add(add) => {
+                let before = keys.get(&add.key).and_then(Value::number).unwrap_or(0);
+                keys.insert(add.key.clone(), before.wrapping_add(add.delta).into());
+            }
+            Operation::Swap(swap) => {
+                let moved = [(&swap.left, keys.remove(&swap.right)), (&swap.right, keys.remove(&swap.left))];
+                keys.extend(moved.into_iter().filter_map(|(key, value)| Some((key.clone(), value?))));
+            }
+            _ => {}
+        }
+    }
 }
 
 fn posted(row: &Changed) -> Option<&Transfer> {
@@ -176,7 +231,7 @@ impl Stream {
         for row in rows {
             for side in sides(&row.what) {
                 stream.outcomes.extend(decided(row.txn, &side));
-                stream.transactions.entry(place(row)).or_insert((row.at.timestamp, Vec::new())).1.push(side);
+                stream.transactions.entry(place(row)).or_insert((row.at.date, Vec::new())).1.push(side);
             }
         }
         stream
@@ -192,9 +247,8 @@ impl Stream {
         updates.filter(|it| it.ledger == ledger).map(|it| it.after.closed_before).max().unwrap_or_default()
     }
 
-    /// It has the outcome that a row gives, if any, and the row itself unless `may_differ`. A closing may be dropped.
+    /// It has the outcome that a row gives, if any, and the row itself unless `may_differ`.
     fn has(&self, row: &Change, may_differ: bool, why: &str) -> Verdict {
-        let may_differ = may_differ || row.what.updated().is_some_and(|it| it.account.is_definition());
         let found = self.rows(place(row));
         let is_there = |side: &Changed| {
             decided(row.txn, side).is_none_or(|(id, outcome)| self.outcomes.get(&id) == Some(&outcome))
@@ -208,9 +262,10 @@ impl Stream {
 }
 
 impl Cut {
-    /// The ledger of each healthy group after its tail, and the rest of what is known of them.
-    fn healthy(&self, used: &[Used<'_>]) -> Result<(Vec<Ledger>, Healthy), String> {
-        let (mut ledgers, mut healthy, mut votes) = (Vec::new(), Healthy::default(), BTreeMap::new());
+    /// What the healthy groups have after their tails.
+    fn healthy(&self, used: &[Used<'_>]) -> Result<Healthy, String> {
+        let mut healthy = Healthy::default();
+        let mut votes = BTreeMap::new();
         let mut scratch = Cut { key_changes: self.key_changes.clone(), ..Cut::default() };
         for &Used { group, log, .. } in used.iter().filter(|it| it.is_healthy) {
             // A new group that has applied nothing has no shard.
@@ -226,10 +281,8 @@ impl Cut {
                 healthy.voted.extend(transfers.iter().map(|it| (other.max(open.vote.at.timestamp), TxnId::from(it))));
             }
             healthy.groups.insert(group);
-            healthy.shards.extend(ledger.view().map().shards_of(group));
-            ledgers.push(ledger);
         }
-        Ok((ledgers, healthy))
+        Ok(healthy)
     }
 
     /// Judges what can be judged at once, and keeps the result for the end.
@@ -240,23 +293,31 @@ impl Cut {
         if !tips.last().is_some_and(|tip| tip.has_keys_at(tip.end)) {
             return Err("its end cannot be restored with keys".to_owned());
         }
-        let (ledgers, healthy) = self.healthy(&disaster.used)?;
+        let healthy = self.healthy(&disaster.used)?;
         let Some(recoveries) = &mut self.recoveries else { return Ok(()) };
         let pages = parts.iter().filter_map(|part| if let Part::Keys(page) = part { Some(page) } else { None });
+        for used in &disaster.used {
+            // An entry may be chosen before any replica has applied it.
+            let noted = self.ledgers.get(&used.group).map_or(Slot(0), |ledger| ledger.applied()).min(used.chosen);
+            for entry in used.log.iter().skip(noted.0 as usize).filter_map(|bytes| from_slice(bytes).ok()) {
+                recoveries.note_requests(&entry);
+            }
+        }
+        let resent = recoveries.results.iter().filter(|result| result.parts.is_some()).count();
         let result = Recovered {
             at,
             plan: plan.clone(),
             applied: recoveries.facts.len(),
             healthy,
-            suspense: disaster.suspense.values().copied().chain(backup::rows(parts).filter_map(own_suspense)).collect(),
+            origin: origin.clone(),
+            parts: (plan.exact_until.is_some() && resent < RESENT).then(|| parts.to_vec()),
+            traces: disaster.traces.iter().map(place).collect(),
             stream: Stream::of(backup::rows(parts)),
             keys: pages.flat_map(|page| page.rows.iter().cloned()).collect(),
             findings: disaster.findings.clone(),
         };
-        for row in ledgers.iter().flat_map(|ledger| ledger.timeline().changes(HistoryCursor::default())) {
-            result.stream.has(&row, false, "which a healthy group has")?;
-        }
-        result.judge_findings(&ledgers)?;
+        result.lists_the_rest(&disaster.traces, recoveries)?;
+        result.follows_requests(recoveries)?;
         recoveries.has_applied(&result, disaster)?;
         disaster.stop.map_or(Ok(()), |stop| recoveries.has_stopped(&result, disaster, stop))?;
         recoveries.results.push(result);
@@ -265,30 +326,70 @@ impl Cut {
 }
 
 impl Recoveries {
-    /// Takes in the rows of an entry. `has_moved` if the group has got or lost anything with it, or is copying something out.
-    pub(super) fn note(&mut self, &Chosen { group, slot, .. }: &Chosen<'_>, rows: &[Change], has_moved: bool) {
+    /// Takes in the rows of an entry. `has_moved` if the group has got or lost anything with it, or is copying
+    /// something out.
+    pub(super) fn note(&mut self, &Chosen { group, slot, entry }: &Chosen<'_>, rows: &[Change], has_moved: bool) {
+        self.note_requests(entry);
         self.facts.extend(rows.iter().map(|row| Fact { group, slot, row: row.clone() }));
         if has_moved {
             self.moved.insert(group, slot);
         }
     }
 
+    fn note_requests(&mut self, entry: &Entry) {
+        let Content::Commands(commands) = &entry.content else { return };
+        for step in commands.iter().flat_map(Command::steps) {
+            let transactions: Vec<Transaction> = match step {
+                Command::Client(Submission { command, .. }) => match command.kind {
+                    CommandKind::Transaction => from_slice(&command.body).into_iter().collect(),
+                    CommandKind::TransactionsAtOnce => from_slice(&command.body).unwrap_or_default(),
+                    _ => continue,
+                },
+                Command::Begin(Begin { action, .. }) => {
+                    action.decode().and_then(|action| action.transaction().cloned()).into_iter().collect()
+                }
+                _ => continue,
+            };
+            self.requests.extend(transactions.into_iter().map(|request| (request.digest().checksum(), request)));
+        }
+    }
+
+    /// The transaction whose commit is among some rows.
+    fn committed(&self, txn: TxnId, rows: &[Changed]) -> Option<&Transaction> {
+        let commit = own_outcome(txn, rows).filter(|decided| decided.outcome == Outcome::Committed)?;
+        self.requests.get(&commit.digest?.checksum())
+    }
+
     fn has_stayed(&self, group: GroupId, since: Slot) -> bool {
         self.moved.get(&group).is_none_or(|last| *last < since)
     }
 
-    /// Nothing is lost before the moment that the plan names, and nothing that a survivor knows to be chosen.
-    fn has_applied(&self, result: &Recovered, Disaster { used, stop, .. }: &Disaster<'_>) -> Verdict {
-        let mut known = BTreeMap::from_iter(used.iter().map(|it| (it.group, it.chosen)));
-        known.extend(stop.map(|stop| (stop.group, stop.slot)));
+    /// Nothing is lost before the cut or the report's date, or with current survivors. What a survivor knows to be
+    /// chosen is kept or listed, and its rejections are kept.
+    fn has_applied(&self, result: &Recovered, disaster: &Disaster<'_>) -> Verdict {
+        let mut known: BTreeMap<_, _> = disaster.used.iter().map(|used| (used.group, used.chosen)).collect();
+        known.extend(disaster.stop.map(|stop| (stop.group, stop.slot)));
+        // No disk shows that a survivor is current. So a shard that has moved after the cut, and has dropped changes of
+        // keys since, may have writes of transactions without a trace. So may one that comes from a backup with a gap.
+        // Likewise, a closing may lack a posting.
+        let has_moved = result.plan.groups.iter().any(|plan| self.moved.contains_key(&plan.group));
+        let may_hide_writes = (has_moved || disaster.has_backup)
+            && result.findings.iter().any(|line| matches!(line, Finding::UnknownKeys(_)));
         for Fact { group, slot, row } in &self.facts {
-            if result.plan.exact_until.is_none_or(|exact| is_before(row.at, exact)) {
-                result.stream.has(row, false, "which is before any loss")?;
-            } else if known.get(group).is_some_and(|known| slot < known) && self.has_stayed(*group, *slot) {
-                result.stream.has(row, false, "which a survivor has")?;
+            let has_survived = known.get(group).is_some_and(|known| slot < known) && self.has_stayed(*group, *slot);
+            let is_rejection = matches!(&row.what, Changed::Outcome(own) if own.outcome != Outcome::Committed);
+            if result.is_exact(row.at.timestamp) {
+                result.stream.has(row, false, "which is before the cut")?;
+            } else if disaster.resend_from.is_none_or(|date| row.at.date < date) {
+                result.has(row, "which is before the report's date")?;
+            } else if disaster.is_current && !may_hide_writes && result.cause(row.txn) != Some(Cause::OpenPeriod) {
+                result.has(row, "although all survivors are current")?;
+            } else if has_survived && (is_rejection || result.cause(row.txn).is_none()) {
+                result.has(row, "which a survivor has")?;
             }
         }
-        Ok(())
+        let mut tails = result.healthy.tails.iter().filter(|row| result.is_exact(row.at.timestamp));
+        tails.try_for_each(|row| result.stream.has(row, false, "which a healthy group has"))
     }
 
     /// The first commands of an entry that panics are kept, and nothing after them is applied (hazard B18).
@@ -300,12 +401,8 @@ impl Recoveries {
         if !self.has_stayed(*group, *slot) {
             return Ok(());
         }
-        // The group has really gone on, which a poisoned one cannot. So a vote in the entry may be refuted, and the rest with it.
-        // And if a second group is lost, a transfer may lack its funding there.
-        let dropped = result.findings.iter().find(|it| it.what == Repair::Dropped);
-        let is_only_loss = self.facts.iter().all(|it| it.group == *group || result.healthy.groups.contains(&it.group));
-        if is_only_loss && dropped.is_none_or(|first| rows.iter().any(|row| row.txn == first.txn)) {
-            rows.iter().try_for_each(|row| result.stream.has(row, false, "which was applied before the panic"))?;
+        for row in rows.iter().filter(|row| result.cause(row.txn).is_none()) {
+            result.has(row, "which was applied before the panic")?;
         }
         let is_private = |row: &Change| {
             matches!(row.what, Changed::Posted(Posting { sides: Sides::Both, kind: PostingKind::Alone, .. }))
@@ -322,106 +419,180 @@ impl Recoveries {
     pub(super) fn judge(&self, end: &End<'_>) -> Verdict {
         let truth = Stream::of(self.facts.iter().map(|fact| &fact.row));
         self.results.iter().try_for_each(|result| {
-            let tails = Stream::of(result.healthy.tails.iter());
             let mut transactions = result.stream.transactions.keys();
             transactions
-                .try_for_each(|place| result.is_true(*place, &truth, &tails))
+                .try_for_each(|place| result.is_true(*place, &truth))
                 .and_then(|()| result.has_future(&self.facts[result.applied..]))
                 .and_then(|()| result.has_closed_periods(&self.facts))
                 .and_then(|()| result.has_answers(&truth, end))
-                .and_then(|()| result.has_keys(&self.facts, &truth, end))
+                .and_then(|()| resend::judge(self, result, &truth))
                 .map_err(|text| format!("a recovery at {} us: {text}; the plan is {:?}", result.at, result.plan))
         })
     }
 }
 
 impl Recovered {
-    /// A healthy account has all its rows, so it needs no repair. Nor does anything before the first loss.
-    fn judge_findings(&self, healthy: &[Ledger]) -> Verdict {
-        let is_healthy = |id: AccountId| {
-            !self.suspense.contains(&id) && healthy.iter().any(|ledger| ledger.tenancy().shard_of(id).is_some())
+    fn left_out(&self) -> impl Iterator<Item = &LeftOut> {
+        self.findings
+            .iter()
+            .filter_map(|line| if let Finding::LeftOut(left_out) = line { Some(left_out) } else { None })
+    }
+
+    fn cause(&self, txn: TxnId) -> Option<Cause> {
+        self.left_out().find(|left_out| left_out.txn == txn).map(|left_out| left_out.cause)
+    }
+
+    /// Whether a key is absent, and the report says that it may have had a value.
+    fn has_lost(&self, key: &Key) -> bool {
+        let shard = self.origin.layout.shard_of_key(key);
+        let is_about_key = |finding: &Finding| match finding {
+            Finding::LostKey(lost, _) => lost == key,
+            other => *other == Finding::UnknownKeys(shard),
         };
-        for finding in &self.findings {
-            let is_exact = self.is_exact(finding.at.timestamp);
-            let is_wrong = match &finding.what {
-                Repair::Completed | Repair::BundleEnded(_) | Repair::Dropped => false,
-                Repair::Aborted => self.stream.outcomes.contains_key(&finding.txn),
-                Repair::Suspense(it) => is_exact || is_healthy(it.debit) || is_healthy(it.credit),
-                Repair::AccountRecreated(id) | Repair::AccountReopened(id) | Repair::FreezePassed(id) => {
-                    is_exact || is_healthy(*id)
+        !self.keys.contains_key(key) && self.findings.iter().any(is_about_key)
+    }
+
+    /// It has a row from after the cut. The rows of an account's state may differ there, because an earlier change may
+    /// be left out, and so may the expiry of a hold that is derived from its credit side. Other checks cover these.
+    fn has(&self, row: &Change, why: &str) -> Verdict {
+        if self.stream.rows(place(row)).is_empty() && row.txn.id.0 != 0 {
+            return Err(format!("it lacks {row:?}, {why}; the report has {:?}", self.cause(row.txn)));
+        }
+        self.stream.has(row, transition(&row.what).is_some(), why)
+    }
+
+    /// A transaction with a trace is kept, or listed and free. The record of a name gives all its effects on accounts.
+    fn lists_the_rest(&self, traces: &[Change], recoveries: &Recoveries) -> Verdict {
+        // A client may use the id of an expiry, which has no outcome within a group.
+        let is_expiry = |txn: TxnId| {
+            let mut holds = traces.iter().filter(|row| row.txn == txn).filter_map(|row| row.what.hold());
+            holds.any(|hold| hold.state == PendingState::Expired)
+        };
+        if let Some(used) =
+            self.left_out().find(|own| self.stream.outcomes.contains_key(&own.txn) && !is_expiry(own.txn))
+        {
+            return Err(format!("it lists {used:?}, whose id is not free"));
+        }
+        for row in traces.iter().filter(|row| self.stream.rows(place(row)).is_empty()) {
+            let rows = std::slice::from_ref(&row.what);
+            let is_in_record = |operation: &Operation| operation.is_recorded() || !operation.writes();
+            let follows_from_record = own_outcome(row.txn, rows).is_some_and(|own| own.record.is_some())
+                && recoveries.committed(row.txn, rows).is_some_and(|own| own.operations.iter().all(is_in_record));
+            match self.left_out().find(|own| own.txn == row.txn) {
+                None if row.txn.id.0 != 0 && !self.stream.outcomes.contains_key(&row.txn) => {
+                    return Err(format!("it neither keeps nor lists {row:?}"));
                 }
-                Repair::HoldRecreated(hold) | Repair::HoldVoided(hold) => is_exact || is_healthy(hold.first),
-                Repair::Adopted | Repair::RecordRebuilt | Repair::PartlyLost | Repair::ClosingDropped(_) => is_exact,
-                // A backup may have the rows without the keys.
-                Repair::KeyLost(_) => self.plan.exact_until.is_none(),
-            };
-            if is_wrong {
-                return Err(format!("it reports {finding:?}"));
+                Some(own) if own.cause == Cause::Incomplete && own.at == row.at && follows_from_record => {
+                    return Err(format!("it leaves out {row:?}, although its record has all its effects"));
+                }
+                _ => {}
             }
         }
         Ok(())
+    }
+
+    /// Each kept request follows the names that it requires, and has had all its effects on the state of accounts, and
+    /// on keys.
+    fn follows_requests(&self, recoveries: &Recoveries) -> Verdict {
+        let mut keys = BTreeMap::new();
+        let mut names = BTreeSet::new();
+        let mut closed = BTreeMap::new();
+        for ((_, txn), (_, rows)) in &self.stream.transactions {
+            for transition in rows.iter().filter_map(transition) {
+                match transition {
+                    Transition::Created((new, _)) => _ = closed.insert(new.id, new.flags.has(Flags::CLOSED)),
+                    Transition::Switched(switch) => _ = closed.insert(switch.account, switch.is_closed),
+                    _ => {}
+                }
+            }
+            let Some(request) = recoveries.committed(*txn, rows) else { continue };
+            // Without a record, an operation that has changed nothing leaves no trace, like a condition.
+            let is_named = request.name().is_some();
+            let has_effect = |operation: &Operation| match operation {
+                Operation::Create(new) if is_named && new.id.is_named() => closed.contains_key(&new.id),
+                Operation::Close(account) if is_named => closed.get(account) == Some(&true),
+                Operation::Open(account) if is_named => closed.get(account) != Some(&true),
+                Operation::Update(update) => {
+                    rows.iter().filter_map(Changed::updated).any(|row| update.applied_to(row.before) == *row)
+                }
+                _ => true,
+            };
+            let is_unmet =
+                |condition: &Condition| matches!(condition, Condition::Committed(name) if !names.contains(name));
+            if request.conditions.iter().any(is_unmet) || !request.operations.iter().all(has_effect) {
+                return Err(format!("it keeps {request:?} as {rows:?}, without a name or an effect"));
+            }
+            names.extend(request.name().cloned());
+            write_keys(&mut keys, request);
+        }
+        if let Some(finding) =
+            self.findings.iter().find(|line| line.kind() != "left_out" && self.plan.exact_until.is_none())
+        {
+            return Err(format!("nothing is lost, but it reports {finding:?}"));
+        }
+        match keys.keys().chain(self.keys.keys()).find(|key| self.keys.get(key) != keys.get(key) && !self.has_lost(key))
+        {
+            Some(key) => Err(format!("{key:?} is {:?} instead of {:?}", self.keys.get(key), keys.get(key))),
+            None => Ok(()),
+        }
     }
 
     fn is_exact(&self, at: Timestamp) -> bool {
         self.plan.exact_until.is_none_or(|Moment { timestamp, .. }| at < timestamp)
     }
 
-    fn findings_of(&self, (date, txn): Place) -> impl Iterator<Item = &Repair> {
-        self.findings.iter().filter(move |it| (it.at.date, it.txn) == (date, txn)).map(|it| &it.what)
-    }
-
-    /// Whether the report has the repair that a row makes.
-    fn is_reported(&self, row: &Changed) -> bool {
-        self.findings.iter().any(|finding| match (&finding.what, transition(row)) {
-            (Repair::Suspense(it), None) => posted(row) == Some(it),
-            (Repair::Suspense(it), Some(Transition::Created((new, _)))) => [it.debit, it.credit].contains(&new.id),
-            (Repair::Suspense(it), Some(Transition::Updated(updated))) => {
-                updated.only_forces() && [it.debit, it.credit].contains(&updated.account)
-            }
-            (Repair::AccountRecreated(id), Some(Transition::Created((new, _)))) => new.id == *id,
-            (Repair::AccountReopened(id), Some(Transition::Switched(switch))) => switch.account == *id,
-            (Repair::HoldVoided(id), Some(Transition::Hold(hold))) => TxnId::from(&hold.transfer) == *id,
-            _ => false,
-        })
-    }
-
-    /// A transaction has really happened like this, or the report says otherwise. Before the first loss it has exactly its rows.
-    fn is_true(&self, place: Place, truth: &Stream, tails: &Stream) -> Verdict {
-        let ((timestamp, rows), txn) = (&self.stream.transactions[&place], place.1);
-        // Both groups have voted on such a bundle, but its home may have given up on it.
-        let is_guessed = |what: &Repair| matches!(what, Repair::Adopted | Repair::BundleEnded(_));
-        if !tails.rows(place).is_empty() || self.findings_of(place).any(is_guessed) {
-            return Ok(());
-        }
-        let is_right = match truth.transactions.get(&place) {
-            None => rows.iter().all(|row| self.is_reported(row)),
-            Some((at, real)) if self.is_exact(*at) && self.findings_of(place).next().is_none() => {
-                at == timestamp && real.len() == rows.len() && rows.iter().all(|row| real.contains(row))
-            }
-            Some((at, real)) => {
-                let mut postings = rows.iter().filter_map(posted);
-                (at == timestamp || !self.is_exact(*at))
-                    && postings.all(|own| real.iter().filter_map(posted).any(|it| it == own))
-                    && rows
-                        .iter()
-                        .filter_map(|row| decided(txn, row))
-                        .all(|(id, outcome)| id != txn || truth.outcomes.get(&id).is_none_or(|real| *real == outcome))
-            }
+    /// Whether both the result and the run have decided a request at this place, and in the same way.
+    fn is_real(&self, place: Place, truth: &Stream) -> bool {
+        let decision = |stream: &Stream| {
+            let (date, rows) = stream.transactions.get(&place)?;
+            let of_transfer = || Some((Outcome::Committed, Some(rows.iter().find_map(posted)?.digest())));
+            let is_expiry = rows.iter().filter_map(Changed::hold).any(|hold| hold.state == PendingState::Expired);
+            let own = own_outcome(place.1, rows).filter(|_| !is_expiry);
+            Some((*date, own.map(|own| (own.outcome, own.digest)).or_else(of_transfer)))
         };
-        if is_right {
-            Ok(())
+        decision(&self.stream).is_some_and(|own| Some(own) == decision(truth))
+    }
+
+    /// A transaction has all the postings, holds and ids that it has in the run, and no others. If the run has
+    /// discarded it, a survivor had accepted it, or both groups had voted on its bundle.
+    fn is_true(&self, place: Place, truth: &Stream) -> Verdict {
+        let rows = self.stream.rows(place);
+        let real = truth.rows(place);
+        let is_right = if self.is_real(place, truth) {
+            let is_nested = |row: &&Changed| matches!(row, Changed::Outcome(own) if own.id != place.1);
+            let is_state = |row: &&Changed| transition(row).is_some() && row.hold().is_none();
+            let is_kept = |row: &Changed| rows.contains(row);
+            let has_state = |row: &Changed| {
+                let mut earlier = self.stream.transactions.range(..=place).flat_map(|(_, (_, rows))| rows);
+                !matches!(transition(row), Some(Transition::Created(_)))
+                    || earlier.any(|own| own.accounts() == row.accounts())
+            };
+            let record = |rows| own_outcome(place.1, rows).and_then(|own| own.record.clone());
+            money(rows) == money(real)
+                && record(rows) == record(real)
+                && rows.iter().filter(is_nested).count() == real.iter().filter(is_nested).count()
+                && real.iter().filter(is_nested).all(is_kept)
+                && real.iter().filter(is_state).all(|row| is_kept(row) || !self.is_exact(place.0) && has_state(row))
         } else {
-            Err(format!("it has {rows:?} of {place:?}, but the run {:?}", truth.rows(place)))
-        }
+            let is_of_bundle = |row: &Changed| match row {
+                Changed::Posted(posting) => posting.kind == PostingKind::Alone,
+                Changed::Outcome(own) => own.outcome != Outcome::Committed && own.record.is_none(),
+                _ => false,
+            };
+            self.traces.contains(&place) || rows.iter().all(is_of_bundle)
+        };
+        if is_right { Ok(()) } else { Err(format!("it has {rows:?} of {place:?}, but the run {real:?}")) }
     }
 
     /// Whether a healthy group has prepared what it writes later, and the result must have it.
     fn is_due(&self, Fact { group, row, .. }: &Fact) -> bool {
         self.healthy.groups.contains(group)
+            && self.is_exact(row.at.timestamp)
             && (self.healthy.voted.contains(&(row.at.timestamp, row.txn)) || !self.stream.rows(place(row)).is_empty())
     }
 
-    /// What healthy groups had in doubt is whole if it is there at all (hazard B17), and their bundles are there (hazard B25).
+    /// Below the cut, what healthy groups had in doubt is whole if it is there at all (hazard B17), and their bundles
+    /// are there (hazard B25).
     fn has_future(&self, future: &[Fact]) -> Verdict {
         future.iter().filter(|fact| self.is_due(fact)).try_for_each(|Fact { row, .. }| {
             // A posting may stand for its outcome, and an account that is closed and opened again needs no row.
@@ -432,7 +603,8 @@ impl Recovered {
         })
     }
 
-    /// A period that stays closed has every posting that it ever had, and only such a period keeps its totals (hazard R12).
+    /// A period that stays closed has every posting that it ever had, and only such a period keeps its totals (hazard
+    /// R12).
     fn has_closed_periods(&self, facts: &[Fact]) -> Verdict {
         let closed = self.stream.closed_before(LEDGER);
         if let Some(key) = self.keys.keys().find(|key| KeptTotals::closing_of(key).is_some_and(|it| it.before > closed))
@@ -451,7 +623,7 @@ impl Recovered {
         let transfers = history.transfers.iter().map(|(txn, it)| (txn, it.answers.first().copied()));
         let transactions = history.all_transactions();
         let transactions = transactions.filter(|(_, it)| it.transaction.writes()).map(|(txn, it)| (txn, it.outcome()));
-        let late = truth.transactions.iter().filter(|(_, (at, _))| !self.is_exact(*at));
+        let late = truth.transactions.iter().filter(|((at, _), _)| !self.is_exact(*at));
         let late = late.flat_map(|((_, txn), (_, rows))| rows.iter().filter_map(|row| decided(*txn, row)));
         let late = BTreeMap::from_iter(late);
         for (txn, answer) in transfers.chain(transactions).filter(|(txn, _)| !late.contains_key(*txn)) {
@@ -461,35 +633,5 @@ impl Recovered {
             }
         }
         Ok(())
-    }
-
-    /// The keys of healthy shards have all applied writes, and those of the transactions that were completed.
-    fn has_keys(&self, facts: &[Fact], truth: &Stream, end: &End<'_>) -> Verdict {
-        let commits = |row: &Changed| matches!(row, Changed::Outcome(it) if it.outcome == Outcome::Committed);
-        let mut transactions = self.stream.transactions.iter();
-        if transactions.any(|(place, (_, rows))| truth.rows(*place).is_empty() && rows.iter().any(commits)) {
-            // The run has discarded this commit, so what it writes is not known.
-            return Ok(());
-        }
-        let (applied, future) = facts.split_at(self.applied);
-        let due = applied.iter().chain(future.iter().filter(|fact| self.is_due(fact))).map(|fact| &fact.row);
-        let mut rows = Vec::from_iter(due.chain(&self.healthy.tails).filter(|row| matches!(row.what, Changed::Key(_))));
-        rows.sort_by_key(|row| row.at.timestamp);
-        let mut expected = BTreeMap::from_iter(self.keys.keys().map(|key| (key, None)));
-        for row in rows {
-            if let Changed::Key((key, value)) = &row.what {
-                expected.insert(key, value.as_ref());
-            }
-        }
-        let closed = self.stream.closed_before(LEDGER);
-        let is_promised = |key: &Key| {
-            KeptTotals::closing_of(key).is_none_or(|it| it.before <= closed)
-                && (self.plan.exact_until.is_none() || self.healthy.shards.contains(&end.map.shard_of_key(key)))
-                && !self.findings.iter().any(|it| matches!(&it.what, Repair::KeyLost(lost) if lost == key))
-        };
-        match expected.into_iter().find(|&(key, value)| self.keys.get(key) != value && is_promised(key)) {
-            Some((key, value)) => Err(format!("{key:?} is {:?} instead of {value:?}", self.keys.get(key))),
-            None => Ok(()),
-        }
     }
 }

@@ -129,7 +129,7 @@ impl Order {
         let cuts = audits.iter().map(|it| (it.invoked, it.balance.cut)).chain(history.backup.checked.iter().copied());
         let of_books = history.books.iter().filter_map(|it| Some((it.invoked, it.reading.cut()?)));
         have_acknowledged(cuts.chain(of_books), history, &outcomes)?;
-        let (mut lives, is_restored) = (Lives::new(history), !end.shape.ancestors.is_empty());
+        let mut lives = Lives::new(history);
         for ((timestamp, txn), (date, rows)) in &self.0 {
             while let Some(audit) = audits.pop_if(|audit| audit.balance.cut <= *timestamp) {
                 state.has_sums(audit, end)?;
@@ -137,7 +137,7 @@ impl Order {
             let record = history.transactions.get(txn).or_else(|| history.pending_accounts.get(txn));
             is_whole((*timestamp, *txn), rows, &outcomes)
                 .and_then(|()| record.map_or(Ok(()), |record| state.was_read(*txn, record, rows)))
-                .and_then(|()| state.apply(rows, *date, is_restored))
+                .and_then(|()| state.apply(rows, *date))
                 .and_then(|changed| lives.add(*txn, rows, &changed))
                 .map_err(|text| format!("{txn} at {timestamp:?}: {text}"))?;
         }
@@ -201,7 +201,7 @@ impl State {
     }
 
     /// Applies a transaction with this date; returns the accounts that it has changed.
-    fn apply(&mut self, rows: &[Changed], date: Date, is_restored: bool) -> Result<Vec<Account>, String> {
+    fn apply(&mut self, rows: &[Changed], date: Date) -> Result<Vec<Account>, String> {
         let (mut before, mut reopened) = (BTreeMap::new(), BTreeSet::new());
         rows.iter().try_for_each(|row| self.is_in_open_period(row, date))?;
         // Creations come first, because the rows of different logs are in no order.
@@ -242,7 +242,7 @@ impl State {
                 return Err(format!("a closed account gets {row:?}"));
             }
         }
-        before.iter().try_for_each(|(id, before)| terms::obeys(before, &self.accounts[id], rows, is_restored))?;
+        before.iter().try_for_each(|(id, before)| terms::obeys(before, &self.accounts[id], rows))?;
         Ok(before.keys().map(|id| self.accounts[id]).collect())
     }
 

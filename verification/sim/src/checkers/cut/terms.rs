@@ -30,9 +30,8 @@ fn is_below_floor(account: &Account, used: u128) -> bool {
         && used > account.credits_posted.saturating_add(account.terms.overdraft_limit)
 }
 
-/// Checks what the rows of one transaction have done to an account. A recovery marks any transaction as forced that has lost its
-/// unfreezing, so in a cluster that `is_restored` this excuses credits, too (hazard R31).
-pub(super) fn obeys(before: &Account, after: &Account, rows: &[Changed], is_restored: bool) -> Verdict {
+/// Checks what the rows of one transaction have done to an account.
+pub(super) fn obeys(before: &Account, after: &Account, rows: &[Changed]) -> Verdict {
     let is_forced = rows.iter().filter_map(Changed::updated).any(|it| it.account == after.id && it.forced);
     let (mut debited, mut captured, mut is_credited) = (0_u128, 0_u128, false);
     for row in rows {
@@ -47,7 +46,7 @@ pub(super) fn obeys(before: &Account, after: &Account, rows: &[Changed], is_rest
     let is_frozen = match before.terms.frozen {
         Freeze::No => false,
         Freeze::Debits => debited > captured && !is_forced,
-        Freeze::All => debited > 0 && !is_forced || is_credited && !(is_forced && is_restored),
+        Freeze::All => debited > 0 && !is_forced || is_credited,
     };
     let takes = used(after).saturating_sub(used(before)) > after.credits_posted - before.credits_posted;
     let sinks = takes && !is_forced && is_below_floor(&Account { terms: before.terms, ..*after }, used(after));
@@ -223,7 +222,7 @@ mod tests {
         let updated = Update { forced, ..Update::of(WALLET, 0) }.applied_to(before.terms);
         rows.push(Changed::Transition(Box::new(Transition::Updated(updated))));
         let (debits_posted, credits_posted) = (before.debits_posted + paid, before.credits_posted + received);
-        obeys(&before, &Account { debits_posted, credits_posted, ..before }, &rows, false).is_ok()
+        obeys(&before, &Account { debits_posted, credits_posted, ..before }, &rows).is_ok()
     }
 
     #[test]

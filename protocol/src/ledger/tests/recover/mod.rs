@@ -1,6 +1,8 @@
 //! Tests the recovery from a lost majority: real collectors on the logs of two groups, and their merge.
 
-use std::collections::BTreeMap;
+mod going_back;
+mod keys;
+mod whole;
 
 use super::account_moves::move_accounts;
 use super::bundles::{bundle, id};
@@ -16,19 +18,19 @@ use crate::lsm::MemoryDevice;
 use crate::message::changes::StreamOrigin;
 use crate::message::command::Forget;
 use crate::message::moves::MoveCommand;
+use crate::model::{Add, Fence, KeptTotals, KeyParts, LedgerDefinition};
 use crate::model::{
     Change, Changed, Flags, Freeze, Key, Member, Operation, Record, Reply, Swap, Swapped, Transaction, Value,
 };
-use crate::model::{Fence, KeptTotals, LedgerDefinition};
-use crate::recover::{self, Block, Collector, Finding, Merge, MergeError, Merged, Plan, Repair, ReplicaLog, Salvage};
-use crate::stream::chain::{Part, Tip};
+use crate::recover::{
+    self, BackupCollector, Block, Collector, Finding, Marks, Merge, MergeError, Merged, Plan, ReplicaLog, Salvage,
+};
+use crate::stream::chain::{Part, Stretch, Tip};
 use crate::stream::{Replay, Verifier};
 use crate::time::Timestamp;
 use crate::wire::codec::{Nothing, from_slice};
 
 type Disk = (Salvage, Vec<Block>);
-
-const SUSPENSE: AccountId = AccountId(110);
 
 /// The first `count` of a group's three replicas. Each has `length` entries, of which it knows `chosen` to be chosen.
 fn disks(world: &World, count: u16, (chosen, length): (usize, usize), stop: Option<recover::Step>) -> Vec<Disk> {
@@ -52,8 +54,13 @@ fn disks(world: &World, count: u16, (chosen, length): (usize, usize), stop: Opti
     let disk = |number| {
         let (node, incarnation, length) = (NodeId(number), incarnation(number), Slot(length as u64));
         let replica = Some(ReplicaLog { group, node, incarnation, accepted, chosen, length, maybe_truncated: false });
-        let salvage =
-            Salvage { cluster: ClusterId(7), origin: origin.clone(), replica, contents: Some(contents.clone()) };
+        let salvage = Salvage {
+            cluster: ClusterId(7),
+            origin: origin.clone(),
+            replica,
+            contents: Some(contents.clone()),
+            marks: Marks::default(),
+        };
         (from_slice(&to_vec(&salvage)).unwrap(), blocks.clone())
     };
     (1..=count).map(disk).collect()
@@ -62,6 +69,11 @@ fn disks(world: &World, count: u16, (chosen, length): (usize, usize), stop: Opti
 /// A majority, which does not know yet that any entry but the first is chosen.
 fn healthy(world: &World) -> Vec<Disk> {
     disks(world, 2, (1, world.log.len()), None)
+}
+
+/// A majority that knows all its entries to be chosen.
+fn majority(world: &World) -> Vec<Disk> {
+    disks(world, 2, (world.log.len(), world.log.len()), None)
 }
 
 /// One replica, which has only the first entries.
@@ -76,10 +88,46 @@ struct Recovered {
     findings: Vec<Finding>,
 }
 
+/// A backup with these rows, which has all changes before a time.
+fn backup(rows: Vec<Change>, until: u64) -> Vec<Disk> {
+    backup_with_gap(rows, until, None)
+}
+
+fn backup_with_gap(mut rows: Vec<Change>, until: u64, gap: Option<KeyParts>) -> Vec<Disk> {
+    let trimmed = gap.as_ref().map(|_| Timestamp(1));
+    rows.sort_by_key(|row| (row.at.timestamp, crate::stream::rank(&row.what)));
+    let (salvage, _) = healthy(&pair().0).remove(0);
+    let complete = Date(until);
+    let part =
+        Part::Changes(Stretch { until: complete.into(), complete, trimmed, rows, lost: gap.unwrap_or_default() });
+    let mut tip = Tip::EMPTY;
+    tip.pass(&part, 3).unwrap();
+    let mut blocks = Vec::new();
+    let mut store = |block: &Block| {
+        blocks.push(block.clone());
+        Ok::<_, MergeError>(())
+    };
+    let mut collector = BackupCollector::new(&salvage.origin);
+    collector.add(&part, &tip, &mut store).unwrap();
+    let contents = Some(collector.finish(store).unwrap());
+    vec![(Salvage { replica: None, contents, ..salvage }, blocks)]
+}
+
+/// The rows of a group, with the changes of keys that it still has.
+fn rows_of(world: &World) -> Vec<Change> {
+    let timeline = world.ledger.timeline();
+    let queues = (0..3).filter_map(|shard| timeline.key_queues(ShardId(shard))).flatten();
+    queues.flat_map(|queue| queue.changes(0)).chain(timeline.changes(Default::default())).collect()
+}
+
+fn add(key: &Key, delta: i64) -> Operation {
+    Operation::Add(Add { key: key.clone(), delta })
+}
+
 /// Merges, and verifies the result like a backup.
-fn merge_with(disks: [Vec<Disk>; 2], suspense: Option<AccountId>) -> Result<Recovered, MergeError> {
+fn merge_with<const N: usize>(disks: [Vec<Disk>; N], went_back: &[recover::WentBack]) -> Result<Recovered, MergeError> {
     let (salvages, blocks): (Vec<_>, Vec<_>) = disks.into_iter().flatten().unzip();
-    let merge = Merge::new(&salvages, BTreeMap::from_iter(suspense.map(|it| (1, it))))?;
+    let merge = Merge::new(&salvages, went_back)?;
     let (origin, mut tip, mut ids) = (merge.origin(), Tip::EMPTY, Vec::new());
     let mut verifier = Verifier::new(&origin);
     let mut all = Recovered { plan: merge.plan().clone(), books: Replay::new(&origin), rows: vec![], findings: vec![] };
@@ -105,8 +153,8 @@ fn merge_with(disks: [Vec<Disk>; 2], suspense: Option<AccountId>) -> Result<Reco
     Ok(all)
 }
 
-fn merge(disks: [Vec<Disk>; 2]) -> Recovered {
-    merge_with(disks, Some(SUSPENSE)).unwrap()
+fn merge<const N: usize>(disks: [Vec<Disk>; N]) -> Recovered {
+    merge_with(disks, &[]).unwrap()
 }
 
 impl Recovered {
@@ -119,8 +167,22 @@ impl Recovered {
         self.books.keys.get(key).map(|value| str::from_utf8(value.as_bytes()).unwrap())
     }
 
+    /// The causes of the transactions that are left out, and the kind of each lost key.
     fn kinds(&self) -> Vec<&'static str> {
-        self.findings.iter().map(|it| it.what.kind()).collect()
+        let kind = |finding: &Finding| match finding {
+            Finding::LeftOut(left_out) => left_out.cause.name(),
+            other => other.kind(),
+        };
+        self.findings.iter().map(kind).filter(|kind| *kind != "order").collect()
+    }
+
+    /// The ids whose outcomes have rows.
+    fn outcomes(&self) -> Vec<(u128, Outcome)> {
+        let outcome = |row: &Change| match &row.what {
+            Changed::Outcome(decided) => Some((decided.id.id.0, decided.outcome)),
+            _ => None,
+        };
+        self.rows.iter().filter_map(outcome).collect()
     }
 
     fn record(&self) -> Record {
@@ -129,9 +191,11 @@ impl Recovered {
     }
 }
 
-/// Commits a transaction without replies at its home, and returns the command that would resolve it in the other group.
+/// Commits a transaction at its home, and returns the command that would resolve it in the other group.
 fn commit(home: &mut World, other: &mut World, transaction: Transaction) -> Command {
-    let (replies, counter) = (vec![Reply::Done(Nothing {}); transaction.operations.len()], home.log.len() as u64);
+    let reply = |operation: &Operation| if operation.has_reply() { Reply::Number(0) } else { Reply::Done(Nothing {}) };
+    let replies = transaction.operations.iter().map(reply).collect();
+    let counter = home.log.len() as u64;
     let over = Over::new(transaction, counter);
     assert_eq!([votes(&home.one(over.begin())), votes(&other.one(over.prepare()))], [[VoteKind::Yes]; 2]);
     let (txn, attempt, verdict) = (over.txn, attempt_at(home.ledger.shards.group(), counter), Verdict::Commit);
@@ -146,6 +210,13 @@ fn commit_both(home: &mut World, other: &mut World, transaction: Transaction) {
     other.one(resolve);
 }
 
+/// Commits a transaction in both groups, after which neither has its content any more.
+fn finish(home: &mut World, other: &mut World, transaction: Transaction) {
+    let Command::Resolve(resolve) = commit(home, other, transaction) else { unreachable!() };
+    home.one(Command::Forget(Forget { ended: vec![(resolve.txn, resolve.attempt)], bundles: vec![] }));
+    other.one(Command::Resolve(resolve));
+}
+
 #[test]
 fn b17_what_a_healthy_group_has_applied_commits_although_its_home_has_lost_the_decision() {
     let (mut g1, mut g2) = pair();
@@ -158,13 +229,14 @@ fn b17_what_a_healthy_group_has_applied_commits_although_its_home_has_lost_the_d
     let after = merge([survivor(&g1, 2), healthy(&g2)]);
     assert_eq!(after.balances([1, 11, 2, 3, 4, 12]), [6, 14, 9, 11, 10, 10]);
     assert_eq!((after.value(&own), after.value(&other)), (Some("a"), Some("b")));
-    assert_eq!(after.kinds(), ["completed", "aborted"]);
+    assert_eq!(after.kinds(), ["undecided"]);
     assert_eq!((after.plan.damaged, after.plan.missing), (vec![ShardId(0), ShardId(2)], vec![]));
     assert!(after.plan.exact_until.is_some_and(|mark| mark.timestamp <= after.rows[0].at.timestamp));
 
     let after = merge([survivor(&g1, 1), healthy(&g2)]);
-    assert_eq!(after.balances([1, 11, 2, 3]), [6, 14, 10, 10], "the survivor has never seen its private part");
-    assert_eq!(after.kinds(), ["completed", "partly_lost", "aborted"]);
+    assert_eq!(after.balances([1, 11, 2, 3]), [10; 4], "the survivor has never seen its private part");
+    assert_eq!(after.kinds(), ["incomplete", "undecided"]);
+    assert_eq!((after.value(&other), after.rows.len()), (None, 0));
     assert_eq!(merge([vec![], healthy(&g2)]).plan.missing, [ShardId(0), ShardId(2)]);
 }
 
@@ -177,8 +249,8 @@ fn b25_bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
     g1.one(bundle(id(1, 2), &[move_money(3, 3, 13, 1)]));
     let after = merge([healthy(&g1), healthy(&g2)]);
     assert_eq!((after.plan.exact_until, after.balances([1, 11, 2, 12, 3])), (None, [6, 14, 10, 10, 10]));
-    let ends = [Outcome::Committed, Outcome::Rejected(Reason::ExceedsCredits)].map(Repair::BundleEnded);
-    assert!(after.findings.iter().map(|it| &it.what).eq(ends.iter().chain([&Repair::Aborted])), "{:?}", after.findings);
+    assert_eq!(after.outcomes(), [(2, Outcome::Rejected(Reason::ExceedsCredits))]);
+    assert_eq!(after.kinds(), ["undecided"]);
 
     let (mut g1, mut g2) = pair();
     let (at_home, away) = (name_in(G2, "shop", 0), name_in(G1, "shop", 0));
@@ -187,15 +259,14 @@ fn b25_bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
     commit_both(&mut g2, &mut g1, transaction);
     g2.one(Command::Forget(Forget { ended: vec![(txn, attempt)], bundles: vec![] }));
     let after = merge([survivor(&g1, 1), healthy(&g2)]);
-    assert_eq!((after.balances([1, 2]), after.kinds()), ([7, 13], vec!["completed"]));
+    assert_eq!((after.balances([1, 2]), after.kinds()), ([7, 13], vec![]));
     assert!(after.books.account(AccountId(3)).unwrap().flags.has(Flags::CLOSED));
 
     let (mut g1, mut g2) = pair();
     commit_both(&mut g1, &mut g2, named(&away, &[], &[pay(1, 11, 3)]));
     assert_eq!(merge([survivor(&g1, 2), healthy(&g2)]).record().name, away, "the survivor has prepared it");
     let after = merge([survivor(&g1, 1), healthy(&g2)]);
-    assert_eq!(after.kinds(), ["completed", "record_rebuilt"]);
-    assert!(after.record().name.as_str().starts_with("incomplete:") && after.record().operations.len() == 1);
+    assert_eq!((after.kinds(), after.rows), (vec!["incomplete"], vec![]), "no record is invented");
 }
 
 #[test]
@@ -208,11 +279,11 @@ fn a_lost_group_without_shards_takes_its_votes_along() {
 
     g1.one(refused);
     let whole = merge([healthy(&g1), healthy(&g2)]);
-    assert_eq!(whole.findings[0].what, Repair::BundleEnded(Outcome::Rejected(Reason::LedgerMismatch)));
+    assert_eq!(whole.outcomes(), [(1, Outcome::Rejected(Reason::LedgerMismatch))]);
     assert_eq!((whole.plan.exact_until, whole.plan.awaited), (None, vec![]));
     let Plan { damaged, awaited, exact_until, .. } = merge([healthy(&g1), vec![]]).plan;
     assert_eq!((damaged, awaited), (vec![], vec![G2]));
-    assert!(exact_until.is_some_and(|mark| mark.timestamp <= whole.findings[0].at.timestamp));
+    assert!(exact_until.is_some_and(|mark| mark.timestamp <= whole.rows[0].at.timestamp));
 }
 
 #[test]
@@ -247,33 +318,15 @@ fn b18_an_entry_that_panics_counts_up_to_the_step_before_and_nothing_after_it_do
 }
 
 #[test]
-fn what_a_completed_transaction_lacks_is_recreated_or_posted_from_suspense() {
-    let (mut g1, mut g2) = pair();
-    g1.committed(&of(1, &[Operation::Close(AccountId(5))]));
-    g1.create(&[NewAccount::new(AccountId(101), 1)]);
-    g1.committed(&of(2, &[pay(2, 1, 10), pay(3, 101, 5), Operation::Open(AccountId(5))]));
-    commit_both(&mut g1, &mut g2, of(3, &[pay(1, 11, 17), pay(101, 11, 2), pay(5, 11, 1)]));
-    let lost = || [survivor(&g1, 2), healthy(&g2)];
-    let after = merge(lost());
-    assert_eq!(after.balances([1, 2, 5, 11, 101, 110]), [0, 10, 9, 30, -2, -7]);
-    assert_eq!(after.kinds(), ["completed", "partly_lost", "account_reopened", "suspense", "account_recreated"]);
-    assert_eq!(merge_with(lost(), None).err(), Some(MergeError::NoSuspense(vec![(1, 7)])));
-    for unfit in [9, 500] {
-        assert!(matches!(merge_with(lost(), Some(AccountId(unfit))), Err(MergeError::Suspense(..))), "{unfit}");
-    }
-}
-
-#[test]
-fn rows_that_have_moved_with_an_account_give_their_transaction_an_outcome_and_its_hold_a_beginning() {
+fn rows_that_have_moved_with_an_account_do_not_show_that_their_transaction_is_whole() {
     let (mut g1, mut g2) = pair();
     g1.committed(&of(1, &[pay(1, 2, 3)]));
     g1.committed(&pend(2, 3, 2, 4, None));
     g1.committed(&post(3, (2, 3, 2), Some(1)));
     move_accounts(&[2], ShardId(1), &mut g1, &mut g2);
     let after = merge([survivor(&g1, 1), healthy(&g2)]);
-    assert_eq!((after.balances([1, 2, 3]), after.books.holds().count()), ([7, 14, 9], 0));
-    let outcome = |row: &Change| if let Changed::Outcome(it) = &row.what { Some(it.id.id.0) } else { None };
-    assert_eq!(Vec::from_iter(after.rows.iter().filter_map(outcome)), [1, 2, 3]);
+    assert_eq!((after.kinds(), after.rows), (vec!["incomplete"; 3], vec![]));
+    assert_eq!(merge([survivor(&g1, 4), healthy(&g2)]).balances([1, 2, 3]), [7, 14, 9]);
 }
 
 #[test]
@@ -283,7 +336,7 @@ fn moved_rows_commit_no_other_content_under_their_id() {
     g1.time = 50;
     g1.committed(&of(1, &[pay(1, 2, 3)]));
     move_accounts(&[2], ShardId(1), &mut g1, &mut g2);
-    assert_eq!(merge([survivor(&g1, 1), healthy(&g2)]).balances([1, 2, 11, 12]), [7, 13, 10, 10]);
+    assert_eq!(merge([survivor(&g1, 1), healthy(&g2)]).balances([1, 2, 11, 12]), [10; 4]);
 }
 
 #[test]
@@ -298,16 +351,16 @@ fn an_accepted_entry_is_adopted_until_something_shows_that_it_was_not_chosen() {
     g1.time = 50;
     commit_both(&mut g1, &mut g2, of(2, &[pay(1, 11, 2)]));
     let after = merge([disks(&deposed, 1, (1, 4), None), healthy(&g2)]);
-    assert_eq!(after.kinds(), ["adopted", "dropped", "dropped", "completed", "partly_lost"]);
+    assert_eq!(after.kinds(), ["undecided"]);
     assert_eq!((after.balances([1, 2, 3, 4, 11]), after.value(&key)), ([8, 9, 11, 10, 12], Some("adopted")));
 
     let (mut g1, mut g2) = pair();
     commit(&mut g1, &mut g2, of(1, &[pay(1, 2, 1), put(&key_of(G2, 0), "x")]));
     let decided = || disks(&g1, 1, (2, 3), None);
     let after = merge([decided(), healthy(&g2)]);
-    assert_eq!((after.kinds(), after.value(&key_of(G2, 0))), (vec!["adopted"], Some("x")));
+    assert_eq!((after.kinds(), after.value(&key_of(G2, 0))), (vec![], Some("x")));
     let after = merge([decided(), healthy(&pair().1)]);
-    assert_eq!((after.kinds(), after.balances([1])), (vec!["dropped", "aborted"], [10]), "g2 has not prepared it");
+    assert_eq!((after.kinds(), after.balances([1])), (vec!["undecided"], [10]), "g2 has not prepared it");
 }
 
 #[test]
@@ -320,7 +373,7 @@ fn keys_come_from_the_newest_copy_and_a_swap_needs_both_values() {
     move_shard(S0, &mut g1, &mut g2);
     assert_eq!(merge([survivor(&g1, 2), healthy(&g2)]).value(&key), Some("new"));
     let outcomes = merge([survivor(&g1, 1), survivor(&g2, g2.log.len())]).rows.len();
-    assert_eq!(outcomes, 2, "the changes of the key prove their transactions, so that no retry repeats them");
+    assert_eq!(outcomes, 2, "they have moved with the key, so no retry repeats them");
     let copied = g2.log.len() - 1;
     assert_eq!(merge([survivor(&g1, 2), survivor(&g2, copied)]).value(&key), Some("new"), "from the complete copy");
     assert_eq!(merge([survivor(&g1, 2), survivor(&g2, 1)]).value(&key), Some("old"));
@@ -338,17 +391,17 @@ fn keys_come_from_the_newest_copy_and_a_swap_needs_both_values() {
     g1.one(Command::Decide(Decide { txn, attempt: attempt(1), verdict: Verdict::Commit, at, replies: vec![swapped] }));
     let after = merge([healthy(&g1), survivor(&g2, 3)]);
     assert_eq!((after.value(&left), after.value(&right)), (Some("r"), Some("l")));
-    assert_eq!(merge([healthy(&g1), survivor(&g2, 2)]).kinds(), ["key_lost"], "the survivor has not prepared it");
+    assert_eq!(merge([healthy(&g1), survivor(&g2, 2)]).kinds(), ["incomplete"], "the survivor has not prepared it");
     let (mut emptied, mut heir) = (g1.clone(), g2.clone());
     for shard in [S0, ShardId(2)] {
         move_shard(shard, &mut emptied, &mut heir);
     }
     let after = merge([vec![], healthy(&heir)]);
-    assert!(after.kinds().contains(&"key_lost"), "the old value has not moved with its shard");
+    assert!(after.kinds().contains(&"incomplete"), "the old value has not moved with its shard");
     assert_eq!((after.plan.awaited, after.plan.exact_until.is_some()), (vec![G1], true));
     g1.one(Command::Forget(Forget { ended: vec![(txn, attempt(1))], bundles: vec![] }));
     let after = merge([healthy(&g1), survivor(&g2, 3)]);
-    assert_eq!((after.kinds(), after.value(&right)), (vec!["completed", "key_lost"], Some("r")));
+    assert_eq!((after.kinds(), after.value(&left), after.value(&right)), (vec!["incomplete"], Some("l"), Some("r")));
 }
 
 #[test]
@@ -370,7 +423,7 @@ fn a_group_is_healthy_if_the_collected_voters_could_elect_the_replica_in_use() {
     assert!(!is_healthy(&|_, log| log.incarnation = Incarnation::new(99 << 8, false)), "it was never admitted");
     let mut foreign = healthy(&g2);
     foreign[0].0.cluster = ClusterId(8);
-    assert_eq!(merge_with([healthy(&g1), foreign], None).err(), Some(MergeError::Clusters(ClusterId(7), ClusterId(8))));
+    assert_eq!(merge_with([healthy(&g1), foreign], &[]).err(), Some(MergeError::Clusters(ClusterId(7), ClusterId(8))));
 }
 
 #[test]
@@ -391,7 +444,7 @@ fn a_vote_on_an_id_that_has_committed_before_writes_nothing() {
 fn b15_the_cursors_of_all_ancestors_end_where_something_may_be_lost() {
     let (mut salvages, _): (Vec<_>, Vec<_>) = healthy(&pair().1).into_iter().unzip();
     salvages.iter_mut().for_each(|it| it.origin.ancestors = vec![(ClusterId(6), Timestamp(500))]);
-    let origin = Merge::new(&salvages, BTreeMap::new()).unwrap().origin();
+    let origin = Merge::new(&salvages, &[]).unwrap().origin();
     assert_eq!(origin.ancestors, [(ClusterId(6), Timestamp(1)), (ClusterId(7), Timestamp(1))]);
 }
 
@@ -409,11 +462,11 @@ fn no_forged_byte_panics_a_merge() {
         let Ok(disks) = from_slice::<Vec<Disk>>(&forged) else { continue };
         let (salvages, blocks): (Vec<_>, Vec<_>) = disks.into_iter().unzip();
         let read = |it: usize, number: u64| blocks[it].get(number as usize).cloned().ok_or(MergeError::Invalid(it));
-        _ = Merge::new(&salvages, BTreeMap::from([(1, SUSPENSE)])).and_then(|merge| merge.run(read, |_| Ok(())));
+        _ = Merge::new(&salvages, &[]).and_then(|merge| merge.run(read, |_| Ok(())));
     }
     let mut large = healthy(&g2);
     large.iter_mut().for_each(|(it, _)| it.origin.accounts = u64::MAX);
-    assert_eq!(merge_with([large, vec![]], None).err(), Some(MergeError::Invalid(0)));
+    assert_eq!(merge_with([large, vec![]], &[]).err(), Some(MergeError::Invalid(0)));
 }
 
 #[test]
@@ -423,7 +476,11 @@ fn b28_postings_with_one_id_are_told_from_copies() {
     commit_both(&mut g1, &mut g2, twins(2, 12, (12, 2)));
     g1.committed(&twins(3, 2, (2, 1)));
     let accounts = [1, 11, 12, 2];
-    assert_eq!(merge([survivor(&g1, 1), healthy(&g2)]).balances(accounts), [5, 12, 13, 10], "from credit sides alone");
+    assert_eq!(
+        merge([survivor(&g1, 1), healthy(&g2)]).balances(accounts),
+        [10; 4],
+        "credit sides do not tell which has its own id"
+    );
     assert_eq!(
         merge([survivor(&g1, 3), vec![]]).balances(accounts),
         [8, 12, 10, 10],
@@ -442,7 +499,7 @@ fn b28_an_accepted_payment_is_adopted_although_a_client_has_used_its_derived_id(
     g1.transfer(move_money(derived(1), 1, 3, 2));
     g2.run([]);
     let after = merge([disks(&g1, 1, (1, 3), None), healthy(&g2)]);
-    assert_eq!((after.balances([1, 2, 3]), after.kinds()), ([7, 11, 12], vec!["adopted"; 2]));
+    assert_eq!((after.balances([1, 2, 3]), after.kinds()), ([7, 11, 12], vec![]));
 }
 
 #[test]
@@ -458,93 +515,20 @@ fn b28_an_expiry_does_not_commit_a_transaction_under_its_id() {
     assert_eq!((after.balances([1, 2, 11]), after.books.holds().count()), ([10; 3], 0));
 }
 
-/// Two groups. In g1, accounts 101 and 102 have no rule, and 103 and 104 must not be overdrawn.
-fn with_banks() -> (World, World) {
-    let (mut g1, g2) = pair();
-    let new = |id| NewAccount::new(AccountId(id), 1);
-    g1.create(&[NewAccount { flags: Flags::NONE, ..new(101) }, NewAccount { flags: Flags::NONE, ..new(102) }]);
-    g1.committed(&of(100, &[Operation::Create(new(103)), Operation::Create(new(104))]));
-    (g1, g2)
-}
-
 #[test]
-fn a_hold_whose_end_is_lost_takes_no_room_from_a_certain_change() {
-    // The hold itself fills the account.
-    let (mut g1, mut g2) = with_banks();
-    g1.committed(&pend(1, 101, 102, 1, None));
-    g1.committed(&pend(2, 101, 102, u128::MAX - 1, None));
+fn a_transaction_that_finds_no_room_beside_a_hold_whose_end_is_lost_is_left_out() {
+    let (mut g1, mut g2) = pair();
+    g1.create(&[101, 102].map(|id| NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(id), 1) }));
+    g1.committed(&pend(2, 101, 102, u128::MAX, None));
     let kept = g1.log.len();
     g1.committed(&void(3, (2, 101, 102)));
     commit_both(&mut g1, &mut g2, of(4, &[pay(101, 11, 1)]));
     let after = merge([survivor(&g1, kept), healthy(&g2)]);
-    assert_eq!(after.kinds(), ["completed", "partly_lost", "hold_voided"]);
-    assert_eq!((after.balances([101, 11]), after.books.holds().count()), ([-1, 11], 1), "the small hold stays");
-
-    // Its funding would, much later.
-    let (mut g1, mut g2) = with_banks();
-    g1.committed(&of(1, &[pay(101, 103, 5)]));
-    g1.committed(&pend(2, 103, 101, 5, None));
-    let kept = g1.log.len();
-    g1.committed(&void(3, (2, 103, 101)));
-    commit_both(&mut g1, &mut g2, of(4, &[pay(103, 11, 5)]));
-    commit_both(&mut g2, &mut g1, named(&name_in(G2, "shop", 0), &[], &[pay(102, 103, u128::MAX - 5)]));
-    let after = merge([survivor(&g1, kept), healthy(&g2)]);
-    assert_eq!(after.kinds(), ["completed", "partly_lost", "hold_voided", "completed"]);
-    assert_eq!(after.books.account(AccountId(103)).unwrap().credits_posted, u128::MAX);
+    assert_eq!((after.kinds(), after.books.holds().count()), (vec!["rule"], 1));
 }
 
 #[test]
-fn huge_shortfalls_do_not_overflow_the_suspense_account() {
-    let ((mut g1, mut g2), half) = (with_banks(), 1 << 127);
-    let kept = g1.log.len();
-    g1.committed(&of(1, &[pay(101, 103, half), pay(102, 104, half)]));
-    commit_both(&mut g1, &mut g2, of(2, &[pay(103, 11, half), pay(104, 12, half)]));
-    let after = merge([survivor(&g1, kept), healthy(&g2)]);
-    assert_eq!(after.kinds(), ["completed", "partly_lost", "suspense", "suspense"]);
-    assert_eq!(after.books.accounts().filter(|it| it.id.is_named() && it.debits_posted == half).count(), 2);
-}
-
-#[test]
-fn no_change_is_adopted_that_may_take_the_room_of_a_certain_one() {
-    let (mut g1, mut g2) = with_banks();
-    let (kept, mut deposed) = (g1.log.len(), g1.clone());
-    deposed.committed(&of(1, &[pay(101, 102, 11)]));
-    g1.time = 50;
-    commit_both(&mut g1, &mut g2, of(2, &[pay(101, 11, u128::MAX - 10)]));
-    let after = merge([disks(&deposed, 1, (kept, kept + 1), None), healthy(&g2)]);
-    assert_eq!((after.kinds(), after.balances([102])), (vec!["dropped", "completed", "partly_lost"], [0]));
-}
-
-#[test]
-fn r31_a_change_passes_a_freeze_whose_end_is_lost_and_the_account_stays_frozen() {
-    let (mut g1, mut g2) = pair();
-    g1.committed(&of(1, &[freeze(1, Freeze::All), freeze(2, Freeze::All)]));
-    g1.committed(&of(2, &[freeze(1, Freeze::No), freeze(2, Freeze::No)]));
-    g1.committed(&of(3, &[pay(3, 1, 5)]));
-    commit_both(&mut g1, &mut g2, of(4, &[pay(1, 11, 12), pay(12, 2, 1)]));
-    let after = merge([survivor(&g1, 2), healthy(&g2)]);
-    assert_eq!(after.balances([1, 2, 11, 12, 110]), [0, 11, 22, 9, -2], "its funding is lost, too");
-    assert_eq!(after.kinds(), ["completed", "partly_lost", "suspense", "freeze_passed", "freeze_passed"]);
-    assert_eq!([1, 2].map(|id| after.books.account(AccountId(id)).unwrap().terms.frozen), [Freeze::All; 2]);
-}
-
-#[test]
-fn r31_an_update_that_survives_a_lost_one_begins_with_the_recovered_terms() {
-    let (mut g1, mut g2) = pair();
-    g1.committed(&of(1, &[limit(1, 5)]));
-    g1.committed(&of(2, &[freeze(1, Freeze::Debits)]));
-    move_accounts(&[1], ShardId(1), &mut g1, &mut g2);
-    let mut salvaged = healthy(&g2);
-    for block in salvaged.iter_mut().flat_map(|(_, blocks)| blocks) {
-        let Block::Rows(rows) = block else { continue };
-        rows.retain(|row| row.txn.id != TransferId(1));
-    }
-    let after = merge([survivor(&g1, 1), salvaged]);
-    assert_eq!(after.books.account(AccountId(1)).unwrap().terms, g2.account(1).terms);
-}
-
-#[test]
-fn r16_a_recovery_completes_updates_and_funds_no_account_that_may_be_overdrawn() {
+fn r16_a_recovery_completes_updates_and_keeps_accounts_below_their_floors() {
     let (mut g1, mut g2) = pair();
     g2.committed(&of(1, &[limit(12, 5)]));
     // g2 has only prepared it.
@@ -553,7 +537,7 @@ fn r16_a_recovery_completes_updates_and_funds_no_account_that_may_be_overdrawn()
     g1.committed(&of(4, &[force(3), pay(3, 4, 60)]));
     g1.committed(&of(5, &[pay(4, 3, 10)]));
     let after = merge([healthy(&g1), healthy(&g2)]);
-    assert_eq!((after.balances([11, 12, 3]), after.kinds()), ([-20, -5, -40], vec!["completed"]));
+    assert_eq!((after.balances([11, 12, 3]), after.kinds()), ([-20, -5, -40], vec![]));
     assert_eq!(after.books.account(AccountId(13)).unwrap().terms.frozen, Freeze::All);
 }
 
@@ -577,7 +561,7 @@ fn define_ledger(g2: &mut World) -> u32 {
 
 #[test]
 fn r12_no_change_is_adopted_into_a_period_that_stays_closed() {
-    for (date, expected) in [(49, "dropped"), (50, "adopted")] {
+    for (date, expected) in [(49, vec!["rule"]), (50, vec![])] {
         let (mut g1, mut g2) = pair();
         let fence = Fence { ledger: define_ledger(&mut g2), before: Date(50) };
         g1.create(
@@ -593,7 +577,7 @@ fn r12_no_change_is_adopted_into_a_period_that_stays_closed() {
         g1.time = 300;
         assert_eq!(g1.transfer(import), Some(COMMITTED));
         let after = merge([disks(&g1, 1, (chosen, chosen + 1), None), healthy(&g2)]);
-        assert_eq!((after.kinds(), after.books.late), (vec![expected], None));
+        assert_eq!((after.kinds(), after.books.late), (expected, None));
         assert_eq!(after.books.closed_before(fence.ledger), fence.before);
     }
 }
@@ -616,8 +600,12 @@ fn r12_a_closing_after_the_first_loss_is_dropped_with_its_totals() {
 
     let after = merge([survivor(&g1, g1.log.len()), healthy(&g2)]);
     assert_eq!((after.books.closed_before(ledger), kept(&after)), (Date(50), [true, false]));
-    let findings = Vec::from_iter(after.findings.iter().map(|it| it.what.clone()));
-    assert_eq!(findings, [Repair::ClosingDropped(Fence { ledger, before: Date(250) })]);
+    assert_eq!(after.kinds(), ["open_period"; 2]);
+
+    g1.time = 260;
+    g1.fence(Fence { ledger, before: Date(250) });
+    let after = merge([survivor(&g1, g1.log.len()), healthy(&g2)]);
+    assert_eq!(after.books.closed_before(ledger), Date(250), "the survivor had the fence before its loss");
 
     let after = merge([healthy(&g1), healthy(&g2)]);
     assert_eq!((after.books.closed_before(ledger), kept(&after), after.kinds()), (Date(250), [true; 2], vec![]));

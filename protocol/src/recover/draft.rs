@@ -1,0 +1,363 @@
+//! Joins the copies of a transaction's rows, and derives the rows that no survivor has.
+//!
+//! A derived row follows from another row or from the transaction's own operations. The rows stay in the order of the
+//! change stream.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::finding::Cause;
+use crate::ids::{AccountId, GroupId, TransferId, TxnId};
+use crate::ledger::history::footprint::{Footprint, LocalEffects};
+use crate::ledger::salvage::SalvagedRow;
+use crate::model::{
+    Change, Changed, ContentDigest, Decided, Decision, Flags, Key, Label, Operation, Outcome, Pend, PendingRef,
+    PendingState, PendingTransfer, Posting, PostingKind, Record, Sides, Switch, Transaction, Transfer, Transition,
+    UserName, Value,
+};
+use crate::stream::{Replay, rank};
+use crate::time::Moment;
+use crate::wire::codec::to_vec;
+
+/// What speaks for a row, the strongest first.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Proof {
+    /// A chosen entry has written it.
+    Chosen,
+    /// It follows from both votes on a bundle.
+    Votes,
+    /// It comes from an entry that may not be chosen.
+    Accepted,
+}
+
+/// Where a row was found.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Holder {
+    pub(super) source: usize,
+    /// Whether the source's tail has written it.
+    pub(super) is_tail: bool,
+}
+
+/// One source's copy of a row.
+pub(super) struct Found {
+    pub(super) proof: Proof,
+    pub(super) holder: Holder,
+    pub(super) row: SalvagedRow,
+}
+
+/// The new value of a key.
+pub(super) struct Write {
+    pub(super) value: Option<Value>,
+    /// Empty if it is derived.
+    pub(super) holders: Vec<Holder>,
+}
+
+/// A transaction on its way into the merged history.
+pub(super) struct Draft {
+    pub(super) at: Moment,
+    pub(super) txn: TxnId,
+    by: Option<UserName>,
+    pub(super) proof: Proof,
+    pub(super) holders: BTreeSet<Holder>,
+    /// Each row once, without those of keys.
+    pub(super) rows: Vec<Changed>,
+    pub(super) writes: BTreeMap<Key, Write>,
+    /// The accounts that it closes or opens although they are like that already.
+    pub(super) unchanged: Vec<AccountId>,
+    pub(super) footprint: Option<Footprint>,
+    /// From the footprints of all groups whose outcomes have survived.
+    pub(super) local: BTreeMap<GroupId, LocalEffects>,
+}
+
+pub(super) fn transition_of(row: &Changed) -> Option<&Transition> {
+    if let Changed::Transition(transition) = row { Some(transition) } else { None }
+}
+
+/// The transfer of a posting that is an operation of a transaction.
+fn posted_within(row: &Changed) -> Option<Transfer> {
+    if let Changed::Posted(Posting { transfer, kind: PostingKind::Within, .. }) = row { Some(*transfer) } else { None }
+}
+
+/// The outcome that a row gives its transaction, and the digest of the content.
+pub(super) fn verdict(txn: TxnId, row: &Changed) -> Option<(Outcome, Option<ContentDigest>)> {
+    match row {
+        Changed::Outcome(decided) if decided.id == txn => Some((decided.outcome, decided.digest)),
+        Changed::Posted(posting) if posting.kind != PostingKind::Within => {
+            Some((Outcome::Committed, Some(posting.transfer.digest())))
+        }
+        _ => None,
+    }
+}
+
+/// Adds what another copy of the same row knows.
+fn absorb(row: &mut Changed, copy: &Changed) {
+    let joined = |one: Sides, other: Sides| if one == other { one } else { Sides::Both };
+    match (row, copy) {
+        (Changed::Posted(posting), Changed::Posted(copy)) => posting.sides = joined(posting.sides, copy.sides),
+        (Changed::Outcome(decided), Changed::Outcome(copy)) if decided.record.is_none() => {
+            decided.record.clone_from(&copy.record);
+        }
+        (Changed::Transition(transition), copy) => {
+            if let (Transition::Hold(hold), Some(copy)) = (&mut **transition, copy.hold()) {
+                hold.sides = joined(hold.sides, copy.sides);
+                hold.expires_at = hold.expires_at.or(copy.expires_at);
+            }
+        }
+        _ => {}
+    }
+}
+
+impl Draft {
+    /// Joins the rows of one transaction, which must be sorted by their proofs. Returns `None` if there are none.
+    pub(super) fn join(found: Vec<Found>) -> Option<Draft> {
+        let first = found.first()?;
+        let mut draft = Draft {
+            at: first.row.change.at,
+            txn: first.row.change.txn,
+            by: None,
+            proof: first.proof,
+            holders: BTreeSet::new(),
+            rows: Vec::new(),
+            writes: BTreeMap::new(),
+            unchanged: Vec::new(),
+            footprint: None,
+            local: BTreeMap::new(),
+        };
+        let mut rows = BTreeMap::new();
+        for Found { holder, row: SalvagedRow { change, footprint, repeat }, .. } in found {
+            draft.holders.insert(holder);
+            draft.by = draft.by.max(change.by);
+            if let Some(mut footprint) = footprint {
+                draft.local.extend(footprint.local.take().map(|local| (local.group, local)));
+                draft.footprint = Some(footprint);
+            }
+            match change.what {
+                Changed::Key((key, value)) => {
+                    draft.writes.entry(key).or_insert(Write { value, holders: Vec::new() }).holders.push(holder);
+                }
+                row => {
+                    // In the rows of an old backup, a transaction may have several postings under one id.
+                    let identity = (rank(&row), posted_within(&row), repeat);
+                    rows.entry(identity).and_modify(|known| absorb(known, &row)).or_insert(row);
+                }
+            }
+        }
+        draft.rows = rows.into_values().collect();
+        Some(draft)
+    }
+
+    pub(super) fn is_from(&self, source: usize) -> bool {
+        self.holders.iter().any(|holder| holder.source == source)
+    }
+
+    pub(super) fn verdict(&self) -> Option<(Outcome, Option<ContentDigest>)> {
+        self.rows.iter().rev().find_map(|row| verdict(self.txn, row))
+    }
+
+    /// The row of its own outcome, if it has one.
+    pub(super) fn outcome(&self) -> Option<&Decided> {
+        self.rows.iter().find_map(|row| match row {
+            Changed::Outcome(decided) if decided.id == self.txn => Some(&**decided),
+            _ => None,
+        })
+    }
+
+    /// The ids that it gives an outcome.
+    pub(super) fn decided(&self) -> impl Iterator<Item = TxnId> {
+        self.rows.iter().filter_map(|row| match row {
+            Changed::Outcome(decided) => Some(decided.id),
+            Changed::Posted(posting) if posting.kind != PostingKind::Within => Some(self.txn),
+            _ => None,
+        })
+    }
+
+    /// The accounts that its rows change; they may repeat.
+    pub(super) fn accounts(&self) -> impl Iterator<Item = AccountId> {
+        self.rows.iter().filter_map(Changed::accounts).flatten()
+    }
+
+    /// Whether one row has all of it: it is a rejection, a single transfer, an expiry, or a new account outside a
+    /// transaction.
+    pub(super) fn is_single(&self) -> bool {
+        self.rows.iter().any(|row| match row {
+            Changed::Posted(posting) => posting.kind != PostingKind::Within,
+            Changed::Outcome(decided) => decided.outcome != Outcome::Committed,
+            _ => self.txn.id == TransferId(0) || row.hold().is_some_and(|hold| hold.state == PendingState::Expired),
+        })
+    }
+
+    /// Whether it has its outcome, and all other permanent rows that its footprint counts.
+    pub(super) fn has_all_rows(&self) -> bool {
+        let unchanged: usize = self.local.values().map(|local| local.unchanged as usize).sum();
+        self.footprint.as_ref().is_some_and(|footprint| self.rows.len() + unchanged == 1 + footprint.rows as usize)
+    }
+
+    pub(super) fn changes(&self) -> Vec<Change> {
+        let change = |what: &Changed| Change { at: self.at, txn: self.txn, by: self.by.clone(), what: what.clone() };
+        self.rows.iter().map(change).collect()
+    }
+
+    /// Adds a row, unless it is there.
+    fn add(&mut self, row: Changed) {
+        if let Err(place) = self.rows.binary_search_by_key(&rank(&row), rank) {
+            self.rows.insert(place, row);
+        }
+    }
+
+    fn add_transition(&mut self, transition: Transition) {
+        self.add(Changed::Transition(Box::new(transition)));
+    }
+
+    /// Adds the commit of an operation with an id of its own, so that it cannot be repeated outside the transaction.
+    fn add_commit(&mut self, operation: &Operation) {
+        let Some(id) = operation.named().filter(|id| *id != self.txn) else { return };
+        let digest = Some(operation.digest());
+        let decided = Decided { id, outcome: Outcome::Committed, digest, blame: None, record: None };
+        self.add(Changed::Outcome(Box::new(decided)));
+    }
+
+    /// Gives every transfer and hold both sides. An operation's own outcome was beside its debit side.
+    pub(super) fn add_sides(&mut self, books: &Replay) {
+        let single_kind = if self.outcome().is_some() { PostingKind::Recorded } else { PostingKind::Alone };
+        // The posting of a capture looks like a transfer, but its id has the digest of the capture.
+        let has_capture = self.rows.iter().filter_map(Changed::hold).any(|hold| hold.state == PendingState::Posted);
+        let mut operations = Vec::new();
+        for row in &mut self.rows {
+            match row {
+                Changed::Posted(posting) => {
+                    if posting.kind != PostingKind::Within {
+                        posting.kind = single_kind;
+                    } else if posting.sides == Sides::Credit && !has_capture && !self.txn.derives(posting.transfer.id) {
+                        operations.push(Operation::Transfer(posting.transfer));
+                    }
+                    posting.sides = Sides::Both;
+                }
+                Changed::Transition(transition) => {
+                    let Transition::Hold(hold) = &mut **transition else { continue };
+                    if hold.sides == Sides::Credit && hold.state == PendingState::Open {
+                        hold.expires_at = hold.timeout.map(|timeout| hold.made_at + timeout);
+                        operations.push(Operation::Pend(Pend { transfer: hold.transfer, timeout: hold.timeout }));
+                    } else if hold.sides == Sides::Credit {
+                        hold.expires_at = books.open_hold(TxnId::from(&hold.transfer)).and_then(|open| open.expires_at);
+                    }
+                    hold.sides = Sides::Both;
+                }
+                Changed::Outcome(_) | Changed::Key(_) => {}
+            }
+        }
+        for operation in &operations {
+            self.add_commit(operation);
+        }
+    }
+
+    /// Gives a committed name its record, which only its home had.
+    pub(super) fn add_record(&mut self, transaction: &Transaction) {
+        for row in &mut self.rows {
+            if let Changed::Outcome(decided) = row
+                && decided.id == self.txn
+                && decided.record.is_none()
+            {
+                let record = Record::of(transaction, Decision::of(None, self.at.date));
+                decided.record = record.map(|record| to_vec(&record).into());
+            }
+        }
+    }
+
+    /// Makes the rows of a committed transaction from its operations, each with its index.
+    pub(super) fn execute<'a>(
+        &mut self,
+        operations: impl Iterator<Item = (u32, &'a Operation)>,
+        labels: &[Label],
+        books: &Replay,
+    ) -> Result<(), Cause> {
+        let mut postings = Vec::new();
+        let mut switches = Vec::new();
+        for (index, operation) in operations {
+            match operation {
+                Operation::Create(new) => {
+                    let label = labels.iter().rfind(|label| label.accounts().any(|account| account == new.id));
+                    self.add_transition(Transition::Created((*new, label.cloned())));
+                }
+                Operation::Transfer(transfer) => postings.push((index, *transfer)),
+                Operation::Pend(pend) => self.begin_hold(pend),
+                Operation::Post(post) => {
+                    let held = self.end_hold(post.named(), PendingState::Posted, post.amount, books)?;
+                    postings.push((index, post.posted(&held)));
+                }
+                Operation::Void(void) => _ = self.end_hold(void.named(), PendingState::Voided, Some(0), books)?,
+                Operation::Close(account) => switches.push((*account, true)),
+                Operation::Open(account) => switches.push((*account, false)),
+                Operation::Update(update) => {
+                    // Its surviving row may begin with the terms of an update that is left out.
+                    self.rows.retain(|row| row.updated().is_none_or(|updated| updated.account != update.account));
+                    let before = books.account(update.account).map(|account| account.terms).unwrap_or_default();
+                    self.add_transition(Transition::Updated(update.applied_to(before)));
+                }
+                _ => {}
+            }
+            self.add_commit(operation);
+        }
+        for (account, is_closed) in switches {
+            let ledger = books.account(account).ok_or(Cause::Rule)?.ledger;
+            self.add_transition(Transition::Switched(Switch { account, ledger, is_closed }));
+        }
+        self.rows.retain(|row| posted_within(row).is_none());
+        for (index, mut transfer) in postings {
+            if transfer.id == TransferId(0) {
+                transfer.id = self.txn.posting(index as usize);
+            }
+            self.rows.push(Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Within }));
+        }
+        self.rows.sort_by_key(|row| (rank(row), posted_within(row)));
+        Ok(())
+    }
+
+    fn begin_hold(&mut self, pend: &Pend) {
+        self.add_transition(Transition::Hold(PendingTransfer {
+            transfer: pend.transfer,
+            sides: Sides::Both,
+            made_at: self.at.date,
+            timeout: pend.timeout,
+            expires_at: pend.timeout.map(|timeout| self.at.date + timeout),
+            state: PendingState::Open,
+            ended_at: None,
+            posted: 0,
+            begun_by: self.txn,
+            ended_by: None,
+        }));
+    }
+
+    /// Ends a hold, and returns its transfer. `posted` is `None` for the whole amount.
+    fn end_hold(
+        &mut self,
+        named: PendingRef,
+        state: PendingState,
+        posted: Option<u128>,
+        books: &Replay,
+    ) -> Result<Transfer, Cause> {
+        let open = books.open_hold(named.txn).filter(|open| open.transfer.credit == named.credit);
+        let open = *open.ok_or(Cause::Dependent)?;
+        self.add_transition(Transition::Hold(PendingTransfer {
+            state,
+            posted: posted.unwrap_or(open.transfer.amount),
+            ended_at: Some(self.at.date),
+            ended_by: Some(self.txn),
+            ..open
+        }));
+        Ok(open.transfer)
+    }
+
+    /// Removes the rows that create, close or open an account which is like that already. The ledger writes none for
+    /// them either.
+    pub(super) fn remove_unchanged(&mut self, books: &Replay) {
+        self.rows.retain(|row| match transition_of(row) {
+            Some(Transition::Created((new, _))) => books.account(new.id).is_none_or(|account| !new.is(account)),
+            Some(Transition::Switched(switch)) => {
+                let is_closed = books.account(switch.account).map(|account| account.flags.has(Flags::CLOSED));
+                let is_change = is_closed != Some(switch.is_closed);
+                self.unchanged.extend((!is_change).then_some(switch.account));
+                is_change
+            }
+            _ => true,
+        });
+    }
+}

@@ -1,0 +1,216 @@
+//! Decides whether a transaction can have happened although no chosen entry proves it.
+//!
+//! Such a transaction never takes an id, a new account or the end of a hold from a proven one, even if that comes
+//! later. The state here grows with the unproven transactions and those in doubt, not with the history.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::draft::{Draft, Found, Holder, Proof};
+use super::plan::{Owners, Source};
+use crate::ids::{AccountId, TxnId};
+use crate::ledger::salvage::Doubt;
+use crate::message::command::{Bundle, Verdict};
+use crate::message::txn::BundleVote;
+use crate::model::{
+    Change, Changed, ContentDigest, Decided, Decision, Operation, Outcome, PendingState, Posting, PostingKind, Record,
+    Sides, Subject, Transaction, Transfer, Transition,
+};
+use crate::planted::{Bug, is_planted};
+use crate::time::{Date, Timestamp};
+use crate::txn::bundle_verdicts;
+use crate::wire::codec::from_slice;
+
+/// Something that only one transaction can do.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+enum Claim {
+    Decide(TxnId),
+    Create(AccountId),
+    EndHold(TxnId),
+}
+
+fn claim(row: &Changed) -> Option<Claim> {
+    Some(match row {
+        Changed::Posted(posting) => Claim::Decide(TxnId::from(&posting.transfer)),
+        Changed::Outcome(decided) => Claim::Decide(decided.id),
+        Changed::Transition(transition) => match &**transition {
+            Transition::Created((new, _)) => Claim::Create(new.id),
+            Transition::Hold(hold) if hold.state == PendingState::Open => Claim::Decide(TxnId::from(&hold.transfer)),
+            Transition::Hold(hold) => Claim::EndHold(TxnId::from(&hold.transfer)),
+            Transition::Switched(_) | Transition::Updated(_) => return None,
+        },
+        Changed::Key(_) => return None,
+    })
+}
+
+/// Whether a row is a posting under an id that its transaction derives. Any other transaction may use that id, too.
+fn has_derived_id(txn: TxnId, row: &Changed) -> bool {
+    matches!(row, Changed::Posted(posting) if posting.kind == PostingKind::Within && txn.derives(posting.transfer.id))
+}
+
+/// A source's vote on a transaction.
+struct Vote {
+    source: usize,
+    at: Timestamp,
+    digest: ContentDigest,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Evidence<'a> {
+    /// What the sources have prepared or just committed.
+    doubts: BTreeMap<TxnId, Vec<(usize, &'a Doubt)>>,
+    votes: BTreeMap<TxnId, Vec<Vote>>,
+    /// The claims of unproven rows, each with whether a proven row has it.
+    claims: BTreeMap<Claim, bool>,
+    /// The sources whose tails have turned out not to be chosen.
+    deposed: BTreeSet<usize>,
+}
+
+impl<'a> Evidence<'a> {
+    pub(super) fn new(sources: &[Source<'a>]) -> Evidence<'a> {
+        let mut evidence = Evidence::default();
+        for (source, salvaged) in sources.iter().enumerate() {
+            for stage in salvaged.stages() {
+                for doubt in &stage.doubts {
+                    evidence.doubts.entry(doubt.txn).or_default().push((source, doubt));
+                    let vote = doubt.since.map(|since| Vote { source, at: since.timestamp, digest: doubt.digest });
+                    evidence.votes.entry(doubt.txn).or_default().extend(vote);
+                }
+                for (bundle, vote) in &stage.bundles {
+                    for transfer in transfers_of(bundle) {
+                        let vote = Vote { source, at: vote.at.timestamp, digest: transfer.digest() };
+                        evidence.votes.entry(TxnId::from(&transfer)).or_default().push(vote);
+                    }
+                }
+            }
+        }
+        evidence
+    }
+
+    /// The attempts whose content a transaction has committed, each with its source.
+    pub(super) fn doubts_of(&self, draft: &Draft) -> Vec<(usize, &'a Doubt)> {
+        let mut doubts = self.doubts.get(&draft.txn).cloned().unwrap_or_default();
+        // A participant may vote without knowing that the home has committed the id long ago.
+        doubts.retain(|(_, doubt)| {
+            doubt.since.is_none_or(|since| since.timestamp <= draft.at.timestamp)
+                && draft.verdict() == Some((Outcome::Committed, Some(doubt.digest)))
+        });
+        doubts
+    }
+
+    /// The records that the attempts under an id would leave with a commit, apart from their dates.
+    pub(super) fn prepared_records(&self, id: TxnId) -> impl Iterator<Item = Record> {
+        let doubts = self.doubts.get(&id).into_iter().flatten();
+        doubts.filter_map(|(_, doubt)| Record::of(doubt.transaction.as_ref()?, Decision::of(None, Date(0))))
+    }
+
+    /// Whether a source still waits for the decision on a transaction. A later vote is for another attempt.
+    pub(super) fn has_voted(&self, source: usize, draft: &Draft) -> bool {
+        self.votes.get(&draft.txn).into_iter().flatten().any(|vote| {
+            let digest = draft.verdict().and_then(|(_, digest)| digest);
+            vote.source == source && vote.at <= draft.at.timestamp && digest.is_none_or(|digest| digest == vote.digest)
+        })
+    }
+
+    /// Whether an id is in doubt, or an unproven row decides it.
+    pub(super) fn is_open(&self, id: TxnId) -> bool {
+        self.votes.contains_key(&id) || self.claims.contains_key(&Claim::Decide(id))
+    }
+
+    /// Notes a row. All unproven rows must come before the proven ones.
+    pub(super) fn note(&mut self, proof: Proof, row: &Change) {
+        let own = claim(&row.what);
+        if proof != Proof::Chosen {
+            self.claims.extend(own.map(|claim| (claim, false)));
+            return;
+        }
+        let own = own.filter(|claim| self.claims.contains_key(claim) && !has_derived_id(row.txn, &row.what));
+        let mut taken: Vec<Claim> = own.into_iter().collect();
+        if row.what.hold().is_none_or(|hold| hold.state != PendingState::Expired) {
+            taken.push(Claim::Decide(row.txn));
+        }
+        if let Changed::Outcome(decided) = &row.what
+            && decided.outcome == Outcome::Committed
+            && let Some(record) = decided.decoded()
+        {
+            for (_, operation) in &record.operations {
+                taken.extend(operation.named().map(Claim::Decide));
+                if !matches!(operation, Operation::Pend(_)) {
+                    taken.extend(operation.pending().map(Claim::EndHold));
+                }
+            }
+        }
+        for claim in taken {
+            self.claims.entry(claim).and_modify(|is_taken| *is_taken = true);
+        }
+    }
+
+    /// Whether something shows that an unproven transaction has not happened. `transaction` is its content, if that is
+    /// known.
+    pub(super) fn refutes(&self, draft: &Draft, transaction: Option<&Transaction>, owners: &Owners<'_>) -> bool {
+        let is_deposed = |holder: &Holder| self.deposed.contains(&holder.source);
+        let is_taken = |row: &Changed| {
+            claim(row).is_some_and(|claim| self.claims.get(&claim) == Some(&true)) && !has_derived_id(draft.txn, row)
+        };
+        let accounts = draft.accounts().chain(draft.decided().map(|id| id.first)).map(Subject::Account);
+        let keys = draft.writes.keys().map(Subject::Key);
+        let subjects = accounts.chain(keys).chain(transaction.into_iter().flat_map(Transaction::subjects));
+        (draft.proof == Proof::Accepted && draft.holders.iter().any(is_deposed))
+            || draft.rows.iter().any(is_taken)
+            || subjects.filter_map(|subject| owners.of(subject)).any(|owner| !self.has_voted(owner, draft))
+    }
+
+    /// Notes that a transaction has not happened, so that the tails which have written it were not chosen.
+    pub(super) fn depose(&mut self, draft: &Draft) {
+        self.deposed.extend(draft.holders.iter().filter(|holder| holder.is_tail).map(|holder| holder.source));
+    }
+}
+
+pub(super) fn transfers_of(bundle: &Bundle) -> Vec<Transfer> {
+    from_slice(&bundle.body).unwrap_or_default()
+}
+
+/// The rows of the bundles that have both votes. Their clients have their answers, although no group has a row yet.
+pub(super) fn ended_bundles(sources: &[Source<'_>]) -> Vec<Found> {
+    let mut bundles = BTreeMap::<_, (&Bundle, [Option<((Proof, usize), &BundleVote)>; 2])>::new();
+    for (index, source) in sources.iter().enumerate() {
+        let of_tail = if source.is_tail_chosen { Proof::Votes } else { Proof::Accepted };
+        for (stage, proof) in source.stages().zip([Proof::Votes, of_tail]) {
+            for (bundle, vote) in &stage.bundles {
+                let (_, votes) = bundles.entry(bundle.id).or_insert((bundle, [None; 2]));
+                votes[usize::from(source.group != Some(bundle.id.home))].get_or_insert(((proof, index), vote));
+            }
+        }
+    }
+    let mut rows = Vec::new();
+    for (bundle, votes) in bundles.into_values().filter(|_| !is_planted(Bug::RecoverAbortsBundles)) {
+        let [Some((home_proof, home)), Some((target_proof, target))] = votes else { continue };
+        let (proof, source) = home_proof.max(target_proof);
+        // A vote may be chosen although its bundle has come to nothing, so these rows never depose a tail.
+        let holder = Holder { source, is_tail: false };
+        let verdicts: BTreeMap<_, _> = bundle_verdicts(bundle, &home.refused, &target.refused).into_iter().collect();
+        for (index, transfer) in (0..).zip(transfers_of(bundle)) {
+            if let Some(what) = ended(transfer, verdicts.get(&index).copied().unwrap_or(Verdict::Commit)) {
+                let by = bundle.by.of(index).user().cloned();
+                let change = Change { at: home.at.latest(target.at), txn: TxnId::from(&transfer), by, what };
+                rows.push(Found { proof, holder, row: change.into() });
+            }
+        }
+    }
+    rows
+}
+
+/// The row that the end of its bundle gives a transfer.
+fn ended(transfer: Transfer, verdict: Verdict) -> Option<Changed> {
+    let outcome = verdict.outcome().filter(|_| verdict.is_final())?;
+    Some(match verdict.rejection() {
+        None => Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone }),
+        Some(rejection) => Changed::Outcome(Box::new(Decided {
+            id: TxnId::from(&transfer),
+            outcome,
+            digest: Some(transfer.digest()),
+            blame: rejection.blame,
+            record: None,
+        })),
+    })
+}

@@ -1,0 +1,246 @@
+//! Does what the guide tells clients after a recovery: restores the result into a real ledger, and resends their
+//! requests in order.
+//!
+//! Every request that had committed is sent again, whether its client knew that or not. The posted totals and the keys
+//! must then be those of the run. An account or a key is only excused once it is *disturbed*: by a request that may be
+//! rejected now and is, by the expiry of a hold, by a kept transaction that the run has discarded, or for a key, by a
+//! line of the report.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::format::FORMAT;
+use drachma_protocol::ids::{AccountId, Ballot, Epoch, GroupId, ReplicaId, ShardId, TransferId};
+use drachma_protocol::ledger::{Genesis, Ledger, Limits, Restore};
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::message::command::{Capacity, ClientCommand, Command, CommandKind, Content, Entry, LeaderStart};
+use drachma_protocol::message::moves::MoveCommand;
+use drachma_protocol::message::output::{CommandResult, Output};
+use drachma_protocol::model::{
+    Changed, Grant, Key, Operation, Outcome, Posting, PostingKind, Reason, Sides, Subject, Transaction, Transfer,
+    TransferResult, Transition,
+};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::recover::Finding;
+use drachma_protocol::stream::Replay;
+use drachma_protocol::stream::chain::{FIRST, Part};
+use drachma_protocol::time::{Date, LogTime, Span};
+use drachma_protocol::wire::codec::to_vec;
+
+use super::super::replay::transition;
+use super::super::{accounts, keys};
+use super::{Place, Recovered, Recoveries, Stream, place, write_keys};
+use crate::backup;
+use crate::checkers::Verdict;
+
+const GROUP: GroupId = GroupId(1);
+/// The log time of an entry, so that no request has to wait for a budget.
+const STEP: Span = Span::from_millis(1_000);
+
+/// A new cluster of one group.
+struct Cluster {
+    ledger: Ledger,
+    date: Date,
+}
+
+impl Cluster {
+    fn restore(origin: &StreamOrigin, parts: &[Part]) -> Result<Cluster, String> {
+        let tips = backup::tips(origin, parts)?;
+        let cut = tips.last().map_or(FIRST, |tip| tip.end);
+        let mut books = Replay::new(origin);
+        let mut restore = Restore::new(&origin.layout, cut);
+        for (part, tip) in parts.iter().zip(&tips) {
+            for rows in part.below(FIRST, cut.next()).unwrap_or_default() {
+                books.apply(rows).map_err(|error| error.to_string())?;
+                restore.add(rows, &books);
+            }
+            part.settle(tip, &mut books).map_err(|error| error.to_string())?;
+        }
+        for tables in restore.tables(&books) {
+            restore.seal(tables).map_err(|error| error.to_string())?;
+        }
+        let genesis = Genesis {
+            group: GROUP,
+            map: ShardMap::new(origin.layout.clone(), vec![GROUP; origin.layout.shards()]),
+            accounts: origin.accounts,
+            initial_balance: origin.initial_balance,
+            limits: Limits::default(),
+            ancestors: origin.ancestors.clone(),
+        };
+        let date = backup::rows(parts).map(|row| row.at.date).max().unwrap_or_default();
+        let mut cluster = Cluster { ledger: Ledger::with_parts(0, &genesis, 16), date };
+        let ballot = Ballot { round: 1, replica: ReplicaId(1) };
+        let start = LeaderStart { ballot, members: Some(Vec::new()), capacity: Capacity::default() };
+        cluster.apply(Content::LeaderStart(start));
+        let shards = (0..origin.layout.shards() as u16).map(ShardId);
+        let offers = shards.clone().map(|shard| MoveCommand::Expect(Restore::offer(shard)));
+        let pieces = restore.pieces().into_iter().map(MoveCommand::Import);
+        let ends = shards.map(|shard| MoveCommand::End(restore.end(shard)));
+        cluster.apply(Content::Commands(offers.chain(pieces).chain(ends).map(Command::Move).collect()));
+        Ok(cluster)
+    }
+
+    fn apply(&mut self, content: Content) -> Vec<Output> {
+        let slot = self.ledger.applied();
+        let entry = Entry { format: FORMAT, time: LogTime(slot.0 * STEP.0), date: self.date, content };
+        let mut outputs = Vec::new();
+        self.ledger.begin(slot, to_vec(&entry));
+        while !self.ledger.apply(512, &mut outputs) {}
+        outputs
+    }
+
+    fn send(&mut self, request: &Request) -> Result<Outcome, String> {
+        let (kind, body) = match request.single {
+            Some(transfer) => (CommandKind::Transfers, to_vec(&vec![transfer]).into()),
+            None => (CommandKind::Transaction, to_vec(&request.transaction).into()),
+        };
+        let command =
+            ClientCommand { kind, session: None, sequence: 0, deadline: STEP, epoch: Epoch(1), count: 1, body };
+        let outputs = self.apply(Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]));
+        for output in &outputs {
+            let Output::Client(output) = output else { continue };
+            let result = match &output.result {
+                CommandResult::Transaction(done) => done.result,
+                CommandResult::Transfers { items, .. } if items.is_empty() => return Ok(Outcome::Committed),
+                CommandResult::Transfers { items, .. } => items[0].result,
+                _ => continue,
+            };
+            if let TransferResult::Done(outcome) = result {
+                return Ok(outcome);
+            }
+        }
+        Err(format!("{:?} gets no outcome: {outputs:?}", request.transaction))
+    }
+}
+
+struct Request {
+    transaction: Transaction,
+    /// Its only transfer, if that was sent without a transaction.
+    single: Option<Transfer>,
+}
+
+impl Request {
+    /// The request that has committed these rows; `None` for a rejection or an expiry.
+    fn of(recoveries: &Recoveries, (at, txn): Place, rows: &[Changed]) -> Option<Request> {
+        if let Some(transaction) = recoveries.committed(txn, rows) {
+            return Some(Request { transaction: transaction.clone(), single: None });
+        }
+        let (operation, single) = rows.iter().find_map(|row| match (row, transition(row)) {
+            (Changed::Posted(Posting { transfer, kind, .. }), _) if *kind != PostingKind::Within => {
+                Some((Operation::Transfer(*transfer), Some(*transfer)))
+            }
+            (_, Some(Transition::Created((new, _)))) => Some((Operation::Create(*new), None)),
+            _ => None,
+        })?;
+        let unused = TransferId(u128::MAX / 3 - u128::from(at.0));
+        Some(Request { transaction: Transaction::new(unused, Vec::new(), vec![operation]), single })
+    }
+
+    /// Whether it may be rejected wherever it runs: by a condition, because its hold has expired or a total is full, or
+    /// because only the test level takes it.
+    fn may_fail(&self, (_, txn): Place, reason: Reason) -> bool {
+        matches!(reason, Reason::Condition | Reason::PendingExpired | Reason::Overflow)
+            || self.transaction.misleading(|| txn, Date(0)).is_some()
+    }
+}
+
+#[derive(Default)]
+struct Subjects {
+    accounts: BTreeSet<AccountId>,
+    keys: BTreeSet<Key>,
+}
+
+impl Subjects {
+    fn add_keys(&mut self, transaction: &Transaction) {
+        for subject in transaction.subjects() {
+            if let Subject::Key(key) = subject {
+                self.keys.insert(key.clone());
+            }
+        }
+    }
+
+    fn add(&mut self, transaction: &Transaction) {
+        self.accounts.extend(transaction.subjects().filter_map(Subject::account));
+        self.add_keys(transaction);
+    }
+}
+
+/// See the module.
+pub(super) fn judge(recoveries: &Recoveries, result: &Recovered, truth: &Stream) -> Verdict {
+    let Some(parts) = &result.parts else { return Ok(()) };
+    let mut cluster = Cluster::restore(&result.origin, parts)?;
+    let mut disturbed = Subjects::default();
+    let mut reordered = BTreeSet::new();
+    for finding in &result.findings {
+        match finding {
+            Finding::AccountOrder((account, _)) => _ = reordered.insert(*account),
+            Finding::KeyOrder(key) => _ = disturbed.keys.insert(key.clone()),
+            _ => {}
+        }
+    }
+    let mut guessed = BTreeSet::new();
+    for (place, (_, rows)) in result.stream.transactions.iter().filter(|(place, _)| !result.is_real(**place, truth)) {
+        guessed.insert(place.1);
+        disturbed.accounts.extend(rows.iter().filter_map(Changed::accounts).flatten().chain([place.1.first]));
+        if let Some(transaction) = recoveries.committed(place.1, rows) {
+            disturbed.add(transaction);
+        }
+    }
+
+    let applied: BTreeSet<Place> = recoveries.facts[..result.applied].iter().map(|fact| place(&fact.row)).collect();
+    let opening = Replay::new(&result.origin);
+    let mut totals: BTreeMap<_, _> =
+        opening.accounts().map(|account| (account.id, [account.debits_posted, account.credits_posted])).collect();
+    let mut values = BTreeMap::new();
+    for (&place, (_, rows)) in &truth.transactions {
+        let is_kept = result.is_real(place, truth);
+        if !is_kept && !applied.contains(&place) {
+            continue;
+        }
+        let Some(request) = Request::of(recoveries, place, rows) else {
+            disturbed.accounts.extend(rows.iter().filter(|_| !is_kept).filter_map(Changed::accounts).flatten());
+            continue;
+        };
+        let transaction = &request.transaction;
+        for row in rows {
+            let Changed::Posted(Posting { transfer, sides, .. }) = row else { continue };
+            let (account, side) = if *sides == Sides::Debit { (transfer.debit, 0) } else { (transfer.credit, 1) };
+            totals.entry(account).or_default()[side] += transfer.amount;
+        }
+        write_keys(&mut values, transaction);
+        let has_disturbed_key = transaction.subjects().any(
+            |subject| matches!(subject, Subject::Key(key) if disturbed.keys.contains(key) || result.has_lost(key)),
+        );
+        if guessed.contains(&place.1) {
+            disturbed.add(transaction);
+            continue;
+        }
+        if result.is_exact(place.0) {
+            continue;
+        }
+        if has_disturbed_key {
+            disturbed.add_keys(transaction);
+        }
+        let Outcome::Rejected(reason) = cluster.send(&request)? else { continue };
+        let mut touched = transaction.subjects().filter_map(Subject::account);
+        let has_excuse = has_disturbed_key
+            || request.may_fail(place, reason)
+            || touched.any(|account| reordered.contains(&account) || disturbed.accounts.contains(&account));
+        if is_kept || !has_excuse {
+            return Err(format!("{transaction:?} is rejected with {reason} when it is resent; kept: {is_kept}"));
+        }
+        disturbed.add(transaction);
+    }
+
+    for (id, account) in accounts(&cluster.ledger).into_iter().filter(|(id, _)| !disturbed.accounts.contains(id)) {
+        let expected = totals.get(&id).copied().unwrap_or_default();
+        if [account.debits_posted, account.credits_posted] != expected {
+            return Err(format!("after resending, {account:?} does not have the totals {expected:?}"));
+        }
+    }
+    let found: BTreeMap<_, _> = keys(&cluster.ledger).into_iter().collect();
+    let mut promised = found.keys().chain(values.keys()).filter(|key| !disturbed.keys.contains(key));
+    match promised.find(|key| found.get(key) != values.get(key) && !result.has_lost(key)) {
+        Some(key) => Err(format!("after resending, {key:?} is {:?} instead of {:?}", found.get(key), values.get(key))),
+        None => Ok(()),
+    }
+}
