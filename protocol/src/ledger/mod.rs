@@ -31,7 +31,7 @@ pub mod commit;
 mod copies;
 mod digest;
 mod genesis;
-mod history;
+pub(crate) mod history;
 mod meter;
 mod moves;
 mod query;
@@ -128,9 +128,11 @@ impl From<LedgerState> for Ledger {
     }
 }
 
-/// Makes applying wait while more than `bytes` of the history wait behind a flush. No result depends on it.
-pub(crate) fn limit_backlog(ledger: &mut Ledger, bytes: u64) {
-    ledger.state.history.backlog_limit = bytes;
+/// Makes applying wait while more than `bytes` of the history wait behind a flush; with `None`, never.
+/// No result depends on it.
+pub(crate) fn limit_backlog(ledger: &mut Ledger, bytes: Option<u64>) {
+    ledger.state.history.backlog_limit = bytes.unwrap_or(u64::MAX);
+    ledger.state.history.is_backlog_unlimited = bytes.is_none();
 }
 
 /// The next task that decodes an entry before it begins, or frees what was decoded. Call it until it returns `None`. `entry_at` returns

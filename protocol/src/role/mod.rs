@@ -21,6 +21,7 @@ use crate::ids::{NodeId, Origin, Slot};
 use crate::message::Message;
 use crate::message::address::Address;
 use crate::message::client::Request;
+use crate::message::memory::Pressure;
 use crate::model::Grant;
 use crate::placement::cluster::{ClusterMap, GroupFact};
 use crate::placement::map::Ownership;
@@ -30,7 +31,7 @@ use crate::wal::record::LogDamage;
 /// How often replicas get the wall-clock time of their node.
 pub const CLOCK_EVERY: Span = Span::from_millis(100);
 
-/// The free space on a node's disk, in bytes.
+/// The free space on a node's disk, in bytes. As it shrinks, the least important writers stop first.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct FreeSpace {
     /// All of it.
@@ -46,6 +47,22 @@ impl FreeSpace {
     /// What copies of shards and new replicas may take.
     pub fn room(self) -> u64 {
         self.free.saturating_sub(self.reserve)
+    }
+
+    /// What snapshots and merges leave free. They go on after writes are refused, because snapshots make room.
+    pub fn kept_for_log(self) -> u64 {
+        self.reserve / 4
+    }
+
+    /// Which writes of clients the disk no longer takes.
+    pub fn pressure(self) -> Pressure {
+        if self.free < self.reserve / 8 {
+            Pressure::Exhausted
+        } else if self.free < self.reserve / 4 * 3 {
+            Pressure::Full
+        } else {
+            Pressure::None
+        }
     }
 }
 
@@ -176,6 +193,8 @@ pub trait Role {
 pub struct LastState {
     /// Whether it owns a shard. Such a replica is not deleted when its group closes.
     pub owns_shards: bool,
+    /// Whether its log may have writes that its group lacks. Such a replica is never deleted.
+    pub is_forked: bool,
     /// If a step has panicked: the slot of the entry that it was applying, if any.
     pub applying: Option<Slot>,
 }

@@ -25,6 +25,7 @@ use crate::message::address::{Address, RoleKind};
 use crate::message::bundle::TxnBundleReply;
 use crate::message::command::{Bundle, BundleEnd, Command, Prepare, Resolve};
 use crate::message::local::Serve;
+use crate::message::memory::Pressure;
 use crate::message::output::{InDoubt, TxnOutput};
 use crate::message::txn::{Inquire, PROBE_LIMIT, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind};
 use crate::model::Action;
@@ -130,7 +131,8 @@ impl Serving {
         if self.attempts.len() >= cx.shared.limits.in_progress {
             return ignore::<Serving>("a prepare beyond the limit", cx);
         }
-        if cx.shared.limits.is_memory_full && prepare.action.decode().is_none_or(|action| takes_memory(&action)) {
+        let pressure = cx.shared.limits.pressure;
+        if pressure.is_full() && prepare.action.decode().is_none_or(|action| is_refused(&action, pressure)) {
             // An abort is always safe, so this vote needs no entry. Silence would keep the coordinator's places from releases.
             let vote = Some((VoteKind::Expired, prepare.age.counter, Moment::default()));
             return Entry { vote, ..Entry::new(Some(from.node), cx) }.tell(key, cx);
@@ -269,11 +271,11 @@ impl Serving {
     }
 }
 
-/// Whether an action must wait while the group lacks memory. An expiry frees some (hazard D18).
-fn takes_memory(action: &Action) -> bool {
+/// Whether an action must wait until the group has room. An expiry never does, because it frees memory.
+fn is_refused(action: &Action, pressure: Pressure) -> bool {
     match action {
-        Action::Transfer(_) => true,
-        Action::Transaction(transaction) => transaction.takes_memory(),
+        Action::Transfer(_) => pressure.is_full(),
+        Action::Transaction(transaction) => pressure.refuses(transaction),
         Action::Expire(_) => false,
     }
 }
@@ -371,6 +373,7 @@ impl Service for Serving {
             | TxnMessage::TxnBundleReply(_)
             | TxnMessage::Move(_)
             | TxnMessage::LogPosition(_)
+            | TxnMessage::Reminder(_)
             | TxnMessage::Call(_)
             | TxnMessage::Answer(_)
             | TxnMessage::AskGuests(_)

@@ -104,6 +104,7 @@ export function verdicts(report) {
     say('bad', out, 'does not serve', 'do not serve'),
     say('bad', having('data_lost', report.groups, 'group'), 'has lost data', 'have lost data'),
     say('bad', having('memory_full', report.nodes, 'node'), 'is out of memory', 'are out of memory'),
+    say('bad', having('disk_full', report.nodes, 'node'), 'has a full disk', 'have full disks'),
     say('bad', having('access_stale', report.nodes, 'node'), 'has a stale access list', 'have stale access lists'),
     say('warn', having('disk_failing', report.nodes, 'node'), 'has a failing disk', 'have failing disks'),
     waitedFor.length > 0 && ['warn', `${stuckText(report)}, waiting for ${list(waitedFor)}`],

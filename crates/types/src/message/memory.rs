@@ -1,6 +1,42 @@
-//! What operators learn about the memory of a node and its groups.
+//! What leaders and operators learn about the room that a node and its groups have left.
 
 use serde::{Deserialize, Serialize};
+
+use crate::model::{Operation, Transaction};
+use crate::wire::codec::wire_tags;
+
+/// How short a node or a group is of memory or disk space.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Pressure {
+    /// It has room.
+    #[default]
+    None,
+    /// It takes no new work, but still takes the writes that make room.
+    Full,
+    /// Even those would use up a disk. The rest is kept for elections, backups, operators and freezes.
+    Exhausted,
+}
+wire_tags!(Pressure { 1 => None, 2 => Full, 3 => Exhausted });
+
+impl Pressure {
+    /// Whether new work is refused.
+    pub fn is_full(self) -> bool {
+        self >= Pressure::Full
+    }
+
+    /// Whether a transaction must wait until there is room.
+    pub fn refuses(self, transaction: &Transaction) -> bool {
+        match self {
+            Pressure::None => false,
+            Pressure::Full => transaction.takes_memory(),
+            Pressure::Exhausted => {
+                // Each further account or deleted key would take space, too.
+                let others = transaction.operations.iter().filter(|operation| !matches!(operation, Operation::Put(_)));
+                !transaction.is_freeze() || others.count() > 4
+            }
+        }
+    }
+}
 
 /// Whether an amount has reached four fifths of its limit, where operators are warned.
 pub fn is_near(used: u64, limit: u64) -> bool {

@@ -224,6 +224,7 @@ impl History {
             is_stale: _,
             meter: _,
             backlog_limit: _,
+            is_backlog_unlimited: _,
         } = self;
         let logs =
             [posted.snapshot(), outcomes.snapshot(), balances.snapshot(), transitions.snapshot(), records.snapshot()];

@@ -111,7 +111,7 @@ fn d17_a_hold_counts_from_its_vote_on_whatever_memory_a_replica_has() {
     let (_, mut g2) = pair();
     g2.lead_with(2, with_holds(1));
     let mut other = World { ledger: reloaded(&mut g2), time: 0, log: Vec::new() };
-    limit_backlog(&mut other.ledger, 0);
+    limit_backlog(&mut other.ledger, Some(0));
     let holds = [1, 2, 3, 4].map(|id| Over::new(pend(id.into(), 1, 10 + u128::from(id), 1, None), id));
     let full = VoteKind::No(Reason::HoldsLimit.into());
     for world in [&mut g2, &mut other] {

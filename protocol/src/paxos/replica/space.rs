@@ -1,24 +1,45 @@
-//! Prevents a replica's initial copy from filling the disk, which would also stop the node's other groups.
+//! Prevents a replica from filling the disk, which would also stop the node's other groups.
 //!
 //! No replica fetches a snapshot that the disk cannot hold. One that does not vote also leaves the node's reserve alone: it takes
-//! no entries until there is room again. A voter takes entries until the disk is full, because its group may need it.
+//! no entries until there is room again. A voter stops only when its disk is exhausted, and only while its leader says
+//! that the group can do without it. Ignoring entries is always safe, because the network may lose them, too.
 
 use crate::ledger::{compress_history, history_rows, limit_backlog};
 use crate::message::PaxosMessage;
-use crate::role::MemoryState;
+use crate::message::memory::Pressure;
+use crate::role::{Effect, Effects, FreeSpace, MemoryState};
+use crate::time::{Span, Time};
 
 use super::Replica;
 use super::common::Common;
 
 /// After this many reports about memory without a new row, a group is idle: two seconds.
 const IDLE_REPORTS: u32 = 20;
+/// How long a leader's excuse lasts. It outlasts an election, in which the replica would otherwise begin to catch up.
+const EXCUSE_LASTS: Span = Span::from_millis(3_000);
+/// The time between two snapshots that a full disk causes.
+const RELIEF_EVERY: Span = Span::from_millis(60_000);
+
+/// Handles a report about the node's disk. Only a snapshot frees the log and the space of deleted keys, and a group
+/// that refuses writes would never get to its next one.
+pub(super) fn on_disk(replica: &mut Replica, disk: FreeSpace, effects: &mut Effects) {
+    let Common { space, now, .. } = &mut replica.common;
+    space.disk = disk;
+    if disk.pressure() == Pressure::Full && *now >= space.next_relief && replica.transfer.is_idle() {
+        space.next_relief = *now + RELIEF_EVERY;
+        replica.snapshots.on_due(effects);
+        effects.push(Effect::Continue);
+    }
+}
 
 /// Handles a report about the node's memory. An idle group compresses its newest rows, which no flush will take, a chunk at a time.
 pub(super) fn on_memory(replica: &mut Replica, memory: MemoryState) {
     replica.local_reads.reports.on_memory(memory, &replica.common.config, replica.common.now);
     let (space, ledger) = (&mut replica.common.space, &mut replica.executor.ledger);
     space.is_memory_full = memory.is_full;
-    limit_backlog(ledger, memory.backlog);
+    // Reads wait for applying, so it must not wait for a flush that has no room, as long as memory can hold the rows.
+    let waits_for_flushes = memory.is_low || !space.disk.pressure().is_full();
+    limit_backlog(ledger, waits_for_flushes.then_some(memory.backlog));
     let rows = history_rows(ledger);
     space.idle_reports = if rows == space.history_rows { space.idle_reports.saturating_add(1) } else { 0 };
     space.history_rows = rows;
@@ -43,7 +64,12 @@ impl Common {
 
     /// The bytes of the disk that this replica leaves free.
     fn kept_free(&self) -> u64 {
-        if self.is_spare() { self.space.disk.reserve } else { 0 }
+        if self.is_spare() { self.space.disk.reserve } else { self.space.disk.kept_for_log() }
+    }
+
+    /// Records whether the leader can do without this replica if its disk is exhausted.
+    pub(super) fn set_excused(&mut self, is_excused: bool) {
+        self.space.excused_until = if is_excused { self.now + EXCUSE_LASTS } else { Time(0) };
     }
 
     /// The bytes that the disk lacks for writing `bytes` more.
@@ -53,7 +79,8 @@ impl Common {
 
     /// Whether this replica has stopped copying its group.
     pub(super) fn is_out_of_room(&self) -> bool {
-        self.is_spare() && self.space.disk.room() == 0
+        let is_excused = self.now < self.space.excused_until && self.space.disk.pressure() == Pressure::Exhausted;
+        is_excused || self.is_spare() && self.space.disk.room() == 0
     }
 
     /// Whether a message has entries for which this replica has no room.
@@ -64,6 +91,7 @@ impl Common {
 
     /// The bytes that this replica lacks to continue copying; 0 if it has room.
     pub(super) fn lacks_space(&self) -> u64 {
-        self.lacks(self.space.wanted.max(self.is_out_of_room().into()))
+        let wanted = self.space.wanted.max(self.is_out_of_room().into());
+        if wanted == 0 { 0 } else { self.lacks(wanted) }
     }
 }

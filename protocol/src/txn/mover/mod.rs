@@ -203,7 +203,7 @@ impl Serving {
             }
             MoveMessage::Piece(piece) if !self.has_room(piece.rows.len() as u64) => refuse(piece.stream, cx),
             // The source sends them again.
-            MoveMessage::Offer(_) | MoveMessage::Piece(_) if cx.shared.limits.is_memory_full => {}
+            MoveMessage::Offer(_) | MoveMessage::Piece(_) if cx.shared.limits.pressure.is_full() => {}
             MoveMessage::Offer(offer) => self.proposals.push(MoveCommand::Expect(offer)),
             MoveMessage::Piece(piece) => {
                 if self.imports.admit(piece.stream, piece.number) {

@@ -66,7 +66,9 @@ impl Serving {
         if !self.restoring.awaited.contains(&id.shard) {
             return answer(origin, None, cx);
         }
-        let lacks_memory = cx.shared.limits.is_memory_full && matches!(command, MoveCommand::Import(_));
+        // A full disk has its own answer below, which tells the operator what to do.
+        let lacks_memory =
+            cx.shared.limits.pressure.is_full() && self.room > 0 && matches!(command, MoveCommand::Import(_));
         if self.restoring.calls.len() >= ORDERS_LIMIT || lacks_memory {
             return cx.effects.reply(origin, Response::refused(Why::Overloaded));
         }

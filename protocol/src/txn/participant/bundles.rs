@@ -84,7 +84,7 @@ impl Bundles {
             if !entry.ending {
                 entry.tell(cx);
             }
-        } else if self.unended(bundle.id.home) < BUNDLES_PER_TARGET && !cx.shared.limits.is_memory_full {
+        } else if self.unended(bundle.id.home) < BUNDLES_PER_TARGET && !cx.shared.limits.pressure.is_full() {
             // Further ones are dropped. The coordinator finds out when it probes.
             self.entries.insert(bundle.id, Entry::new(Some(from.node), None, cx));
             proposals.push(Command::Bundle(bundle));

@@ -3,6 +3,7 @@
 use super::*;
 use crate::format::{FORMAT, NEXT};
 use crate::message::client::{Response, Why};
+use crate::message::memory::Pressure;
 use crate::model::{Action, Pend, Transfer, TransferResult, VoidPending};
 use crate::placement::cluster::GroupFact;
 
@@ -27,7 +28,7 @@ impl Serving {
     }
 
     fn fill(&mut self) {
-        self.step(Input::Message { from: self.0.me, message: Message::Local(LocalMessage::MemoryFull(true)) });
+        self.step(Input::Message { from: self.0.me, message: Message::Local(LocalMessage::Pressure(Pressure::Full)) });
     }
 }
 

@@ -12,6 +12,7 @@ use crate::message::client::{
 use crate::message::command::Command;
 use crate::message::level::{Level, WriteDone, WriteResult};
 use crate::message::local::LARGE_ENTRY;
+use crate::message::memory::Pressure;
 use crate::message::output::{ClientOutput, CommandResult};
 use crate::model::ItemResult;
 use crate::paxos::leader::common::Context;
@@ -44,7 +45,7 @@ pub(super) struct Commands {
     unwritten: VecDeque<CommandRef>,
     // Whether the last entry had no room for any of the waiting clients' commands.
     clients_first: bool,
-    is_memory_full: bool,
+    pressure: Pressure,
     // Of the own node.
     pub(super) is_memory_low: bool,
     pub(super) open: OpenShards,
@@ -135,11 +136,11 @@ impl Waiting {
 }
 
 impl Commands {
-    /// Begins or ends refusing what takes memory, here and in the roles that other groups send to.
-    pub(super) fn set_memory_full(&mut self, is_full: bool, effects: &mut Effects) {
-        if std::mem::replace(&mut self.is_memory_full, is_full) != is_full {
+    /// Begins or ends refusing writes, here and in the roles that other groups send to.
+    pub(super) fn set_pressure(&mut self, pressure: Pressure, effects: &mut Effects) {
+        if std::mem::replace(&mut self.pressure, pressure) != pressure {
             for role in [RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover] {
-                effects.send_local(role, LocalMessage::MemoryFull(is_full));
+                effects.send_local(role, LocalMessage::Pressure(pressure));
             }
         }
     }
@@ -148,7 +149,8 @@ impl Commands {
     fn admit(&self, pending: &mut Pending, waited: Span) -> Result<Option<Box<Thinned>>, Refused> {
         match &mut pending.command {
             _ if waited >= pending.deadline => Err(Refused { why: Why::Expired, leader: None, after: Span(0) }),
-            ClientWork::Command(command) if self.is_memory_full => match relief::sift(command) {
+            ClientWork::Cancel(..) if self.pressure == Pressure::Exhausted => Err(OVERLOADED),
+            ClientWork::Command(command) if self.pressure.is_full() => match relief::sift(command, self.pressure) {
                 Passing::All => Ok(None),
                 Passing::Part(thinned) => Ok(Some(Box::new(thinned))),
                 Passing::Nothing => Err(OVERLOADED),
@@ -190,7 +192,7 @@ impl Commands {
     }
 
     /// The commands of the entry at `slot`; `None` if there are none, or they wait for more. Refuses clients' commands that have expired, or for
-    /// which there is no memory.
+    /// which there is no room.
     pub(super) fn next_entry(&mut self, slot: Slot, now: Time, effects: &mut Effects) -> Option<Vec<Command>> {
         if self.gathering.is_open() && !self.batch.has_bytes(ENOUGH_BYTES) {
             return None;

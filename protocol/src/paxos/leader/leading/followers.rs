@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use crate::ids::{Ballot, Incarnation, NodeId, ReplicaId, Slot};
 use crate::message::members::FollowerStatus;
+use crate::message::memory::Pressure;
 use crate::message::paxos::{Accepted, Acknowledged, HeartbeatAck, Promise};
 use crate::model::Member;
 use crate::paxos::leader::candidate::Promised;
@@ -57,6 +58,7 @@ struct Condition {
     // The bytes that copies of shards may take on its disk.
     room: u64,
     is_memory_full: bool,
+    disk: Pressure,
     has_hole: bool,
 }
 
@@ -117,6 +119,16 @@ impl Follower {
 
     fn is_memory_full(&self) -> bool {
         self.condition.is_some_and(|it| it.is_memory_full)
+    }
+
+    /// How short its node is of disk space.
+    pub(super) fn disk(&self) -> Pressure {
+        self.condition.map_or(Pressure::None, |condition| condition.disk)
+    }
+
+    /// How short its node is of memory or disk space.
+    pub(super) fn pressure(&self) -> Pressure {
+        self.disk().max(if self.is_memory_full() { Pressure::Full } else { Pressure::None })
     }
 
     /// What its present process has reported.
@@ -243,13 +255,40 @@ impl Followers {
         Some(rooms.fold(own, u64::min))
     }
 
-    /// Whether the leader's node lacks memory, or the group would have no quorum without the voters whose nodes do. If the
-    /// leader's node `is_low`, one such voter is enough: equal nodes fill up together, and the first would not last until the others do.
-    pub(super) fn lack_memory(&self, is_low: bool, common: &Common) -> bool {
-        let is_full = |it: &Follower| it.is_memory_full() && it.voter.is_some() && it.responds(common);
-        let can_go_on = |member: &Member| self.member(member).is_some_and(|it| it.responds(common) && !is_full(it));
-        self.get(self.own).is_some_and(Follower::is_memory_full)
-            || self.all.values().any(is_full) && (is_low || !common.membership.is_quorum_of(can_go_on))
+    /// The pressure on the leader's node, or on the voters without which the group has no quorum.
+    ///
+    /// If the leader's memory is low, one voter with full memory is enough: equal nodes fill up together, and the first
+    /// would not last until the others do.
+    pub(super) fn pressure(&self, is_memory_low: bool, common: &Common) -> Pressure {
+        let voters = || self.all.values().filter(|follower| follower.voter.is_some() && follower.responds(common));
+        let reaches = |level: Pressure| {
+            self.get(self.own).is_some_and(|own| own.pressure() >= level)
+                || voters().any(|voter| voter.pressure() >= level) && !self.has_quorum_below(level, common)
+        };
+        if reaches(Pressure::Exhausted) {
+            Pressure::Exhausted
+        } else if reaches(Pressure::Full) || is_memory_low && voters().any(Follower::is_memory_full) {
+            Pressure::Full
+        } else {
+            Pressure::None
+        }
+    }
+
+    /// Whether the responding voters with less pressure than `level` are a quorum.
+    pub(super) fn has_quorum_below(&self, level: Pressure, common: &Common) -> bool {
+        let is_below = |follower: &Follower| follower.responds(common) && follower.pressure() < level;
+        common.membership.is_quorum_of(|member| self.member(member).is_some_and(is_below))
+    }
+
+    /// How short the leader's node is of disk space.
+    pub(super) fn own_disk(&self) -> Pressure {
+        self.get(self.own).map_or(Pressure::None, Follower::disk)
+    }
+
+    /// Whether a follower's disk is exhausted, and the group can do without all such followers.
+    pub(super) fn excuses_exhausted(&self, common: &Common) -> bool {
+        self.all.values().any(|follower| follower.disk() == Pressure::Exhausted)
+            && self.has_quorum_below(Pressure::Exhausted, common)
     }
 
     /// The order in which members should stand for election if this leader fails: the longest log first.
@@ -358,8 +397,12 @@ impl Followers {
         if let Some(life) = follower.life.as_mut().filter(|life| life.levels.is_none_or(|last| last.round <= ack.round))
         {
             life.levels = Some(report);
-            follower.condition =
-                Some(Condition { room: ack.room, is_memory_full: ack.is_memory_full, has_hole: ack.has_hole });
+            follower.condition = Some(Condition {
+                room: ack.room,
+                is_memory_full: ack.is_memory_full,
+                disk: ack.disk,
+                has_hole: ack.has_hole,
+            });
         }
         follower.voter
     }

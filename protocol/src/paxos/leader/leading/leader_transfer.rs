@@ -1,4 +1,4 @@
-//! Transfers leadership at an operator's request, at shutdown, or before this node is removed.
+//! Transfers leadership at an operator's request, at shutdown, before this node is removed, or when its disk is full.
 //!
 //! There are three steps, and the transfer may fail in each. **Choose** a follower that is reachable and nearly up to
 //! date. **Drain**: propose nothing more until that follower has accepted all entries and all of them are chosen; new
@@ -17,17 +17,21 @@ use crate::message::paxos::StartElection;
 use crate::paxos::leader::common::{Common, Context};
 use crate::planted::{Bug, planted};
 use crate::role::{Effects, Event, Timer};
-use crate::time::Time;
+use crate::time::{Span, Time};
 
 use super::replication::Replication;
 
 /// Maximum number of operators that wait for the same transfer.
 const REQUESTERS_LIMIT: usize = 64;
+/// The election timeouts between two attempts to leave a full disk, because reads wait during each one.
+const TIMEOUTS_BETWEEN_ATTEMPTS: u64 = 10;
 
 /// The leadership transfer of a leader, if one is in progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LeaderTransfers {
     open: Option<LeaderTransfer>,
+    // The earliest time for a transfer because of a full disk.
+    next_attempt: Time,
 }
 
 /// A leadership transfer in progress.
@@ -106,6 +110,23 @@ impl LeaderTransfers {
         match chosen {
             Ok(to) => self.begin(to, call.target.is_none(), vec![origin], replication, cx),
             Err(end) => answer(origin, end, own, cx.effects),
+        }
+    }
+
+    /// Begins a transfer if the group refuses writes only because of the leader's disk. Full memory is no such reason,
+    /// because the clients' requests take much of it, and they would follow the leader.
+    pub(super) fn leave_full_disk(&mut self, replication: &Replication, cx: &mut Context<'_>) {
+        let followers = &replication.followers;
+        let own = followers.own_disk();
+        let may_begin = !self.is_open() && cx.common.now >= self.next_attempt;
+        if !own.is_full() || !may_begin || !followers.has_quorum_below(own, cx.common) {
+            return;
+        }
+        let as_full: Vec<NodeId> =
+            followers.iter().filter(|(_, follower)| follower.pressure() >= own).map(|(node, _)| node).collect();
+        if let Some(successor) = closest(&as_full, replication, cx.common) {
+            self.next_attempt = cx.common.now + Span(TIMEOUTS_BETWEEN_ATTEMPTS * cx.common.config.leader_timeout.0);
+            self.begin(successor, false, Vec::new(), replication, cx);
         }
     }
 

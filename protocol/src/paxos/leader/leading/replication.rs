@@ -285,7 +285,9 @@ impl Replication {
     ) {
         let (length, chosen, succession) = (self.log.length(), self.log.chosen(), self.followers.succession());
         let kept = planted!(Bug::WitnessForgets => chosen, else self.followers.kept(&cx.common.membership));
-        let heartbeat = Heartbeat { ballot: self.ballot, round, length, chosen, succession, acknowledged, kept };
+        let excuses_exhausted = self.followers.excuses_exhausted(cx.common);
+        let heartbeat =
+            Heartbeat { ballot: self.ballot, round, length, chosen, succession, acknowledged, kept, excuses_exhausted };
         for node in nodes {
             cx.send(node, PaxosMessage::Heartbeat(heartbeat.clone()));
         }
