@@ -1,4 +1,4 @@
-//! Watches the node's disk: its free space, and whether it responds.
+//! Watches the node's disk: its free space, whether it responds, and whether its files are still there.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -38,10 +38,11 @@ impl DiskWatch {
     }
 }
 
-/// Whether the disk is running low: with less than a tenth free (at least 1 GiB, at most 16), or less than twice the log's
-/// size. A log that keeps growing, as a witness's does, so leaves the operator twice as much time as has passed.
+/// Whether the disk is running low: with less than a tenth free (at least 1 GiB, at most 16), or less than twice the
+/// reserve or the log's size. A log that keeps growing, as a witness's does, so leaves the operator twice as much
+/// time as has passed.
 pub(crate) fn is_low(space: Space) -> bool {
-    space.free < (space.total / 10).clamp(GIB, 16 * GIB).max(space.log.saturating_mul(2))
+    space.free < (space.total / 10).clamp(GIB, 16 * GIB).max(space.log.max(space.reserve).saturating_mul(2))
 }
 
 /// Measures until it is dropped.
@@ -49,6 +50,7 @@ pub(crate) async fn watch(log: Arc<dyn Log>, clock: Clock, results: Rc<DiskWatch
     let mut before = log.progress();
     results.worked.set(Some(clock.now()));
     for round in 1.. {
+        log.inspect();
         let progress = log.progress();
         let has_written = progress.batches != before.batches;
         let is_stuck = !has_written && before.is_busy;
@@ -74,8 +76,9 @@ mod tests {
 
     #[test]
     fn the_warning_comes_well_before_the_disk_is_full() {
-        let low =
-            |log: u64, free: u64, total: u64| is_low(Space { log: log << 20, free: free << 20, total: total << 20 });
+        let low = |log: u64, free: u64, total: u64| {
+            is_low(Space { log: log << 20, free: free << 20, total: total << 20, reserve: 0 })
+        };
         assert!(!low(33_000, 67_000, 100_000) && low(34_000, 66_000, 100_000));
         assert!(!low(64, 10_100, 100_000) && low(64, 9_900, 100_000));
         assert!(!low(16, 1_100, 2_000) && low(16, 1_000, 2_000));

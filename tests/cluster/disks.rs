@@ -1,4 +1,4 @@
-//! Old copies of disks that their group cannot notice in time, and disks that are too small for a copy.
+//! Old copies of disks that their group cannot notice in time, and disks that are full, or too small for a copy.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -8,9 +8,10 @@ use drachma::local::data;
 use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use rustix::process::{Signal, kill_process};
 
 use crate::members::{copy_all, put_back};
-use crate::support::{Rig, skip, text, until};
+use crate::support::{PATIENCE, Rig, configuration, skip, text, transfer, until};
 
 const G1: GroupId = GroupId(1);
 const N1: NodeId = NodeId(1);
@@ -41,6 +42,11 @@ fn shows(rig: &Rig, part: &str) -> bool {
     text(&rig.cli(&["status"]).stdout).contains(part)
 }
 
+pub(super) fn is_stopped(rig: &Rig, node: NodeId, group: GroupId) -> bool {
+    let answer = rig.try_ask(node, group, OperatorCall::ReplicaStatus(NoArguments {}));
+    matches!(answer, Some(OperatorAnswer::ReplicaStatus(status)) if !status.claims.stopped_by().is_empty())
+}
+
 #[test]
 fn a_group_that_has_lost_acknowledged_transfers_stops_and_names_who_has_them() {
     let mut rig = start("a_group_that_has_lost_acknowledged_transfers", &[&["n1", "n2", "n3"]]);
@@ -55,22 +61,27 @@ fn a_group_that_has_lost_acknowledged_transfers_stops_and_names_who_has_them() {
     [N1, N3].into_iter().for_each(|node| rig.cluster.start(node).unwrap());
     rig.await_leader(G1, None);
     rig.cluster.start(N2).unwrap();
-    until("the group stops", || shows(&rig, "acknowledged writes are only on n2"));
+    until("the group stops", || shows(&rig, "lacks writes known to n2"));
     rig.says(3, "balance 2");
     until("n2 has kept the transfer", || match rig.try_ask(N2, G1, OperatorCall::Totals(NoArguments {})) {
         Some(OperatorAnswer::Totals(totals)) => totals.posted > 0,
         _ => false,
     });
 
-    rig.cluster.stop(&[N2]).unwrap();
-    data::wipe(rig.cluster.data(), N2).unwrap();
-    data::format(rig.cluster.settings(), rig.cluster.data(), N2).unwrap();
-    rig.cluster.start(N2).unwrap();
+    rig.cluster.stop_all().unwrap();
+    for node in [N1, N3] {
+        rig.cluster.start(node).unwrap();
+    }
+    until("both remember the stop", || [N1, N3].into_iter().all(|node| is_stopped(&rig, node, G1)));
+    rig.expect(2, "group claims g1 --dismiss n2 --reason resent", "--yes");
+    rig.expect(1, "group claims g1 --dismiss backup --reason resent --yes", "has made no claim");
+    rig.says(0, "group claims g1 --dismiss n2 --reason resent --yes");
     until("the group serves again", || rig.cli(&["balance", "2"]).status.success());
     rig.expect(0, "transfer 3 4 1", "committed");
+    rig.expect(0, "group claims g1", "resent");
 }
 
-/// Two groups, of which g2 has forgotten this command and two transfers, and g1 has noticed that.
+/// Two groups, of which g2 has forgotten this command and two transfers, and has stopped.
 fn g2_restored_alone(name: &str, forgotten: &str) -> Rig {
     let mut rig = start(name, &[&["n1"], &["n2"]]);
     rig.cluster.stop(&[N2]).unwrap();
@@ -92,39 +103,83 @@ fn g2_restored_alone(name: &str, forgotten: &str) -> Rig {
     }
     rig.cluster.stop_all().unwrap();
     put_back(&rig, N2, &copy);
-    rig.start_all();
-    until("g1 notices", || shows(&rig, "not trading with g2"));
+    for node in [N1, N2] {
+        rig.cluster.start(node).unwrap();
+    }
+    until("g2 stops", || shows(&rig, "lacks writes known to n1"));
     rig
 }
 
 #[test]
-fn the_others_stop_trading_with_a_group_that_was_restored_alone() {
-    let mut rig = g2_restored_alone("the_others_stop_trading_with_a_group", "transfer 6 56 4");
-    rig.says(3, "transfer 51 1 1");
-    rig.says(3, "transfer 2 52 1");
+fn a_group_that_was_restored_alone_stops_and_is_recovered() {
+    let mut rig = g2_restored_alone("a_group_that_was_restored_alone", "transfer 6 56 4");
+    rig.says(3, "transfer 51 52 1");
+    rig.await_leader(G1, None);
     rig.expect(0, "transfer 3 4 1", "committed");
 
-    rig.expect(1, "group accept-loss g1 --yes", "but g2 did");
-    rig.expect(2, "group accept-loss g2", "--yes");
-    rig.says(0, "group accept-loss g2 --yes");
-    rig.expect(0, "transfer 53 5 1", "committed");
-    rig.expect(0, "group accept-loss g2 --yes", "Nothing to do");
-
-    // The transfer that g2 has forgotten stops a backup, until a recovery gives it its other side (hazard B32).
-    rig.expect(1, "backup stuck", "unreadable_change");
     rig.cluster.stop_all().unwrap();
     rig.says(0, "backup recover collect --data data/n1 --data data/n2 out --yes");
-    rig.expect(1, "backup recover merge out --yes", "--went-back");
-    rig.expect(2, "backup recover merge out --went-back g3 --yes", "no replica of g3");
-    rig.expect(0, "backup recover merge out --went-back g2 --yes", "went back in time");
+    rig.expect(0, "backup recover merge out --yes", "went back in time");
     let changes = rig.says(0, "changes --backup out/backup --account 56 --output json");
     assert!(changes.contains(r#""amount":"4""#), "{changes}");
 }
 
 #[test]
-fn a_loss_that_includes_a_move_cannot_be_accepted() {
+fn b32_a_dismissed_loss_of_one_side_of_a_transfer_stops_backups() {
+    let mut rig = g2_restored_alone("a_dismissed_loss", "transfer 6 56 4");
+    rig.says(0, "group claims g2 --dismiss n1 --reason wrong --yes");
+    rig.await_leader(GroupId(2), None);
+    rig.expect(0, "transfer 53 5 1", "committed");
+    rig.expect(1, "backup stuck", "unreadable_change");
+}
+
+#[test]
+fn a_loss_that_includes_a_move_cannot_be_dismissed() {
     let rig = g2_restored_alone("a_loss_that_includes_a_move", "shard move s0 g2");
-    rig.expect(1, "group accept-loss g2 --yes", "also lost the moves of s0");
+    rig.expect(1, "group claims g2 --dismiss n1 --reason wrong --yes", "also lost the moves of s0");
+}
+
+/// A cluster whose only group is on n1, with the spare n2, and a copy of n1 from before these commands.
+fn copied_before(name: &str, commands: &[&str]) -> (Rig, PathBuf) {
+    let text = "node = [{ id = 'n1' }, { id = 'n2' }]\ngroup = [{ id = 'g1', nodes = ['n1'] }]\n\
+                placement = { nodes = ['n1'], shards = 2 }\ndata_set = { accounts = 100, initial_balance = 10 }";
+    let mut rig = Rig::start_with(name, Settings::parse(text, "the test").unwrap());
+    rig.cluster.stop(&[N1]).unwrap();
+    let copy = back_up(&rig, N1);
+    rig.start_all();
+    for command in commands {
+        rig.says(0, command);
+    }
+    (rig, copy)
+}
+
+#[test]
+fn a_group_that_was_added_after_the_copy_stops_it() {
+    let (mut rig, copy) = copied_before("added_after_the_copy", &["transfer 1 2 1", "group add g2 n2"]);
+    // Once it is idle, n2 only writes how far g1 has come.
+    for _ in 0..3 {
+        let before = rig.count(N2, "log_records");
+        rig.cluster.stop(&[N1]).unwrap();
+        rig.start_all();
+        until("n2 has heard of g1", || rig.count(N2, "log_records") > before);
+    }
+    rig.cluster.stop(&[N1]).unwrap();
+    put_back(&rig, N1, &copy);
+    rig.cluster.start(N1).unwrap();
+    until("g1 stops", || is_stopped(&rig, N1, G1));
+}
+
+#[test]
+fn a_copy_from_before_a_change_of_members_stops_and_reports_its_own_writes() {
+    let (mut rig, copy) = copied_before("before_a_change_of_members", &["group relocate g1 n2", "transfer 1 2 1"]);
+    rig.cluster.stop(&[N1]).unwrap();
+    put_back(&rig, N1, &copy);
+    let successor = rig.process(N2);
+    kill_process(successor, Signal::STOP).unwrap();
+    rig.cluster.start(N1).unwrap();
+    until("the copy pays", || rig.cli(&["transfer", "3", "4", "1"]).status.success());
+    kill_process(successor, Signal::CONT).unwrap();
+    until("both sides stop", || is_stopped(&rig, N1, G1) && is_stopped(&rig, N2, G1));
 }
 
 /// A file system in memory, which is unmounted when this is dropped.
@@ -141,23 +196,82 @@ impl Drop for Mounted {
     }
 }
 
+/// Puts the data directory of a stopped node on a disk of its own; `None` without the right to mount.
+pub(super) fn move_to_small_disk(rig: &Rig, node: NodeId, mebibytes: u64) -> Option<Mounted> {
+    let directory = data::directory(rig.cluster.data(), node);
+    let before = directory.with_extension("before");
+    std::fs::rename(&directory, &before).unwrap();
+    std::fs::create_dir(&directory).unwrap();
+    let mounted = mount(&format!("size={mebibytes}m,mode=700"), &directory).then(|| Mounted(directory))?;
+    assert!(Command::new("cp").args(["-aT", "--sparse=never"]).args([&before, &mounted.0]).status().unwrap().success());
+    Some(mounted)
+}
+
+/// Lets the file `filler` grow until only so much of a running node's disk is free.
+pub(super) fn fill(directory: &Path, mebibytes: u64) {
+    let path = directory.join("filler");
+    until("the node has a ballast", || path.exists() || directory.join("ballast").exists());
+    let mut filler = std::fs::File::options().append(true).create(true).open(path).unwrap();
+    let has_more = || rustix::fs::statvfs(directory).is_ok_and(|disk| disk.f_bavail * disk.f_frsize > mebibytes << 20);
+    while has_more() && std::io::Write::write_all(&mut filler, &[1; 1 << 16]).is_ok() {}
+}
+
+#[test]
+fn a_full_disk_refuses_writes_serves_the_rest_and_needs_no_restart() {
+    let mut rig = start("a_full_disk_refuses_writes", &[&["n1"], &["n2"]]);
+    rig.cluster.stop_all().unwrap();
+    let Some(disk) = move_to_small_disk(&rig, N2, 48) else { return skip("mounting a file system needs root") };
+    rig.start_all();
+    let is_refused = |rig: &Rig| rig.cli(&["transfer", "51", "52", "1", "--timeout", "300ms"]).status.code() == Some(3);
+    fill(&disk.0, 0);
+    rig.await_output("cluster health", |said| said.contains("disk_full"));
+    until("g2 refuses writes", || is_refused(&rig));
+    rig.cluster.kill(N2).unwrap();
+    rig.start_all();
+    rig.expect(0, "balance 60", "10");
+    rig.says(0, "backup saved");
+    rig.says(0, "shard move s1 g1");
+    rig.expect(0, "transfer 61 62 1", "committed");
+
+    std::fs::remove_file(disk.0.join("filler")).unwrap();
+    until("g2 has room again", || rig.cli(&["shard", "move", "s1", "g2"]).status.success());
+    rig.expect(0, "transfer 61 62 1", "committed");
+}
+
+#[test]
+fn a_start_serves_reads_although_its_history_has_no_room() {
+    let settings = configuration(1, &[&[1]])
+        + "[data_set]\naccounts = 2\ninitial_balance = 5000\n[chaos]\nallowed = true\nsmall_tables = true\n";
+    let mut rig = Rig::start("a_start_serves_reads_although_its_history", &settings);
+    let transfers: Vec<_> = (1..=4_000).map(|id| transfer(id, 1, 2, 1)).collect();
+    rig.block_on(rig.client.transfers(&transfers, Some(PATIENCE)));
+    until("n1 has a ballast", || data::directory(rig.cluster.data(), N1).join("ballast").exists());
+    rig.cluster.stop_all().unwrap();
+    let Some(disk) = move_to_small_disk(&rig, N1, 48) else { return skip("mounting a file system needs root") };
+    // A start deletes these files, and writes them again from the log. Another program takes their space in between.
+    std::fs::remove_dir_all(disk.0.join("history")).unwrap();
+    fill(&disk.0, 0);
+    rig.start_all();
+    rig.expect(0, "balance 2", "9000");
+}
+
 #[test]
 fn a_small_disk_takes_no_shard_and_no_replica_until_it_is_enlarged() {
     let mut rig = start("a_small_disk_takes_no_shard", &[&["n1"], &["n2"]]);
     rig.cluster.stop_all().unwrap();
-    let directory = data::directory(rig.cluster.data(), N2);
-    if !mount("size=100m,mode=700", &directory) {
-        return skip("mounting a file system needs root");
-    }
-    let _mounted = Mounted(directory.clone());
-    rig.cluster.format_all().unwrap();
+    let Some(disk) = move_to_small_disk(&rig, N2, 96) else { return skip("mounting a file system needs root") };
     rig.start_all();
+    // The reserve is a third of so small a disk.
+    fill(&disk.0, 31);
+    rig.await_output("cluster health", |said| {
+        ["30", "31"].iter().any(|free| said.contains(&format!("{free} of 96 MiB")))
+    });
     rig.expect(1, "shard move s0 g2", "too little free disk space");
     rig.says(0, "group member add g1 n2 --even --detach");
     until("the learner says what it lacks", || shows(&rig, "more disk space"));
     rig.expect(0, "transfer 1 51 1", "committed");
 
-    assert!(mount("remount,size=2g", &directory));
+    assert!(mount("remount,size=2g", &disk.0));
     rig.says(0, "group member add g1 n2 --even");
     rig.says(0, "shard move s0 g2");
 }

@@ -86,7 +86,7 @@ fn planted(test: &str, change: fn(&mut Vec<Transfer>)) -> String {
     let leader = rig.await_leader(GROUP, None);
     let victim = rig.members(GROUP).into_iter().find(|node| *node != leader).unwrap();
     rig.cluster.stop(&[victim]).unwrap();
-    let changed = rewrite(&rig.cluster.data().join(victim.to_string()).join("log"), GROUP, change);
+    let changed = rewrite(&rig.cluster.data().join(victim.to_string()).join("segments"), GROUP, change);
     assert_eq!(changed, 1, "the batch is in one entry");
     rig.start_node(victim);
 
@@ -163,7 +163,7 @@ fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize 
     let pending = appender.pending();
     let start = pending.position.offset as usize;
     bytes[start..start + pending.bytes.len()].copy_from_slice(pending.bytes);
-    std::fs::write(log.join("00000001.log"), &bytes).unwrap();
+    std::fs::write(log.join("00000001.segment"), &bytes).unwrap();
     changed
 }
 
@@ -179,6 +179,7 @@ fn entries(record: &mut Record) -> Vec<&mut bytes::Bytes> {
         | Record::Snapshot(_)
         | Record::Remember(_)
         | Record::Neighbours(_)
+        | Record::Claims(_)
         | Record::Skip(_) => Vec::new(),
     }
 }

@@ -47,7 +47,10 @@ pub(crate) fn history(rig: &Rig, node: NodeId) -> Vec<PathBuf> {
 pub(crate) fn flip(path: &Path, offset: u64) {
     let (file, mut byte) = (fs::File::options().read(true).write(true).open(path).unwrap(), [0]);
     file.read_exact_at(&mut byte, offset).unwrap();
+    let modified = file.metadata().unwrap().modified().unwrap();
     file.write_all_at(&[byte[0] ^ 4], offset).unwrap();
+    // A failing disk leaves the time alone, so only a read finds this.
+    file.set_modified(modified).unwrap();
 }
 
 /// Damages a file, and waits until the node has replaced it, or no longer has it.
@@ -59,7 +62,7 @@ fn repair(path: &Path, offset: u64) {
 
 /// Gives a node a snapshot of each group, by damaging the segment that it is writing.
 fn repair_log(rig: &Rig, node: NodeId) {
-    let first = named(&directory(rig, node).join("log"), "", ".log").remove(0);
+    let first = named(&directory(rig, node).join("segments"), "", ".segment").remove(0);
     flip(&first, 4_100);
     until("the damaged segment is deleted", || !first.exists());
 }

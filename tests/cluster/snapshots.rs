@@ -79,9 +79,9 @@ fn twin_of(snapshot: &Path) -> PathBuf {
 }
 
 fn first_segment(rig: &Rig, node: NodeId) -> u32 {
-    let directory = rig.cluster.data().join(format!("{node}/log"));
+    let directory = rig.cluster.data().join(format!("{node}/segments"));
     let names = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    names.filter_map(|name| name.strip_suffix(".log")?.parse().ok()).min().unwrap()
+    names.filter_map(|name| name.strip_suffix(".segment")?.parse().ok()).min().unwrap()
 }
 
 #[test]

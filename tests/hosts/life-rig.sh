@@ -181,7 +181,7 @@ await_repairs() {
 # damage_log NODE: the first record of the segment that is being written. The next one is allocated ahead, and has only zeros.
 damage_log() {
   local segment newest=
-  for segment in "$(data_of "$1")"/log/*.log; do
+  for segment in "$(data_of "$1")"/segments/*.segment; do
     if [[ $(od -An -tu1 -j 4096 -N 16 "$segment" 2>/dev/null || true) == *[1-9]* ]]; then newest=$segment; fi
   done
   damage "$1" "$newest" 4100

@@ -62,7 +62,7 @@ impl AccessFile {
             Err(why) => {
                 tracing::error!(
                     why,
-                    "both copies of the access list are damaged or missing; repeat any `revoke --direct`"
+                    "both copies of the access list are damaged or missing; repeat any revocation that the list lacks"
                 );
                 self.write(&StoredAccess::default())?;
                 Ok((Some(StoredAccess::default()), self.file.paths().to_vec()))

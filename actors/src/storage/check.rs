@@ -89,7 +89,7 @@ fn listed(layout: &Layout, owner: Owner) -> Result<Inventory, StorageError> {
     Ok(Inventory { owner, small_files: Vec::new(), first_segment, end, outline, replicas })
 }
 
-/// Keeps nodes out of a directory. Unlike [`open::lock`] it writes nothing, so the disk may be mounted read-only.
+/// Keeps nodes out of a directory. Unlike [`lock`](super::files::lock) it writes nothing, so the disk may be mounted read-only.
 fn share(layout: &Layout) -> Result<Option<File>, StorageError> {
     let path = layout.lock();
     let Ok(file) = File::open(&path) else { return Ok(None) };

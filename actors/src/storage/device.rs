@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
+use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
@@ -13,11 +14,14 @@ use drachma_protocol::wal::device::{Device, fill_unreadable};
 use drachma_protocol::wal::index::Position;
 use drachma_protocol::wal::segment::MAX_SEGMENT;
 use drachma_protocol::wal::state::GroupLog;
+use drachma_protocol::wal::store::DamagedFile;
 use drachma_protocol::wal::summary::Summary;
 
 use super::files::{self, Layout};
 use super::prepare::Preparer;
 use super::shared::{Shared, count};
+use super::stamp::{Stamp, Stamps};
+use super::volume::Volume;
 use super::{StorageError, aside, private};
 
 /// Maximum number of segments kept open for reading.
@@ -36,10 +40,19 @@ pub(super) struct Files {
     promises: BTreeMap<GroupId, File>,
     reading: BTreeMap<u32, File>,
     /// The thread that writes a summary, or has written one.
-    summarising: Option<JoinHandle<Result<(), StorageError>>>,
+    summarising: Option<JoinHandle<Result<Option<Stamp>, StorageError>>>,
     /// Whether the last one has failed.
     is_summary_failing: bool,
     pub(super) shared: Arc<Shared>,
+    /// The disk; `None` while the directory is being opened.
+    volume: Option<Arc<Volume>>,
+    /// The files as this process has left them.
+    stamps: Stamps,
+    /// The path and stamp of the current segment, which are compared after every commit.
+    current_stamp: Option<(PathBuf, Stamp)>,
+    /// The first bytes of the last write, and of the last one before the previous inspection. They reveal an older copy
+    /// that was written over the current segment, whose time of change says nothing.
+    samples: [Option<(Position, [u8; 8])>; 2],
 }
 
 impl Files {
@@ -54,13 +67,70 @@ impl Files {
             summarising: None,
             is_summary_failing: false,
             shared: Arc::default(),
+            volume: None,
+            stamps: Stamps::default(),
+            current_stamp: None,
+            samples: [None; 2],
         }
     }
 
-    /// Starts the thread that creates segments ahead of time.
-    pub(super) fn start_preparer(&mut self) -> Result<(), StorageError> {
-        let preparer = Preparer::start(self.layout.clone()).map_err(StorageError::io(&self.layout.log()))?;
-        self.preparer = Some(preparer);
+    /// Starts the thread that creates segments ahead of time, and begins to watch the files. It opens those that the
+    /// log writes to, so that no write fails because a name is gone.
+    pub(super) fn start(&mut self, volume: Arc<Volume>, current: u32, groups: &[GroupId]) -> Result<(), StorageError> {
+        let preparer = Preparer::start(self.layout.clone(), volume.clone());
+        self.preparer = Some(preparer.map_err(StorageError::io(&self.layout.log()))?);
+        self.volume = Some(volume);
+        self.segment(current)?;
+        let segments = self.layout.segments()?.into_iter().map(|number| self.layout.segment(number));
+        self.stamps.record(segments.chain([self.layout.summary()]));
+        groups.iter().try_for_each(|group| self.stamp_promise(*group))
+    }
+
+    /// Does a write that the log cannot do without; see [`Volume::insist`].
+    fn insist<T>(&mut self, mut write: impl FnMut(&mut Files) -> Result<T, StorageError>) -> Result<T, StorageError> {
+        match self.volume.clone() {
+            Some(volume) => volume.insist(|| write(self)),
+            None => write(self),
+        }
+    }
+
+    /// Whether the next start would find the file to which the log writes.
+    pub(super) fn has_current_segment(&self) -> bool {
+        self.current_stamp.as_ref().is_none_or(|(path, stamp)| stamp.is_at(path))
+    }
+
+    /// The files that another program has deleted or changed. Of the `segments` in use, only the newest such one is
+    /// named, because its repair releases the earlier ones, too.
+    pub(super) fn changed_files(&mut self, segments: RangeInclusive<u32>) -> Vec<DamagedFile> {
+        let (first, current) = segments.into_inner();
+        let segment = if self.has_current_segment() && !self.is_overwritten() {
+            (first..current).rfind(|number| self.stamps.has_changed(&self.layout.segment(*number)))
+        } else {
+            Some(current)
+        };
+        self.samples[1] = self.samples[0];
+        let mut changed: Vec<DamagedFile> =
+            segment.into_iter().map(|segment| DamagedFile::Segment(Position { segment, offset: 0 })).collect();
+        let groups = self.promises.keys().filter(|group| self.stamps.has_changed(&self.layout.promise(**group)));
+        changed.extend(groups.copied().map(DamagedFile::Promises));
+        if !self.is_summarising() {
+            self.await_summary();
+            changed.extend(self.stamps.has_changed(&self.layout.summary()).then_some(DamagedFile::Summary));
+        }
+        changed
+    }
+
+    fn is_overwritten(&self) -> bool {
+        let Some((current, file)) = &self.current else { return false };
+        self.samples.iter().flatten().filter(|(at, _)| at.segment == *current).any(|(at, written)| {
+            let mut found = [0; 8];
+            file.read_exact_at(&mut found, at.offset.into()).is_ok() && found != *written
+        })
+    }
+
+    fn stamp_promise(&mut self, group: GroupId) -> Result<(), StorageError> {
+        let stamp = Stamp::of(self.promise(group)?);
+        self.stamps.set(self.layout.promise(group), stamp);
         Ok(())
     }
 
@@ -74,7 +144,7 @@ impl Files {
     pub(super) fn summarise(&mut self, summary: Summary) {
         self.await_summary();
         let path = self.layout.summary();
-        let write = move || files::replace_file(&path, &summary.to_bytes());
+        let write = move || files::replace_file(&path, &summary.to_bytes()).map(|()| Stamp::at(&path));
         match std::thread::Builder::new().name("log-summary".into()).spawn(write) {
             Ok(thread) => self.summarising = Some(thread),
             Err(error) => self.note_summary(Err(StorageError::io(&self.layout.summary())(error))),
@@ -89,7 +159,10 @@ impl Files {
         }
     }
 
-    fn note_summary(&mut self, written: Result<(), StorageError>) {
+    fn note_summary(&mut self, written: Result<Option<Stamp>, StorageError>) {
+        if let Ok(Some(stamp)) = &written {
+            self.stamps.set(self.layout.summary(), Some(*stamp));
+        }
         let was_failing = std::mem::replace(&mut self.is_summary_failing, written.is_err());
         if let (Err(error), false) = (written, was_failing) {
             tracing::warn!(%error, "cannot write the summary of the log: damage to newer records would cost their replicas' votes");
@@ -101,7 +174,14 @@ impl Files {
         if self.current.as_ref().is_none_or(|(current, _)| *current != number) {
             let made = self.next.take_if(|(next, _)| *next == number);
             let opened = made.map_or_else(|| open_file(&self.layout.segment(number)), |(_, file)| Ok(file))?;
-            self.current = Some((number, opened));
+            let stamp = Stamp::of(&opened).map(|stamp| (self.layout.segment(number), stamp.without_time()));
+            let previous =
+                self.current.replace((number, opened)).zip(std::mem::replace(&mut self.current_stamp, stamp));
+            if let Some(((_, file), (path, begun))) = previous {
+                // From now on its time of change counts, too. If it was cut off, it keeps the stamp that says so.
+                let ended = Stamp::of(&file).filter(|ended| ended.size == begun.size);
+                self.stamps.set(path, ended.or(Some(begun)));
+            }
         }
         Ok(&self.current.as_ref().expect("the segment was just opened").1)
     }
@@ -128,7 +208,11 @@ impl Device for Files {
     type Error = StorageError;
 
     fn segments(&mut self) -> Result<Vec<u32>, StorageError> {
-        self.layout.segments()
+        // The log asks before it uses a segment that an earlier process has prepared. One that was changed is useless.
+        let mut numbers = self.insist(|device| device.layout.segments())?;
+        let is_spare = |number: u32| self.current.as_ref().is_some_and(|(current, _)| number > *current);
+        numbers.retain(|number| !is_spare(*number) || !self.stamps.has_changed(&self.layout.segment(*number)));
+        Ok(numbers)
     }
 
     fn read_segment(&mut self, segment: u32, into: &mut Vec<u8>) -> Result<(), StorageError> {
@@ -151,6 +235,7 @@ impl Device for Files {
     }
 
     fn write(&mut self, at: Position, bytes: &[u8]) -> Result<(), StorageError> {
+        self.samples[0] = bytes.first_chunk().map(|first| (at, *first));
         let written = self.segment(at.segment)?.write_all_at(bytes, u64::from(at.offset));
         written.map_err(StorageError::io(&self.layout.segment(at.segment)))
     }
@@ -173,10 +258,10 @@ impl Device for Files {
         let begun = Instant::now();
         // The file previously opened under this name is a different one.
         self.reading.remove(&segment);
-        let (file, size) = match &mut self.preparer {
-            Some(preparer) => preparer.take(segment, size, least)?,
-            None => (files::make_segment(&self.layout, segment, size.max(least))?, size.max(least)),
-        };
+        let (file, size) = self.insist(|Files { preparer, layout, .. }| match preparer {
+            Some(preparer) => preparer.take(segment, &layout.segment(segment), size, least),
+            None => Ok((files::make_segment(layout, segment, size.max(least))?, size.max(least))),
+        })?;
         self.next = Some((segment, file));
         count(&self.shared.counters.segment_micros, begun.elapsed().as_micros() as u64);
         Ok(size)
@@ -190,6 +275,7 @@ impl Device for Files {
 
     fn remove(&mut self, segment: u32) -> Result<(), StorageError> {
         self.reading.remove(&segment);
+        self.stamps.set(self.layout.segment(segment), None);
         files::remove_large_file(&self.layout.segment(segment))
     }
 
@@ -204,11 +290,13 @@ impl Device for Files {
     }
 
     fn sync_names(&mut self) -> Result<(), StorageError> {
-        for directory in [self.layout.log(), self.layout.promises()] {
-            self.layout.make_directory(&directory)?;
-            files::sync_directory(&directory)?;
-        }
-        self.layout.sync_snapshots()
+        self.insist(|Files { layout, .. }| {
+            for directory in [layout.log(), layout.promises()] {
+                layout.make_directory(&directory)?;
+                files::sync_directory(&directory)?;
+            }
+            layout.sync_snapshots()
+        })
     }
 
     fn read_promise(&mut self, group: GroupId) -> Result<Vec<u8>, StorageError> {
@@ -220,16 +308,19 @@ impl Device for Files {
 
     fn write_promise(&mut self, group: GroupId, offset: usize, bytes: &[u8]) -> Result<(), StorageError> {
         let path = self.layout.promise(group);
-        match self.promise(group)?.write_all_at(bytes, offset as u64) {
+        // A new stamp must not hide what another program has done. The repair opens the file again.
+        let was_changed = self.promises.contains_key(&group) && self.stamps.has_changed(&path);
+        self.insist(|device| match device.promise(group)?.write_all_at(bytes, offset as u64) {
             // To change part of a block, the kernel reads it first. A new file has other blocks.
             Err(error) if files::is_damage(&error) => {
-                let mut content = self.read_promise(group)?;
+                let mut content = device.read_promise(group)?;
                 content.resize(content.len().max(offset + bytes.len()), 0);
                 content[offset..][..bytes.len()].copy_from_slice(bytes);
                 files::replace_file(&path, &content)
             }
             written => written.map_err(StorageError::io(&path)),
-        }
+        })?;
+        if was_changed { Ok(()) } else { self.stamp_promise(group) }
     }
 
     fn remove_promise(&mut self, group: GroupId) -> Result<(), StorageError> {
@@ -249,7 +340,9 @@ impl Device for Files {
 
     fn write_summary(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         self.await_summary();
-        files::replace_file(&self.layout.summary(), bytes)
+        self.insist(|device| files::replace_file(&device.layout.summary(), bytes))?;
+        self.stamps.record([self.layout.summary()]);
+        Ok(())
     }
 
     fn set_aside(&mut self, group: GroupId, log: &GroupLog, end: Position) -> Result<(), StorageError> {

@@ -1,5 +1,6 @@
 //! Data directory errors, with their remedies.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
@@ -20,6 +21,15 @@ pub enum StorageError {
     /// There is no such directory.
     #[error("{path}: directory not found. Mount the volume, and start the node again")]
     Missing {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The directory of a running node is no longer at its path.
+    #[error(
+        "{path}: the data directory was moved, unmounted or replaced by another one while the node ran. Put it back, \
+         and start the node again"
+    )]
+    Displaced {
         /// The data directory.
         path: PathBuf,
     },
@@ -237,6 +247,18 @@ impl StorageError {
     /// Whether the only problem is a damaged snapshot.
     pub fn is_lost_snapshot(&self) -> bool {
         matches!(self, StorageError::SnapshotDamaged { .. })
+    }
+
+    pub(super) fn is_disk_full(&self) -> bool {
+        matches!(self.io_kind(), Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+    }
+
+    pub(super) fn is_not_found(&self) -> bool {
+        self.io_kind() == Some(ErrorKind::NotFound)
+    }
+
+    fn io_kind(&self) -> Option<ErrorKind> {
+        if let StorageError::Io { error, .. } = self { Some(error.kind()) } else { None }
     }
 
     pub(super) fn io(path: &Path) -> impl FnOnce(std::io::Error) -> StorageError {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::twins::Side;
+use rustix::fs::{FlockOperation, flock};
 
 use super::{StorageError, private};
 
@@ -54,12 +55,21 @@ impl Layout {
         self.data.join("collected")
     }
 
+    pub(super) fn ballast(&self) -> PathBuf {
+        self.data.join("ballast")
+    }
+
+    pub(super) fn settings(&self) -> PathBuf {
+        self.data.join("cluster.toml")
+    }
+
+    /// The folder of the log. No name has the word "log" in it, because clean-up jobs delete such files.
     pub(super) fn log(&self) -> PathBuf {
-        self.data.join("log")
+        self.data.join("segments")
     }
 
     pub(super) fn segment(&self, number: u32) -> PathBuf {
-        self.log().join(format!("{number:08}.log"))
+        self.log().join(format!("{number:08}.segment"))
     }
 
     pub(super) fn summary(&self) -> PathBuf {
@@ -107,6 +117,8 @@ impl Layout {
         if path.is_dir() {
             return Ok(());
         }
+        // The data directory may have been moved or unmounted, and must not appear again as a side effect.
+        fs::metadata(&self.data).map_err(StorageError::io(&self.data))?;
         private::make_directory(path).map_err(StorageError::io(path))?;
         sync_directory(&self.data)
     }
@@ -189,12 +201,33 @@ impl Layout {
         for entry in fs::read_dir(&log).map_err(StorageError::io(&log))? {
             let name = entry.map_err(StorageError::io(&log))?.file_name();
             let number =
-                name.to_str().and_then(|name| name.strip_suffix(".log")).and_then(|digits| digits.parse().ok());
+                name.to_str().and_then(|name| name.strip_suffix(".segment")).and_then(|digits| digits.parse().ok());
             numbers.extend(number.filter(|number| self.segment(*number).file_name() == Some(&name)));
         }
         numbers.sort_unstable();
         Ok(numbers)
     }
+}
+
+/// Locks the directory for this process. The operating system releases the lock when the process ends, for whatever
+/// reason.
+pub(super) fn lock(layout: &Layout) -> Result<File, StorageError> {
+    let path = layout.lock();
+    let open = private::options().read(true).write(true).create(true).truncate(false).open(&path);
+    let mut file = open.map_err(StorageError::io(&path))?;
+    if let Err(error) = flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        if error != rustix::io::Errno::WOULDBLOCK {
+            return Err(StorageError::Io { path, error: error.into() });
+        }
+        let mut holder = String::new();
+        // Only for the message. The other process may not have written its description yet.
+        let known = file.read_to_string(&mut holder).is_ok() && !holder.trim().is_empty();
+        let holder = if known { holder.trim().to_owned() } else { "unknown".to_owned() };
+        return Err(StorageError::InUse { path, holder });
+    }
+    let write = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
+    write.map_err(StorageError::io(&path))?;
+    Ok(file)
 }
 
 /// The name of a file of the history.
@@ -276,8 +309,8 @@ pub(super) fn make_file(
 ) -> Result<File, StorageError> {
     let make = || {
         let mut file = private::options().read(true).write(true).create(true).truncate(true).open(path)?;
-        fill(&mut file)?;
-        file.sync_all()?;
+        // A part of a file is useless, and may have taken the last free space.
+        fill(&mut file).and_then(|()| file.sync_all()).inspect_err(|_| drop(fs::remove_file(path)))?;
         Ok(file)
     };
     make().map_err(StorageError::io(path))
@@ -306,7 +339,12 @@ pub(super) fn replace_file(path: &Path, content: &[u8]) -> Result<(), StorageErr
 /// Makes the creation, renaming and removal of files in a directory durable.
 pub(super) fn sync_directory(path: &Path) -> Result<(), StorageError> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(StorageError::io(path))
+    File::open(path).and_then(|directory| sync_once(&directory)).map_err(StorageError::io(path))
+}
+
+/// Syncs a file that will not be written again. A failure never counts as a lack of space, so that it is not repeated.
+pub(super) fn sync_once(file: &File) -> std::io::Result<()> {
+    file.sync_all().map_err(std::io::Error::other)
 }
 
 /// Removes a directory with its contents, if it exists.

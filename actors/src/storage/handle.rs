@@ -27,6 +27,7 @@ use super::own_files::OwnFiles;
 use super::scrub::ScrubHandle;
 use super::shared::{Append, CREDIT, Fetch, Shared, Work, count};
 use super::snapshot_thread::SnapshotHandle;
+use super::volume::Volume;
 use super::{LogAge, LogEvent, NodeDamage, SnapshotState, StorageError, aside, identity, quarantine};
 
 /// Sends requests to the threads of a data directory. Cheap to clone. Only the methods that say so block.
@@ -58,6 +59,8 @@ pub struct Space {
     pub free: u64,
     /// The size of that file system.
     pub total: u64,
+    /// See [`FreeSpace::reserve`].
+    pub reserve: u64,
 }
 
 /// The progress of the log thread.
@@ -75,8 +78,7 @@ pub(super) struct Directory {
     pub(super) own: Arc<OwnFiles>,
     /// Weak, so that a remaining handle does not keep a closed directory locked.
     pub(super) lock: Weak<File>,
-    /// The bytes by which the log may grow before segments are deleted.
-    pub(super) log_reserve: u64,
+    pub(super) volume: Arc<Volume>,
     pub(super) damage: NodeDamage,
 }
 
@@ -115,10 +117,10 @@ impl LogHandle {
     /// # Errors
     /// If the log is closed.
     pub fn save_map(&self, map: &ClusterMap) -> Result<(), Closed> {
-        let Directory { own, lock, .. } = &*self.directory;
+        let Directory { own, lock, volume, .. } = &*self.directory;
         let _lock = lock.upgrade().ok_or(Closed)?;
         *self.shared.placement() = map.placement_group().map(|fact| fact.group);
-        own.save_map(map).unwrap_or_else(|error| fail(&error));
+        volume.insist(|| own.save_map(map)).unwrap_or_else(|error| fail(&error));
         // If the log is closed, its next start does the same.
         let _ = self.queue.send(Work::MapSaved);
         Ok(())
@@ -149,7 +151,10 @@ impl LogHandle {
     /// If the log is closed.
     pub fn change_access(&self, change: impl FnOnce(&mut StoredAccess)) -> Result<(), Closed> {
         let _lock = self.directory.lock.upgrade().ok_or(Closed)?;
-        self.directory.own.change_access(change).map_err(|error| fail(&error))
+        // A second attempt only writes what the first one has changed in memory.
+        let mut change = Some(change);
+        let mut once = |stored: &mut StoredAccess| change.take().map_or((), |change| change(stored));
+        self.directory.volume.insist(|| self.directory.own.change_access(&mut once)).map_err(|error| fail(&error))
     }
 
     /// Whether the node writes twins and a summary. [`save_map`](Self::save_map) may make it true, which it then stays.
@@ -165,7 +170,7 @@ impl LogHandle {
     pub fn repair_own_file(&self, damaged: &Path) -> Result<(), Closed> {
         let _lock = self.directory.lock.upgrade().ok_or(Closed)?;
         self.directory.damage.note_found(damaged);
-        self.directory.own.rewrite().unwrap_or_else(|error| fail(&error));
+        self.directory.volume.insist(|| self.directory.own.rewrite()).unwrap_or_else(|error| fail(&error));
         self.directory.damage.note_repaired(damaged);
         Ok(())
     }
@@ -226,7 +231,7 @@ impl LogHandle {
     /// If the log is closed.
     pub fn end_quarantine(&self, group: GroupId) -> Result<(), Closed> {
         let _lock = self.directory.lock.upgrade().ok_or(Closed)?;
-        quarantine::end(&self.directory.layout, group).map_err(|error| fail(&error))
+        self.directory.volume.insist(|| quarantine::end(&self.directory.layout, group)).map_err(|error| fail(&error))
     }
 
     /// Deletes a stopped replica with its snapshots, and blocks until that is durable. Afterwards the only events of the
@@ -244,20 +249,24 @@ impl LogHandle {
 
     /// Measures the disk space, which may block; `None` if that fails.
     pub fn space(&self) -> Option<Space> {
-        let log = self.directory.layout.log();
-        let (free, total) = self.shared.measure(&log)?;
-        let sizes = fs::read_dir(&log).ok()?.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len()));
-        Some(Space { log: sizes.sum(), free, total })
+        let total = self.directory.volume.measure()?;
+        let FreeSpace { free, reserve } = self.free_space();
+        let segments = fs::read_dir(self.directory.layout.log()).ok()?;
+        let log = segments.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len())).sum();
+        Some(Space { log, free, total, reserve })
     }
 
-    /// The free space as of the last [`space`](Self::space), or of the last writes. The reserve covers the log until the next
-    /// snapshot, and for each group a snapshot twice as large as its last one.
+    /// The free space as of the last [`space`](Self::space), or of the last writes.
     pub fn free_space(&self) -> FreeSpace {
-        let snapshots: u64 = self.snapshots().iter().map(|(_, snapshot)| snapshot.bytes).sum();
-        FreeSpace {
-            free: self.shared.free.load(Ordering::Relaxed),
-            reserve: self.directory.log_reserve + 2 * snapshots,
-        }
+        self.directory.volume.space()
+    }
+
+    /// Has the threads look for files that another program has deleted or changed, and repair them. Call it every
+    /// second.
+    pub fn inspect(&self) {
+        // If the log is closed, its next start finds them.
+        let _ = self.queue.send(Work::Inspect);
+        self.snapshots.inspect();
     }
 
     /// Blocks until the disk has completed a small write. Changes no data.
@@ -346,6 +355,7 @@ impl LogHandle {
     /// Abandons an unfinished snapshot, writes everything queued, marks the log as closed gracefully, and ends the
     /// threads. Afterwards all handles refuse requests. Must not be called from the sink, which runs on that thread.
     pub fn close(self) {
+        self.directory.volume.stop_waiting();
         self.scrubber.iter().for_each(ScrubHandle::close);
         self.snapshots.close();
         self.history.close();
@@ -388,6 +398,7 @@ fn cost(records: &[Record]) -> usize {
         | Record::Snapshot(_)
         | Record::Remember(_)
         | Record::Neighbours(_)
+        | Record::Claims(_)
         | Record::Skip(_) => ENTRY,
     };
     REQUEST + records.iter().map(record).sum::<usize>()

@@ -34,7 +34,7 @@ fn transfer(number: u128) -> Transfer {
 }
 
 /// The state after the transfers.
-fn ledger() -> Ledger {
+pub(super) fn ledger() -> Ledger {
     let mut ledger = Ledger::with_parts(3, &genesis(ACCOUNTS), 1);
     apply(&mut ledger, &(0..TRANSFERS).map(transfer).collect::<Vec<_>>());
     ledger
@@ -56,7 +56,7 @@ pub(super) fn apply(ledger: &mut Ledger, transfers: &[Transfer]) {
 }
 
 /// Checks that every transfer is found, whether its row is in memory or in a file.
-fn check(ledger: &Ledger) {
+pub(super) fn check(ledger: &Ledger) {
     assert_eq!(u128::from(ledger.view().totals().posted), TRANSFERS);
     for transfer in (0..TRANSFERS).map(transfer) {
         assert_eq!(ledger.view().outcome(TxnId::from(&transfer)), Some(Outcome::Committed), "{:?}", transfer.id);
@@ -66,7 +66,7 @@ fn check(ledger: &Ledger) {
 
 impl Log {
     /// Runs all pending tasks, and returns their number.
-    fn run_task(&self, ledger: &mut Ledger) -> usize {
+    pub(super) fn run_task(&self, ledger: &mut Ledger) -> usize {
         let mut count = 0;
         while let Some(task) = ledger.next_task() {
             self.handle.run_task(G1, task);
@@ -135,7 +135,7 @@ fn a_node_that_starts_removes_what_another_process_has_left() {
     drop(ledger);
 }
 
-fn load(directory: &Directory) -> Result<Ledger, StorageError> {
+pub(super) fn load(directory: &Directory) -> Result<Ledger, StorageError> {
     let name = SnapshotName { cluster: CLUSTER, group: G1, slot: Slot(1) };
     super::load(&directory.0, name, (9, &genesis(ACCOUNTS), 1), FORMAT)
 }

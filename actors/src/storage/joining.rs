@@ -13,7 +13,7 @@ use drachma_protocol::wal::segment::Owner;
 use super::access_file::AccessFile;
 use super::files::{self, Layout};
 use super::identity::{self, Stored};
-use super::{StorageError, map_file, open};
+use super::{StorageError, map_file};
 
 /// A formatted directory whose node has not joined yet. It is locked while this exists.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub struct Joining {
 
 /// The configuration that a node without one has taken from its cluster when it joined.
 pub fn settings_file(data: &Path) -> PathBuf {
-    data.join("cluster.toml")
+    Layout::new(data).settings()
 }
 
 impl Joining {
@@ -39,7 +39,7 @@ impl Joining {
         if !layout.lock().exists() || !is_unused(&layout, node)? {
             return Ok(None);
         }
-        let _lock = open::lock(&layout)?;
+        let _lock = files::lock(&layout)?;
         // Another process may have finished meanwhile.
         if !is_unused(&layout, node)? {
             return Ok(None);

@@ -9,12 +9,13 @@
 //! | `cluster.toml` | only on a node that joined without a configuration: the one that it took from its cluster |
 //! | `bootstrap` | only until the directory is complete: the cluster to which `drachma cluster init` has bound it |
 //! | `lock` | held by the process that uses the directory |
+//! | `ballast` | empty space that the node frees for its log and its small files when the disk is full |
 //! | `boot` | only under a relaxed fsync policy: the boot id of the machine with possibly unsynced writes |
-//! | `log/00000001.log`, ... | the segments of the log, see [`drachma_protocol::wal`] |
+//! | `segments/00000001.segment`, ... | the segments of the log, see [`drachma_protocol::wal`] |
 //! | `summary` | the state of the log about a second ago, see [`drachma_protocol::wal::summary`] |
 //! | `promises/g1`, ... | the second copy of each group's promise, see [`drachma_protocol::wal::promise`] |
 //! | `snapshots/g1-42.snapshot`, ... | a group's state after 42 entries, see [`drachma_protocol::ledger::snapshot::file`] |
-//! | `snapshots/g1.unfinished`, `log/unfinished` | an incomplete snapshot and segment; useless after a crash |
+//! | `snapshots/g1.unfinished`, `segments/unfinished` | an incomplete snapshot and segment; useless after a crash |
 //! | `history/*.rows` | the part of the history that a running node does not keep in memory, see [`drachma_protocol::lsm`] |
 //! | `scrub` | where the [scrubber](drachma_protocol::scrub) is in the history; may be lost |
 //! | `aside/g1-ID`, ... | the files of a replica that has left the node |
@@ -37,6 +38,7 @@ mod files;
 mod format;
 mod handle;
 mod history;
+mod history_file;
 mod identity;
 mod joining;
 mod map_file;
@@ -50,10 +52,12 @@ mod scrub;
 mod shared;
 mod snapshot_files;
 mod snapshot_thread;
+mod stamp;
 mod survivor;
 mod thread;
 mod twins;
 mod vacant;
+mod volume;
 
 #[cfg(test)]
 mod history_tests;
@@ -65,6 +69,8 @@ mod scrub_tests;
 mod snapshot_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod watch_tests;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -164,7 +170,8 @@ pub enum LogEvent {
     SnapshotDamaged(GroupId, Slot),
     /// The history file with this number is damaged or missing.
     HistoryDamaged(GroupId, u64),
-    /// The snapshot of this group was not written, because some of its rows could not be read.
+    /// The snapshot of this group was not written, because some of its rows could not be read, the disk had no room,
+    /// or its files were deleted meanwhile.
     SnapshotAbandoned(GroupId),
     /// The log is damaged where the group needs it.
     LogDamaged(GroupId, LogDamage),

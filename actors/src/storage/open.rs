@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,13 +10,13 @@ use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::wal::recover::Flaw;
 use drachma_protocol::wal::segment::{MAX_SEGMENT, Owner};
 use drachma_protocol::wal::store::{Found, Store, StoreError};
-use rustix::fs::{FlockOperation, flock};
 
 use super::device::Files;
 use super::files::{self, Layout};
 use super::history::HistoryFiles;
 use super::identity::{self, Stored};
 use super::own_files::OwnFiles;
+use super::volume::Volume;
 use super::{NodeDamage, Opened, SnapshotState, StorageError, aside, private};
 
 /// The open log.
@@ -41,16 +40,20 @@ pub struct LogFiles {
 /// Minimum size of a segment in bytes; smaller settings are raised to it.
 const LEAST_SEGMENT: u32 = 64 << 10;
 
-/// Opens, locks and recovers a directory.
+/// Opens, locks and recovers a directory. On a full disk, it uses up the ballast, and then waits for space.
 ///
 /// # Errors
 /// If it is missing, empty, in use, damaged (with file and offset), of a newer version, or belongs to another
 /// cluster or node; or if the machine was restarted under a relaxed fsync policy.
 pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig) -> Result<Opened, StorageError> {
+    Volume::new(Layout::new(data), 0).insist(|| try_open(data, cluster, node, config))
+}
+
+fn try_open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig) -> Result<Opened, StorageError> {
     let layout = Layout::new(data);
     let damage = NodeDamage::default();
     let stored = identify(&layout, cluster, node)?;
-    let lock = lock(&layout)?;
+    let lock = files::lock(&layout)?;
     super::refuse_collected(data)?;
     let (own, repaired) = OwnFiles::open(&layout, stored.clone())?;
     for path in repaired {
@@ -173,27 +176,6 @@ fn identify(layout: &Layout, cluster: ClusterId, node: NodeId) -> Result<Stored,
         return Err(StorageError::OtherNode { path, found: owner.node, expected: node });
     }
     Ok(stored)
-}
-
-/// Locks the directory for this process. The operating system releases the lock when the process ends, for whatever
-/// reason.
-pub(super) fn lock(layout: &Layout) -> Result<File, StorageError> {
-    let path = layout.lock();
-    let open = private::options().read(true).write(true).create(true).truncate(false).open(&path);
-    let mut file = open.map_err(StorageError::io(&path))?;
-    if let Err(error) = flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        if error != rustix::io::Errno::WOULDBLOCK {
-            return Err(StorageError::Io { path, error: error.into() });
-        }
-        let mut holder = String::new();
-        // Only for the message. The other process may not have written its description yet.
-        let known = file.read_to_string(&mut holder).is_ok() && !holder.trim().is_empty();
-        let holder = if known { holder.trim().to_owned() } else { "unknown".to_owned() };
-        return Err(StorageError::InUse { path, holder });
-    }
-    let write = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
-    write.map_err(StorageError::io(&path))?;
-    Ok(file)
 }
 
 /// Identifies the current boot of the machine.

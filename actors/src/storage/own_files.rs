@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::twin::needs_new_files;
@@ -10,6 +10,7 @@ use drachma_protocol::twin::needs_new_files;
 use super::access_file::{AccessFile, StoredAccess};
 use super::files::{self, Layout};
 use super::identity::Stored;
+use super::stamp::Stamps;
 use super::{StorageError, map_file, twins};
 
 /// The copies of `identity`, `map` and `access` in a directory that are damaged or missing. `read` returns a file's bytes, if it can. Changes
@@ -51,6 +52,8 @@ pub(super) struct OwnFiles {
     /// The same for the access list; `None` while there is no such file.
     access: Mutex<Option<StoredAccess>>,
     has_new_files: AtomicBool,
+    /// The copies as this process has left them. Locked while any of them is written.
+    stamps: Mutex<Stamps>,
 }
 
 impl OwnFiles {
@@ -71,12 +74,40 @@ impl OwnFiles {
         let (access, bad) = AccessFile::new(layout, owner.cluster).open(map.access.is_some())?;
         repaired.extend(bad);
         let (layout, has_new_files) = (layout.clone(), AtomicBool::new(has_twin));
-        let own =
-            OwnFiles { layout, identity, map: Mutex::new(map.clone()), access: Mutex::new(access), has_new_files };
+        let own = OwnFiles {
+            layout,
+            identity,
+            map: Mutex::new(map.clone()),
+            access: Mutex::new(access),
+            has_new_files,
+            stamps: Mutex::default(),
+        };
+        own.stamps().record(["identity", "map", "access"].into_iter().flat_map(|name| own.copies(name)));
         if !has_twin && needs_new_files(&map) {
             own.save_map(&map)?;
         }
         Ok((own, repaired))
+    }
+
+    fn stamps(&self) -> MutexGuard<'_, Stamps> {
+        self.stamps.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn copies(&self, name: &str) -> [PathBuf; 2] {
+        [self.layout.data.join(name), self.layout.twins().join(name)]
+    }
+
+    /// Writes the copies of a file, and records their stamps. A write that fails may have replaced one, too.
+    fn write(&self, name: &str, write: impl FnOnce() -> Result<(), StorageError>) -> Result<(), StorageError> {
+        let mut stamps = self.stamps();
+        let written = write();
+        stamps.record(self.copies(name));
+        written
+    }
+
+    /// A copy that another program has deleted or changed. Does not wait for a write, so the log may ask.
+    pub(super) fn changed_copy(&self) -> Option<PathBuf> {
+        self.stamps.try_lock().ok()?.first_changed().map(Path::to_owned)
     }
 
     /// The map that was written last.
@@ -96,9 +127,9 @@ impl OwnFiles {
         let begins = !self.has_new_files() && needs_new_files(map);
         if begins {
             // First, so that its absence is damage whenever the map has a twin.
-            self.identity.repair(&self.layout)?;
+            self.write("identity", || self.identity.repair(&self.layout).map(drop))?;
         }
-        map_file::write(&self.layout, owner, map, begins || self.has_new_files())?;
+        self.write("map", || map_file::write(&self.layout, owner, map, begins || self.has_new_files()))?;
         self.has_new_files.fetch_or(begins, Ordering::Release);
         last.clone_from(map);
         Ok(())
@@ -114,7 +145,7 @@ impl OwnFiles {
         let mut access = self.access.lock().unwrap_or_else(PoisonError::into_inner);
         let stored = access.get_or_insert_default();
         change(stored);
-        AccessFile::new(&self.layout, self.identity.owner.cluster).write(stored)
+        self.write("access", || AccessFile::new(&self.layout, self.identity.owner.cluster).write(stored))
     }
 
     /// Writes all copies again from memory.
@@ -123,7 +154,7 @@ impl OwnFiles {
             self.change_access(|_| {})?;
         }
         let map = self.map.lock().unwrap_or_else(PoisonError::into_inner);
-        self.identity.write(&self.layout, self.has_new_files())?;
-        map_file::write(&self.layout, self.identity.owner, &map, self.has_new_files())
+        self.write("identity", || self.identity.write(&self.layout, self.has_new_files()))?;
+        self.write("map", || map_file::write(&self.layout, self.identity.owner, &map, self.has_new_files()))
     }
 }

@@ -1,13 +1,16 @@
 //! Creates the next segment ahead of time, on a separate thread.
 
 use std::fs::File;
-use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use super::StorageError;
 use super::files::{self, Layout};
+use super::stamp::Stamp;
+use super::volume::Volume;
 
 /// The size in bytes of a segment for which the log has to wait, unless a record needs more.
 const HURRIED: u32 = 4 << 20;
@@ -16,8 +19,8 @@ type Made = Result<(File, u32), StorageError>;
 
 /// Creates segments filled with zeros while the log is being written.
 pub(super) struct Preparer {
-    /// Sends the number and size of the next segment. Dropped to end the thread.
-    ask: Option<Sender<(u32, u32)>>,
+    /// Sends the next segment's number, its usual size and its least size. Dropped to end the thread.
+    ask: Option<Sender<(u32, u32, u32)>>,
     made: Receiver<Made>,
     /// Whether a segment is being created.
     busy: bool,
@@ -28,13 +31,14 @@ pub(super) struct Preparer {
 
 impl Preparer {
     /// Starts the thread.
-    pub(super) fn start(layout: Layout) -> std::io::Result<Preparer> {
-        let (ask, asked) = bounded::<(u32, u32)>(1);
+    pub(super) fn start(layout: Layout, volume: Arc<Volume>) -> std::io::Result<Preparer> {
+        let (ask, asked) = bounded::<(u32, u32, u32)>(1);
         let (tell, made) = bounded::<Made>(1);
         let thread = std::thread::Builder::new().name("log-prepare".into()).spawn(move || {
-            for (number, size) in asked {
+            for (number, usual, least) in asked {
+                let size = volume.segment_size(usual).max(least);
                 let result = files::make_segment(&layout, number, size).map(|file| (file, size));
-                if tell.send(result).is_err() {
+                if tell.send(result.inspect_err(|error| volume.note(error))).is_err() {
                     return;
                 }
             }
@@ -45,37 +49,44 @@ impl Preparer {
     /// Starts creating segment `number`, unless it exists or is being created.
     pub(super) fn prepare(&mut self, number: u32, size: u32) {
         if self.spare.is_none() && !self.busy {
-            self.send(number, size);
+            self.send(number, size, 0);
         }
     }
 
     /// Returns segment `number`, of at least `least` bytes. Waits for it if necessary.
-    pub(super) fn take(&mut self, number: u32, size: u32, least: u32) -> Made {
+    pub(super) fn take(&mut self, number: u32, path: &Path, size: u32, least: u32) -> Made {
         loop {
-            if let Some((file, size)) = self.spare.take_if(|(file, size)| *size >= least && is_intact(file, *size)) {
+            if let Some((file, size)) =
+                self.spare.take_if(|(file, size)| *size >= least && is_intact(file, path, *size))
+            {
                 return Ok((file, size));
             }
             // It is missing, damaged or too small for the record, so create one with the same name. The log waits for it, so it is
             // small: a new node has no spare when its first large record arrives.
             self.spare = None;
-            if !self.busy {
-                self.send(number, size.min(HURRIED).max(least));
+            let was_prepared = self.busy;
+            if !was_prepared {
+                self.send(number, size.min(HURRIED), least);
             }
             self.busy = false;
-            self.spare = Some(self.made.recv().expect("the thread returns the requested segment")?);
+            match self.made.recv().expect("the thread returns the requested segment") {
+                // There may be room by now.
+                Err(error) if was_prepared && error.is_disk_full() => {}
+                made => self.spare = Some(made?),
+            }
         }
     }
 
-    fn send(&mut self, number: u32, size: u32) {
+    fn send(&mut self, number: u32, size: u32, least: u32) {
         let ask = self.ask.as_ref().expect("the channel is open until the preparer is dropped");
-        ask.send((number, size)).expect("the thread lives until the channel is closed");
+        ask.send((number, size, least)).expect("the thread lives until the channel is closed");
         self.busy = true;
     }
 }
 
-/// Whether a prepared segment still has a name and its size. Writes to a deleted file succeed, and vanish with the process.
-fn is_intact(file: &File, size: u32) -> bool {
-    file.metadata().is_ok_and(|it| it.nlink() > 0 && it.len() == u64::from(size))
+/// Whether a prepared segment still has its name and its size. Writes to a deleted file succeed, and vanish with the process.
+fn is_intact(file: &File, path: &Path, size: u32) -> bool {
+    Stamp::of(file).is_none_or(|stamp| stamp.size == u64::from(size) && stamp.is_at(path))
 }
 
 impl Drop for Preparer {

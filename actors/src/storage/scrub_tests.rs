@@ -85,7 +85,8 @@ fn linked(directory: &Directory) -> Vec<PathBuf> {
 
 /// The files that a start or a request would read.
 fn needed(directory: &Directory) -> Vec<PathBuf> {
-    let names = ["identity", "map", "promises/g1", "promises/g2", "log/00000001.log", "snapshots/g1-1.snapshot"];
+    let names =
+        ["identity", "map", "promises/g1", "promises/g2", "segments/00000001.segment", "snapshots/g1-1.snapshot"];
     names.into_iter().map(|name| directory.0.join(name)).chain(linked(directory)).collect()
 }
 

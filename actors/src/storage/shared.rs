@@ -1,6 +1,6 @@
 //! State shared by the log thread and its handles: requests, credit and counters.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -29,6 +29,8 @@ pub(super) enum Work {
     Leave(GroupId, Sender<()>),
     /// List the files that the log needs.
     Inventory(Sender<Inventory>),
+    /// Repair the files that another program has deleted or changed.
+    Inspect,
     /// Repair a file.
     Report(DamagedFile),
     /// Check whether the node writes twins and a summary now.
@@ -71,8 +73,6 @@ pub(super) struct Shared {
     pub(super) batches: AtomicU64,
     pub(super) counters: Counters,
     pub(super) syncs: Times,
-    /// The free bytes of the disk, as last measured.
-    pub(super) free: AtomicU64,
     /// The placement group in the node's cluster map.
     placement: Mutex<Option<GroupId>>,
     age: Mutex<Option<LogAge>>,
@@ -150,15 +150,6 @@ impl Shared {
     /// The age of the log after the last step of erasure.
     pub(super) fn age(&self) -> MutexGuard<'_, Option<LogAge>> {
         self.age.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Measures the disk of a directory, which may block. Returns its free and its total bytes.
-    pub(super) fn measure(&self, directory: &Path) -> Option<(u64, u64)> {
-        let system = rustix::fs::statvfs(directory).ok().filter(|system| system.f_blocks > 0);
-        let bytes = system.map(|it| (it.f_bavail.saturating_mul(it.f_frsize), it.f_blocks.saturating_mul(it.f_frsize)));
-        // A file system that does not tell must not prevent all copies.
-        self.free.store(bytes.map_or(u64::MAX, |(free, _)| free), Ordering::Relaxed);
-        bytes
     }
 
     /// Takes credit. A request of any size is accepted if no other is in progress.

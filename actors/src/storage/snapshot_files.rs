@@ -19,28 +19,76 @@ use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::lsm::RowFile;
 
 use super::files::{self, Layout, Steps};
-use super::history::{HistoryFiles, Written};
+use super::history::HistoryFiles;
+use super::history_file::Written;
+use super::stamp::{Stamp, Stamps, warn_of_change};
+use super::volume::Volume;
 use super::{StorageError, private};
 
 /// The snapshots of a data directory.
 pub(super) struct SnapshotFiles {
-    layout: Layout,
+    pub(super) layout: Layout,
     unfinished: BTreeMap<GroupId, Unfinished>,
     /// The snapshot of each group that was read last.
     reading: BTreeMap<(GroupId, Side), (Slot, File)>,
     /// The snapshots in which reads have met damage.
     pub(super) damaged: BTreeSet<(GroupId, Slot)>,
+    watched: BTreeMap<GroupId, Watched>,
+}
+
+/// The last snapshot of a group, as this process has left it.
+struct Watched {
+    slot: Slot,
+    sides: Stamps,
+    links: Stamps,
+    /// The folder of the links when they were last compared. There may be thousands, and none goes without changing it.
+    folder: Option<Stamp>,
 }
 
 struct Unfinished {
     files: Vec<(Side, File, Steps)>,
     /// The files that it links.
     linked: BTreeSet<PathBuf>,
+    links: Stamps,
 }
 
 impl SnapshotFiles {
     pub(super) fn new(layout: Layout) -> SnapshotFiles {
-        SnapshotFiles { layout, unfinished: BTreeMap::new(), reading: BTreeMap::new(), damaged: BTreeSet::new() }
+        SnapshotFiles {
+            layout,
+            unfinished: BTreeMap::new(),
+            reading: BTreeMap::new(),
+            damaged: BTreeSet::new(),
+            watched: BTreeMap::new(),
+        }
+    }
+
+    /// Begins to watch a snapshot that the start has found.
+    pub(super) fn watch(&mut self, group: GroupId, slot: Slot) {
+        let mut sides = Stamps::default();
+        sides.record(Side::BOTH.map(|side| self.layout.snapshot_side(group, slot, side)));
+        let mut links = Stamps::default();
+        for path in files::entries(&self.layout.linked(group, slot)).unwrap_or_default() {
+            links.set(path.clone(), Stamp::at(&path).map(Stamp::without_time));
+        }
+        self.watched.insert(group, Watched { slot, sides, links, folder: None });
+    }
+
+    /// Adds the snapshots that another program has deleted or changed to the damaged ones, each once.
+    pub(super) fn inspect(&mut self) {
+        self.watched.retain(|group, watched| {
+            // The next snapshot is the repair, and may change the links itself.
+            if self.unfinished.contains_key(group) {
+                return true;
+            }
+            let folder = Stamp::at(&self.layout.linked(*group, watched.slot));
+            let has_same_links = std::mem::replace(&mut watched.folder, folder) == folder && folder.is_some();
+            let link = if has_same_links { None } else { watched.links.first_changed() };
+            let Some(path) = watched.sides.first_changed().or(link) else { return true };
+            warn_of_change(path);
+            self.damaged.insert((*group, watched.slot));
+            false
+        });
     }
 
     /// Deletes the files that only deleted snapshots link: there may be thousands, which would delay the log. `writing` is an
@@ -64,6 +112,7 @@ impl SnapshotFiles {
         writing: Option<(GroupId, Slot)>,
     ) -> Result<(), StorageError> {
         self.unfinished.remove(&group);
+        self.watched.remove(&group);
         self.reading.retain(|(of, _), _| *of != group);
         self.layout.remove_unfinished_snapshot(group)?;
         for (_, slot, _) in self.layout.whole_snapshots()?.into_iter().filter(|(of, ..)| *of == group) {
@@ -86,7 +135,7 @@ impl SnapshotDevice for SnapshotFiles {
             let open = private::options().write(true).create(true).truncate(true).open(&path);
             files.push((side, open.map_err(StorageError::io(&path))?, Steps::default()));
         }
-        self.unfinished.insert(group, Unfinished { files, linked: BTreeSet::new() });
+        self.unfinished.insert(group, Unfinished { files, linked: BTreeSet::new(), links: Stamps::default() });
         Ok(())
     }
 
@@ -95,11 +144,13 @@ impl SnapshotDevice for SnapshotFiles {
         let unfinished = self.unfinished.get_mut(&group).expect("a snapshot is begun before it links anything");
         if unfinished.linked.is_empty() {
             // There may be one from another snapshot of the same slot.
-            private::make_directory(&directory).map_err(StorageError::io(&directory))?;
+            self.layout.make_directory(&directory)?;
         }
         let linked = directory.join(files::rows_file(file.number()));
         unfinished.linked.insert(linked.clone());
-        file.link(&linked).map_err(StorageError::io(&linked))
+        let synced = file.link(&linked).map_err(StorageError::io(&linked))?;
+        unfinished.links.set(linked.clone(), Stamp::at(&linked).map(Stamp::without_time));
+        Ok(synced)
     }
 
     fn open_linked(
@@ -108,7 +159,7 @@ impl SnapshotDevice for SnapshotFiles {
         slot: Slot,
         number: u64,
     ) -> Result<Option<Arc<dyn RowFile>>, StorageError> {
-        let file = Written::open(&self.layout, &self.layout.linked(group, slot), number)?;
+        let file = Written::open(&self.layout, group, &self.layout.linked(group, slot), number)?;
         Ok(file.map(|file| Arc::new(file) as Arc<dyn RowFile>))
     }
 
@@ -120,7 +171,7 @@ impl SnapshotDevice for SnapshotFiles {
     }
 
     fn finish_snapshot(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
-        let Unfinished { files: written, linked } =
+        let Unfinished { files: written, linked, links } =
             self.unfinished.remove(&group).expect("a snapshot is begun before it is finished");
         let directory = self.layout.linked(group, slot);
         if !linked.is_empty() {
@@ -129,13 +180,19 @@ impl SnapshotDevice for SnapshotFiles {
         for (side, file, _) in &written {
             file.sync_all().map_err(StorageError::io(&self.layout.unfinished_snapshot(group, *side)))?;
         }
-        for (side, ..) in written {
+        if let Some(path) = links.first_changed() {
+            return Err(StorageError::io(path)(std::io::ErrorKind::NotFound.into()));
+        }
+        let mut sides = Stamps::default();
+        for (side, file, _) in written {
             let to = self.layout.snapshot_side(group, slot, side);
+            sides.set(to.clone(), Stamp::of(&file));
             fs::rename(self.layout.unfinished_snapshot(group, side), &to).map_err(StorageError::io(&to))?;
         }
         // The previous snapshot will be deleted, and an open file would keep its disk space.
         self.reading.retain(|(of, _), _| *of != group);
         self.layout.sync_snapshots()?;
+        self.watched.insert(group, Watched { slot, sides, links, folder: None });
         // It may have replaced one of the same slot, from before a sweep or a repair.
         let is_replaced = |path: &PathBuf| {
             path.extension().is_some_and(|it| it == "rows" || it == "damaged") && !linked.contains(path)
@@ -181,7 +238,15 @@ pub(crate) fn load(
     let path = layout.snapshot(name.group, name.slot);
     let (group, linked) = (name.group, layout.linked(name.group, name.slot));
     let mut history = HistoryFiles::new(layout.clone());
-    let loaded = file::load(&mut SnapshotFiles::new(layout), &mut history, name, tables, known_level);
+    history.group = group;
+    let load = || match file::load(&mut SnapshotFiles::new(layout.clone()), &mut history, name, tables, known_level) {
+        Err(LoadError::Device(error)) => {
+            history.is_full = error.is_disk_full();
+            Err(error)
+        }
+        loaded => Ok(loaded),
+    };
+    let loaded = Volume::new(layout.clone(), 0).insist(load)?;
     loaded.map_err(|error| match error {
         LoadError::Device(error) => error,
         LoadError::Snapshot(SnapshotError::Version(found)) => StorageError::OtherFormat { path, found },

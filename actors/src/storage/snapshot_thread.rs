@@ -15,10 +15,12 @@ use drachma_protocol::ids::{ClusterId, GroupId, Slot};
 use drachma_protocol::ledger::snapshot::Snapshot;
 use drachma_protocol::ledger::snapshot::file::{self, SnapshotDevice, SnapshotName, SnapshotWriter};
 use drachma_protocol::ledger::snapshot::twins::Checker;
+use drachma_protocol::role::FreeSpace;
 
 use super::fatal::{AbortOnPanic, fail};
 use super::snapshot_files::SnapshotFiles;
-use super::{Closed, LogEvent, SnapshotState, StorageError};
+use super::volume::{Allowance, Postponed, Volume};
+use super::{Closed, LogEvent, SnapshotState, StorageError, history_file};
 
 /// Maximum write rate of snapshots in bytes per second. An ordinary disk writes 200 MiB per second, and so has two
 /// thirds of its time left for the log, on whose syncs all clients wait. 10 million accounts take about 10 s. The
@@ -40,6 +42,8 @@ enum Work {
     Report(GroupId, Slot, Instant),
     /// Abandon and delete everything of a group; the channel gets a value afterwards.
     Leave(GroupId, Sender<()>),
+    /// Look for snapshots and history files that another program has deleted or changed.
+    Inspect,
     Close,
 }
 
@@ -81,6 +85,11 @@ impl SnapshotHandle {
     /// same slot, so the replica would take the report for a second damage, and the disk for a failing one.
     pub(super) fn report(&self, group: GroupId, slot: Slot, since: Instant) {
         self.send(Work::Report(group, slot, since));
+    }
+
+    /// See [`LogHandle::inspect`](super::LogHandle::inspect).
+    pub(super) fn inspect(&self) {
+        self.send(Work::Inspect);
     }
 
     /// Adds a group without a snapshot.
@@ -136,13 +145,17 @@ impl Sizes {
 
 /// Starts the thread. `lock` protects the directory until it has ended. A disk error ends the process.
 pub(super) fn start(
-    files: SnapshotFiles,
+    mut files: SnapshotFiles,
     cluster: ClusterId,
     states: BTreeMap<GroupId, SnapshotState>,
+    volume: Arc<Volume>,
     lock: Arc<File>,
     sink: Arc<dyn Fn(LogEvent) + Send + Sync>,
 ) -> std::io::Result<SnapshotHandle> {
     let (queue, work) = unbounded();
+    for (group, state) in &states {
+        files.watch(*group, state.slot);
+    }
     let states = Arc::new(Mutex::new(states));
     let thread = SnapshotThread {
         files,
@@ -156,7 +169,12 @@ pub(super) fn start(
         current: None,
         finished: BTreeMap::new(),
         tidy_at: None,
+        allowance: Allowance::new(&volume, FreeSpace::kept_for_log),
+        volume,
+        postponed: BTreeMap::new(),
+        given_up: Vec::new(),
     };
+    thread.count_bytes();
     let thread = std::thread::Builder::new().name("snapshot".into()).spawn(move || {
         let _guard = AbortOnPanic;
         let _lock = lock;
@@ -193,6 +211,13 @@ struct SnapshotThread {
     /// When each group's last snapshot got its name.
     finished: BTreeMap<GroupId, Instant>,
     tidy_at: Option<Instant>,
+    volume: Arc<Volume>,
+    /// The space of the current snapshot.
+    allowance: Allowance,
+    /// The groups whose last snapshot has failed.
+    postponed: BTreeMap<GroupId, Postponed>,
+    /// The replicas that learn of that at the next inspection. The delay paces them, because they try again at once.
+    given_up: Vec<GroupId>,
 }
 
 impl SnapshotThread {
@@ -229,6 +254,10 @@ impl SnapshotThread {
         };
         while let Some(work) = next {
             match work {
+                Work::Write(group, _) if self.postponed.get(&group).is_some_and(|last| !last.is_due()) => {
+                    self.given_up.push(group);
+                }
+                Work::Inspect => self.inspect(),
                 Work::Write(group, snapshot) => self.waiting.push_back((group, snapshot)),
                 Work::Read(read) => self.reads.push_back(read),
                 Work::Compare(group, slot) => {
@@ -249,18 +278,35 @@ impl SnapshotThread {
         Ok(true)
     }
 
+    fn inspect(&mut self) {
+        for (group, number) in history_file::inspect(&self.files.layout) {
+            (self.sink)(LogEvent::HistoryDamaged(group, number));
+        }
+        self.files.inspect();
+        for group in self.given_up.drain(..) {
+            (self.sink)(LogEvent::SnapshotAbandoned(group));
+        }
+    }
+
     fn leave(&mut self, group: GroupId) -> Result<(), StorageError> {
+        self.postponed.remove(&group);
+        self.given_up.retain(|of| *of != group);
         self.waiting.retain(|(of, _)| *of != group);
         self.reads.retain(|read| read.group != group);
         self.comparing.retain(|checker| checker.name().group != group);
         self.current.take_if(|current| current.group == group);
         self.states.lock().unwrap_or_else(PoisonError::into_inner).remove(&group);
+        self.count_bytes();
         self.files.remove_group(group, self.current.as_ref().map(|current| (current.group, current.slot)))
     }
 
     fn read(&mut self, read: &Read) -> Result<(), StorageError> {
         let Read { group, slot, offset } = *read;
-        let piece = file::read(&mut self.files, group, slot, offset)?;
+        let piece = match file::read(&mut self.files, group, slot, offset) {
+            // Reading linked rows gives their file another name. The peer asks again, or asks another replica.
+            Err(error) if error.is_disk_full() || error.is_not_found() => None,
+            piece => piece?,
+        };
         (self.sink)(LogEvent::SnapshotRead { group, slot, offset, piece });
         Ok(())
     }
@@ -277,8 +323,27 @@ impl SnapshotThread {
         Ok(())
     }
 
-    /// Writes the next piece, if it is due.
+    /// Continues the snapshots, and gives up one that has no room, or whose files were deleted.
     fn write(&mut self) -> Result<(), StorageError> {
+        let current = self.current.as_ref().map(|current| (current.group, current.slot));
+        let next = || self.waiting.front().map(|(group, snapshot)| (*group, snapshot.slot()));
+        let Some((group, slot)) = current.or_else(next) else { return Ok(()) };
+        let Err(error) = self.write_piece() else { return Ok(()) };
+        self.postponed.insert(group, self.allowance.clone().postpone(error)?);
+        self.current = None;
+        self.files.abandon(group)?;
+        if self.states.lock().unwrap_or_else(PoisonError::into_inner).get(&group).is_some_and(|last| last.slot < slot) {
+            // One of its files may have its name already, and the log would never delete it.
+            self.files.layout.remove_snapshot(group, slot)?;
+        }
+        self.tidy_at = Some(Instant::now());
+        self.note(group, |state| state.writing = false);
+        self.given_up.push(group);
+        Ok(())
+    }
+
+    /// Writes the next piece, if it is due.
+    fn write_piece(&mut self) -> Result<(), StorageError> {
         if self.current.is_none() {
             let Some((group, snapshot)) = self.waiting.pop_front() else { return Ok(()) };
             self.current = Some(self.begin(group, snapshot)?);
@@ -288,8 +353,9 @@ impl SnapshotThread {
         let written = if let Some(file) = current.writer.next_file() {
             self.files.link(current.group, current.slot, &*file)?
         } else if let Some(piece) = current.writer.next_piece() {
-            self.files.append_snapshot(current.group, &piece)?;
             let bytes = SnapshotWriter::COPIES * piece.len() as u64;
+            self.allowance.take(bytes)?;
+            self.files.append_snapshot(current.group, &piece)?;
             current.bytes += bytes;
             bytes
         } else {
@@ -302,6 +368,8 @@ impl SnapshotThread {
 
     fn begin(&mut self, group: GroupId, snapshot: Snapshot) -> Result<Current, StorageError> {
         let slot = snapshot.slot();
+        self.postponed.remove(&group);
+        self.allowance = Allowance::new(&self.volume, FreeSpace::kept_for_log);
         let writer = SnapshotWriter::begin(&mut self.files, (self.cluster, group), snapshot)?;
         self.note(group, |state| state.writing = true);
         let now = Instant::now();
@@ -325,8 +393,15 @@ impl SnapshotThread {
         self.note(group, |state| {
             *state = SnapshotState { slot, bytes, took, written: state.written + 1, writing: false };
         });
+        self.count_bytes();
         (self.sink)(LogEvent::Snapshotted { group, slot, bytes });
         Ok(())
+    }
+
+    /// Tells the volume the size of the snapshots, on which its reserve depends.
+    fn count_bytes(&self) {
+        let states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+        self.volume.set_snapshot_bytes(states.values().map(|state| state.bytes).sum());
     }
 
     fn note(&self, group: GroupId, change: impl FnOnce(&mut SnapshotState)) {

@@ -53,7 +53,7 @@ impl Directory {
     }
 
     pub(super) fn segment(&self, number: u32) -> PathBuf {
-        self.0.join(format!("log/{number:08}.log"))
+        self.0.join(format!("segments/{number:08}.segment"))
     }
 
     pub(super) fn open(&self) -> Result<Opened, StorageError> {
@@ -409,7 +409,7 @@ fn records_over_many_segments_come_back_and_a_large_one_gets_a_segment_that_fits
     check(&log);
     log.handle.close();
     // Each segment except the last one proves that the next is missing.
-    let count = fs::read_dir(directory.0.join("log")).unwrap().count() as u32;
+    let count = fs::read_dir(directory.0.join("segments")).unwrap().count() as u32;
     assert!(count > 5);
     fs::remove_file(directory.segment(3)).unwrap();
     assert!(matches!(directory.refusal(), StorageError::Damaged { what: Flaw::Missing, .. }));
@@ -546,7 +546,7 @@ fn an_interval_is_synced_without_further_work() {
 }
 
 /// A directory whose log has the second format, with nine entries in its second segment.
-fn second_format() -> (Directory, Log) {
+pub(super) fn second_format() -> (Directory, Log) {
     let directory = Directory::formatted();
     let mut log = Log::start(directory.open().unwrap());
     let mut raised = map(&[1, 2]);
@@ -573,7 +573,7 @@ fn a_damaged_entry_is_a_hole_and_the_log_goes_on() {
             .unwrap()
             .damaged
             .keys()
-            .all(|path| !path.starts_with(directory.0.join("log")))
+            .all(|path| !path.starts_with(directory.0.join("segments")))
     );
 }
 
@@ -611,7 +611,7 @@ fn the_summary_follows_an_idle_log_and_stands_in_for_all_its_segments() {
         std::thread::sleep(Duration::from_millis(10));
     }
     log.handle.crash();
-    fs::remove_dir_all(directory.0.join("log")).unwrap();
+    fs::remove_dir_all(directory.0.join("segments")).unwrap();
     let opened = directory.open().unwrap();
     let Recovered { chosen, tail, maybe_truncated, lost_tail, damage, .. } = &opened.groups[&G1];
     assert_eq!((*chosen, tail.len(), *maybe_truncated, *lost_tail), (Slot(8), 1, true, false));

@@ -21,7 +21,9 @@ use super::open::{self, LogFiles};
 use super::shared::{Append, Fetch, Shared, Work, count};
 use super::snapshot_files::SnapshotFiles;
 use super::snapshot_thread::{self, Sizes};
-use super::{LogAge, LogEvent, StorageError, aside, quarantine};
+use super::stamp::warn_of_change;
+use super::volume::Volume;
+use super::{LogAge, LogEvent, StorageError, aside, files, quarantine};
 
 /// Approximate number of bytes per sync, unless a single request is larger. Limited, so that a client with large
 /// batches does not delay others.
@@ -39,27 +41,28 @@ impl LogFiles {
         self.store.device_mut().shared = shared.clone();
         *shared.placement() = self.placement;
         shared.counters.segments_used.store(self.store.segments().into(), Ordering::Relaxed);
+        let volume = self.occupy().unwrap_or_else(|error| fail(&error));
         let files = SnapshotFiles::new(self.layout.clone());
         let found = std::mem::take(&mut self.snapshots);
-        let snapshots = snapshot_thread::start(files, self.owner.cluster, found, self.lock.clone(), sink.clone());
+        let snapshots =
+            snapshot_thread::start(files, self.owner.cluster, found, volume.clone(), self.lock.clone(), sink.clone());
         let snapshots = snapshots.unwrap_or_else(|error| cannot_start("snapshot", &error));
-        let history = history::start(&HistoryFiles::new(self.layout.clone()), &self.lock, &sink);
+        let history = history::start(&HistoryFiles::new(self.layout.clone()), &volume, &self.lock, &sink);
         let history = history.unwrap_or_else(|error| cannot_start("history", &error));
-        shared.measure(&self.layout.log());
-        // Snapshots may be configured to be so rare that no disk has room for the log between two.
-        let log_reserve = 2 * u64::from(self.store.segment_bytes()) + self.snapshot_every.min(1 << 28);
         let (layout, lock) = (self.layout.clone(), Arc::downgrade(&self.lock));
-        let directory =
-            Arc::new(Directory { layout, own: self.own.clone(), lock, log_reserve, damage: self.damage.clone() });
-        let thread = {
-            let (shared, sizes) = (shared.clone(), snapshots.sizes());
-            std::thread::Builder::new().name("log".into()).spawn(move || {
-                let _guard = AbortOnPanic;
-                if let Err(error) = LogThread::new(self, work, (shared, sizes), sink).and_then(LogThread::run) {
-                    fail(&error);
-                }
-            })
-        };
+        let directory = Arc::new(Directory {
+            layout,
+            own: self.own.clone(),
+            lock,
+            volume: volume.clone(),
+            damage: self.damage.clone(),
+        });
+        let log = LogThread::new(self, work, (shared.clone(), snapshots.sizes()), volume.clone(), sink);
+        let thread = std::thread::Builder::new().name("log".into()).spawn(move || {
+            let _guard = AbortOnPanic;
+            log.run().unwrap_or_else(|error| fail(&error));
+            volume.vacate();
+        });
         let thread = thread.unwrap_or_else(|error| cannot_start("log", &error));
         LogHandle {
             queue,
@@ -70,6 +73,19 @@ impl LogFiles {
             scrubber: None,
             thread: Arc::new(Mutex::new(Some(thread))),
         }
+    }
+
+    /// Begins to watch the directory and its disk.
+    fn occupy(&mut self) -> Result<Arc<Volume>, StorageError> {
+        // Snapshots may be configured to be so rare that no disk has room for the log between two.
+        let log_reserve = 2 * u64::from(self.store.segment_bytes()) + self.snapshot_every.min(1 << 28);
+        let volume = Arc::new(Volume::new(self.layout.clone(), log_reserve));
+        volume.occupy(self.owner, self.lock.clone())?;
+        volume.measure();
+        let current = self.store.position().segment;
+        let groups: Vec<GroupId> = self.store.groups().keys().copied().collect();
+        self.store.device_mut().start(volume.clone(), current, &groups)?;
+        Ok(volume)
     }
 }
 
@@ -87,6 +103,9 @@ struct LogThread {
     work: Receiver<Work>,
     shared: Arc<Shared>,
     sizes: Sizes,
+    volume: Arc<Volume>,
+    /// The files without a twin that only a start reads, with their last contents.
+    start_files: Vec<(PathBuf, Vec<u8>)>,
     sink: Arc<dyn Fn(LogEvent) + Send + Sync>,
     /// Queued requests by group; no queue is empty.
     queued: BTreeMap<GroupId, VecDeque<Append>>,
@@ -106,13 +125,16 @@ struct LogThread {
 
 impl LogThread {
     fn new(
-        mut files: LogFiles,
+        files: LogFiles,
         work: Receiver<Work>,
         (shared, sizes): (Arc<Shared>, Sizes),
+        volume: Arc<Volume>,
         sink: Arc<dyn Fn(LogEvent) + Send + Sync>,
-    ) -> Result<LogThread, StorageError> {
-        files.store.device_mut().start_preparer()?;
-        Ok(LogThread {
+    ) -> LogThread {
+        let read = |path: PathBuf| std::fs::read(&path).ok().map(|contents| (path, contents));
+        LogThread {
+            start_files: [files.layout.boot(), files.layout.settings()].into_iter().filter_map(read).collect(),
+            volume,
             next_summary: Instant::now() + SUMMARY_EVERY,
             damaged: files.store.damaged_segments().clone(),
             files,
@@ -126,7 +148,7 @@ impl LogThread {
             dirty: None,
             ending: None,
             unmeasured: 0,
-        })
+        }
     }
 
     fn run(mut self) -> Result<(), StorageError> {
@@ -177,22 +199,44 @@ impl LogThread {
         }
     }
 
-    fn report(&mut self, file: DamagedFile) -> Result<(), StorageError> {
+    /// Repairs a file, or begins to. Returns its path, unless the damage is known or the file is no longer needed.
+    fn report(&mut self, file: DamagedFile) -> Result<Option<PathBuf>, StorageError> {
         let LogFiles { store, layout, damage, .. } = &mut self.files;
-        if store.report(file)? {
-            let (path, is_open) = match file {
-                DamagedFile::Segment(at) => {
-                    (layout.segment(at.segment), store.damaged_segments().contains(&at.segment))
-                }
-                DamagedFile::Promises(group) => (layout.promise(group), false),
-                DamagedFile::Summary => (layout.summary(), false),
-            };
-            damage.note_found(&path);
-            if !is_open {
-                damage.note_repaired(&path);
-            }
+        if !store.report(file)? {
+            return Ok(None);
+        }
+        let (path, is_open) = match file {
+            DamagedFile::Segment(at) => (layout.segment(at.segment), store.damaged_segments().contains(&at.segment)),
+            DamagedFile::Promises(group) => (layout.promise(group), false),
+            DamagedFile::Summary => (layout.summary(), false),
+        };
+        damage.note_found(&path);
+        if !is_open {
+            damage.note_repaired(&path);
         }
         self.tell_damage();
+        Ok(Some(path))
+    }
+
+    /// Repairs what another program has deleted or changed. Afterwards a start finds every vote. Chosen entries that
+    /// were lost are holes until the groups have taken their snapshots.
+    fn inspect(&mut self) -> Result<(), StorageError> {
+        self.volume.insist(|| restore_missing(&mut self.start_files))?;
+        let LogFiles { store, own, damage, .. } = &mut self.files;
+        if let Some(path) = own.changed_copy() {
+            warn_of_change(&path);
+            damage.note_found(&path);
+            self.volume.insist(|| own.rewrite())?;
+            damage.note_repaired(&path);
+        }
+        let current = store.position().segment;
+        let first = current + 1 - store.segments();
+        for file in store.device_mut().changed_files(first..=current) {
+            if let Some(path) = self.report(file)? {
+                warn_of_change(&path);
+            }
+        }
+        self.volume.fill_ballast();
         Ok(())
     }
 
@@ -245,7 +289,8 @@ impl LogThread {
                 let _ = done.send(());
             }
             Work::Inventory(done) => _ = done.send(Inventory::of(&self.files.store, self.files.owner)),
-            Work::Report(file) => self.report(file)?,
+            Work::Inspect => self.inspect()?,
+            Work::Report(file) => _ = self.report(file)?,
             Work::MapSaved if self.files.own.has_new_files() => self.files.store.raise_format()?,
             Work::MapSaved => {}
             Work::Erase { now, period, hurries } => self.erase(now, period, hurries)?,
@@ -272,14 +317,15 @@ impl LogThread {
         self.sync()?;
         let (log, end) = (&self.files.store.groups()[&group], self.files.store.position());
         let is_kept = !is_confirmed && !log.is_empty();
-        match aside::link(&self.files.layout, (group, log), end, !is_kept) {
-            // A full disk must not keep a replica whose space is needed.
-            Err(error) if !is_kept => {
-                tracing::warn!(%group, %error, "cannot move a replica aside; deleting it at once");
-                Ok(None)
-            }
-            linked => linked.map(|path| is_kept.then_some(path)),
+        let link = || aside::link(&self.files.layout, (group, log), end, !is_kept);
+        if is_kept {
+            return self.volume.insist(link).map(Some);
         }
+        // A full disk must not keep a replica whose space is needed.
+        if let Err(error) = link() {
+            tracing::warn!(%group, %error, "cannot move a replica aside; deleting it at once");
+        }
+        Ok(None)
     }
 
     /// Deletes a replica with its waiting requests, so that a later replica of the group gets none of their results.
@@ -315,6 +361,9 @@ impl LogThread {
             self.sync()?;
         }
         self.files.store.keep_promises(self.files.fsync == Fsync::Always)?;
+        while !self.files.store.device().has_current_segment() {
+            self.inspect()?;
+        }
         self.files.store.prepare();
         let begun = self.files.store.position().segment - segment;
         count(&self.shared.counters.segments, u64::from(begun));
@@ -326,7 +375,7 @@ impl LogThread {
         self.unmeasured += cost;
         if self.unmeasured >= BATCH {
             self.unmeasured = 0;
-            self.shared.measure(&self.files.layout.log());
+            self.volume.measure();
         }
         let placement = *self.shared.placement();
         if let Some(group) =
@@ -405,4 +454,19 @@ impl LogThread {
         store.device_mut().await_summary();
         open::forget_boot(&self.files.layout)
     }
+}
+
+/// Writes the files that are missing. The others are read again, because an operator may edit a configuration.
+fn restore_missing(start_files: &mut [(PathBuf, Vec<u8>)]) -> Result<(), StorageError> {
+    for (path, contents) in start_files {
+        match std::fs::read(&path) {
+            Ok(present) => *contents = present,
+            Err(error) if files::is_damage(&error) => {
+                files::replace_file(path, contents)?;
+                warn_of_change(path);
+            }
+            Err(_) => {}
+        }
+    }
+    Ok(())
 }

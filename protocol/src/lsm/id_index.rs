@@ -197,6 +197,11 @@ impl Compaction {
     pub(super) fn is_long(&self) -> bool {
         !self.runs.is_empty()
     }
+
+    /// Whether it only makes lookups faster. The others free memory or disk space, or repair a run.
+    pub(super) fn is_optional(&self) -> bool {
+        self.runs.len() > 1
+    }
 }
 
 impl Runnable for Compaction {
@@ -564,6 +569,30 @@ mod tests {
             });
             all
         }
+    }
+
+    #[test]
+    fn a_skipped_merge_loses_no_id_and_is_requested_again_after_the_next_run() {
+        let mut world = World::with(1, STRETCH, 1);
+        let mut rng = Rng::new(1);
+        let mut skipped = 0;
+        for _ in 0..12 {
+            let first = world.ids.len() as u64;
+            for _ in 0..STRETCH {
+                world.add(rng.next_u128(), 1);
+            }
+            let mut ids: Vec<IdEntry> = world.ids[first as usize..].iter().copied().zip(first..).collect();
+            ids.sort_unstable();
+            world.index.add_flushed(Arc::new(ids), false);
+            while let Some(task) = world.index.next_merge(None) {
+                skipped += usize::from(task.skip());
+                task.carry_out(&mut MemoryDevice::default()).unwrap();
+                world.index.take_merged();
+            }
+            assert!(!world.index.is_merging(), "a sweep could continue");
+        }
+        assert!(skipped > 1 && world.index.runs.len() == 12);
+        assert_eq!(world.find(world.ids[0]), Some(0));
     }
 
     #[test]

@@ -37,6 +37,11 @@ impl<T: Runnable> Job<T> {
         Ok(())
     }
 
+    /// Ends the work without a result.
+    pub(super) fn skip(&self) {
+        let _ = self.result.set(Err(Unreadable));
+    }
+
     pub(crate) fn is_done(&self) -> bool {
         self.result.get().is_some()
     }

@@ -150,6 +150,21 @@ impl StorageTask {
         }
     }
 
+    /// Whether the history can do without it.
+    pub fn is_optional(&self) -> bool {
+        matches!(&self.0, Work::Compaction(job) if job.what.is_optional())
+    }
+
+    /// Ends an optional task without doing it, and returns false for any other. A merge must not wait for disk space,
+    /// because the sweep that frees some waits for the merge. It is requested again after the next run.
+    pub fn skip(&self) -> bool {
+        match &self.0 {
+            Work::Compaction(job) if job.what.is_optional() => job.skip(),
+            _ => return false,
+        }
+        true
+    }
+
     /// How urgent it is.
     pub fn priority(&self) -> Priority {
         match &self.0 {

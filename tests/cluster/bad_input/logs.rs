@@ -32,27 +32,27 @@ fn the_log_of_another_directory_is_refused_and_left_as_it_is() {
     // Same cluster, same node, same groups; only the directory's random id differs.
     let (one, other) = (stopped("mine"), stopped("foreign"));
     let [own, foreign] = [&one, &other].map(|rig| rig.cluster.data().join("n1"));
-    std::fs::remove_dir_all(own.join("log")).unwrap();
-    for name in ["log", "summary"] {
+    std::fs::remove_dir_all(own.join("segments")).unwrap();
+    for name in ["segments", "summary"] {
         std::fs::rename(foreign.join(name), own.join(name)).unwrap();
     }
     let files = || {
         let mut files = content(&own);
         // Every start writes the lock, and deletes temporary files.
         files.retain(|path, _| {
-            !(path.ends_with("lock") || path.ends_with("log/unfinished") || path.starts_with(own.join("history")))
+            !(path.ends_with("lock") || path.ends_with("segments/unfinished") || path.starts_with(own.join("history")))
         });
         files
     };
     let (before, start) = (files(), ["node", "--id", "n1", "--config", "data/cluster.toml", "--data", "data"]);
-    one.scratch.refused(&start, 2, &["data/n1/log/0000000", "damaged at offset 16", "belongs to"]);
+    one.scratch.refused(&start, 2, &["data/n1/segments/0000000", "damaged at offset 16", "belongs to"]);
     assert!(files() == before, "the directory was changed");
 }
 
 #[test]
 fn lost_entries_are_named_and_what_is_put_back_is_all_there() {
     let mut rig = stopped("restored");
-    let segments = content(&rig.cluster.data().join("n1/log"));
+    let segments = content(&rig.cluster.data().join("n1/segments"));
     let used: Vec<_> = segments.iter().filter(|(_, bytes)| bytes.starts_with(b"DRACHLOG")).collect();
     used.iter().for_each(|(path, _)| write(path, "From: me\nTo: you\n"));
     rig.cluster.start(N1).unwrap();

@@ -137,6 +137,14 @@ impl Books {
         })
     }
 
+    /// For full disks: the next payment gets no outcome, and the balances are served.
+    pub(super) fn check_refusal(&self) -> Checked {
+        let batch = json!({"transactions": [payment(self.dates.len())]});
+        let reply = self.api.with("Prefer", "wait=1").post("/v1/batch", batch);
+        require(reply.json["unknown"] == 1, || format!("a full group answers {}", reply.text))?;
+        self.check_balances(&self.api)
+    }
+
     /// For a group that may wait for its last replica, but must not guess.
     pub(super) fn check_balances_if_served(&self) -> Checked {
         match self.check_balances(&self.api.with("Prefer", "wait=8")) {

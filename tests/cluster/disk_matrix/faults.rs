@@ -65,11 +65,44 @@ pub(super) struct Harm {
     pub(super) place: usize,
 }
 
+/// What another program does to a running node. Names are relative to its directory, and may have wildcards.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Accident {
+    Delete(&'static str),
+    Empty(&'static str),
+    /// An older copy is written into the same files.
+    Overwrite(&'static str),
+    /// An older copy takes its place.
+    Replace(&'static str),
+    /// It takes all free space. The node is also killed and restarted meanwhile.
+    Fill,
+}
+
+/// Each accident, and the number of nodes that have it. History that loses all its names needs a peer.
+const ACCIDENTS: [(Accident, usize); 14] = [
+    (Accident::Delete("segments"), 3),
+    (Accident::Delete("snapshots"), 3),
+    (Accident::Delete("history"), 3),
+    (Accident::Delete("{identity,map,access,twins,lock,summary,promises}"), 3),
+    (Accident::Delete("*"), 1),
+    (Accident::Delete(""), 1),
+    (Accident::Empty("segments/*.segment"), 3),
+    (Accident::Overwrite("segments"), 3),
+    (Accident::Replace("segments"), 3),
+    (Accident::Replace("snapshots"), 3),
+    (Accident::Replace(""), 3),
+    (Accident::Fill, 1),
+    (Accident::Fill, 2),
+    (Accident::Fill, 3),
+];
+
 /// A row of the matrix.
 pub(super) struct Fault {
     /// Those of n1, n2 and n3, as far as they have any.
     pub(super) harms: Vec<Harm>,
     pub(super) state: State,
+    /// An accident instead, with its number of nodes.
+    pub(super) accident: Option<(Accident, usize)>,
     is_random: bool,
 }
 
@@ -82,6 +115,9 @@ impl Fault {
 /// Such as `flip log x2 stopped`, or `random: zero map@310 + flip rows@72 cold`.
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some((accident, count)) = self.accident {
+            return f.write_str(&format!("accident: {accident:?} x{count}").to_lowercase());
+        }
         let place = |harm: &Harm| if self.is_random { format!("@{}", harm.place) } else { String::new() };
         let mut harms = Vec::from_iter(self.harms.iter().map(|it| format!("{:?} {:?}{}", it.kind, it.file, place(it))));
         harms.dedup();
@@ -145,7 +181,7 @@ pub(super) fn all(rng: &mut Rng, random: u64) -> Vec<Fault> {
     let mut add = |harms: Vec<(Kind, File)>, state| {
         // Different entries on each node; and in a file of promises, different slots.
         let harms = harms.into_iter().zip([330, 670, 480]).map(|((kind, file), place)| Harm { kind, file, place });
-        faults.push(Fault { harms: harms.collect(), state, is_random: false });
+        faults.push(Fault { harms: harms.collect(), state, accident: None, is_random: false });
     };
     add(Vec::new(), Stopped);
     for (kinds, files, counts, state) in blocks {
@@ -156,6 +192,9 @@ pub(super) fn all(rng: &mut Rng, random: u64) -> Vec<Fault> {
     }
     add(vec![(Flip, Log), (Flip, Snapshot)], Stopped);
     add(vec![(Flip, Log), (Flip, Snapshot), (Flip, Rows)], Stopped);
+    for accident in ACCIDENTS {
+        faults.push(Fault { harms: Vec::new(), state: Running, accident: Some(accident), is_random: false });
+    }
 
     // Each node loses another kind of file, so every unit keeps a copy wherever the damage is.
     for _ in 0..random {
@@ -170,7 +209,12 @@ pub(super) fn all(rng: &mut Rng, random: u64) -> Vec<Fault> {
             }
         };
         let harms = files[..3].iter().map(harm).collect();
-        faults.push(Fault { harms, state: [Stopped, Running, Cold][rng.below(3) as usize], is_random: true });
+        faults.push(Fault {
+            harms,
+            state: [Stopped, Running, Cold][rng.below(3) as usize],
+            accident: None,
+            is_random: true,
+        });
     }
     faults
 }

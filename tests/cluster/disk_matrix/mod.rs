@@ -3,6 +3,7 @@
 //! All trials start from a copy of one cluster with history files, snapshots and several log segments. `./check.sh disks` runs them.
 //! `DRACHMA_FAULTS` selects some by comma-separated parts of their names, and `DRACHMA_RANDOM_FAULTS` is the number of random ones.
 
+mod accidents;
 mod books;
 mod faults;
 mod sectors;
@@ -19,10 +20,11 @@ use drachma::local::data;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::rng::Rng;
 
+use crate::disks::{Mounted, mount};
 use crate::support::tls::TLS;
 use crate::support::{PATIENCE, Rig, Scratch, configuration, seed, setting, skip, text, until};
 use books::Books;
-use faults::{Fault, Kind, State};
+use faults::{Accident, Fault, Kind, State};
 use sectors::Disk;
 use wounds::Wound;
 
@@ -59,11 +61,12 @@ const ENDS: [(End, &str); 7] = [
 type Checked<T = ()> = Result<T, (End, String)>;
 
 /// Two groups on three nodes, whose history files have 64 rows each.
-fn settings(snapshot_every_bytes: u64) -> String {
+fn settings(snapshot_every_bytes: u64, scrub_every: &str) -> String {
     configuration(3, &[&[1, 2, 3], &[1, 2, 3]])
         + &format!(
             "[chaos]\nallowed = true\nsmall_tables = true\n\
-             [storage]\nsegment_bytes = 1048576\nsnapshot_every_bytes = {snapshot_every_bytes}\nscrub_every = \"6s\"\n"
+             [storage]\nsegment_bytes = 1048576\nsnapshot_every_bytes = {snapshot_every_bytes}\n\
+             scrub_every = \"{scrub_every}\"\n"
         )
 }
 
@@ -82,9 +85,9 @@ struct Base {
 }
 
 /// Starts a copy of the directories in `data`, on a `disk` if there is one. Only damage makes it take a snapshot.
-fn copy_of(data: &Path, disk: Option<&Disk>) -> Rig {
+fn copy_of(data: &Path, disk: Option<&Disk>, scrub_every: &str) -> Rig {
     let scratch = Scratch::new("disks");
-    scratch.file("cluster.toml", &(settings(256 << 20) + TLS));
+    scratch.file("cluster.toml", &(settings(256 << 20, scrub_every) + TLS));
     let copy = scratch.0.join("data");
     match disk {
         Some(disk) => std::os::unix::fs::symlink(disk.path(), &copy).unwrap(),
@@ -101,7 +104,7 @@ fn directory(rig: &Rig, node: NodeId) -> PathBuf {
 
 impl Base {
     fn prepare() -> Checked<Base> {
-        let mut first = Rig::with_http("disks", &settings(1 << 20));
+        let mut first = Rig::with_http("disks", &settings(1 << 20, "6s"));
         let mut books = Books::open(&first);
         let mut snapshots = BTreeMap::new();
         for payments in [20, 480] {
@@ -123,7 +126,7 @@ impl Base {
         }
         first.cluster.stop_all().unwrap();
 
-        let mut rig = copy_of(first.cluster.data(), None);
+        let mut rig = copy_of(first.cluster.data(), None, "6s");
         let mut books = Books::of(&rig, books.dates);
         let segments = |node: NodeId| wounds::segments(&directory(&rig, node)).len();
         // At least one full segment after every snapshot.
@@ -142,6 +145,7 @@ struct Trial<'a> {
     base: &'a Base,
     fault: &'a Fault,
     disk: Option<&'a Disk>,
+    mounted: Vec<Mounted>,
     rig: Rig,
     books: Books,
 }
@@ -162,6 +166,9 @@ impl Trial<'_> {
                 self.rig.cluster.kill_all(&NODES).unwrap();
             }
             State::Running | State::Cold => {}
+        }
+        if let Some((accident, count)) = self.fault.accident {
+            self.suffer(accident, &NODES[..count])?;
         }
         let strike = |(node, harm): (NodeId, _)| {
             wounds::inflict(self.base, (node, &directory(&self.rig, node)), harm, self.disk)
@@ -250,8 +257,10 @@ impl Trial<'_> {
     }
 
     fn await_healing(&mut self, wounds: &[Wound]) -> Checked {
-        let health =
-            |it: &Self| it.command("cluster health --ignore disk_low").map_err(|said| (End::NeedsOperator, said));
+        // A node that has lost many files at once suspects its disk.
+        let loses_all = matches!(self.fault.accident, Some((Accident::Delete("" | "*") | Accident::Replace(""), _)));
+        let line = format!("cluster health --ignore disk_low{}", if loses_all { ",disk_failing" } else { "" });
+        let health = |trial: &Self| trial.command(&line).map_err(|said| (End::NeedsOperator, said));
         // The disks come first: on a busy machine, commands take the time of the repairs, which have a low priority.
         let closed = self.eventually(|_| match wounds.iter().find(|wound| wound.is_open()) {
             Some(wound) => Err((End::Unnoticed, format!("{wound} is still damaged"))),
@@ -264,19 +273,25 @@ impl Trial<'_> {
     }
 }
 
+fn can_mount() -> bool {
+    let scratch = Scratch::new("disks");
+    mount("size=1m", &scratch.0).then(|| Mounted(scratch.0.clone())).is_some()
+}
+
 /// Runs a trial. With `DRACHMA_KEEP`, one that fails keeps its files.
 fn try_fault(base: &Base, fault: &Fault) -> Checked {
     let not_tried = |_| (End::NotTried, "see the panic above".to_owned());
     let disk = fault.has(Kind::Unreadable).then(|| catch_unwind(Disk::mount).map_err(not_tried)).transpose()?;
-    let rig =
-        catch_unwind(AssertUnwindSafe(|| copy_of(&base.scratch.0.join("data"), disk.as_ref()))).map_err(not_tried)?;
+    let scrub_every = if fault.accident.is_some() { "7d" } else { "6s" };
+    let rig = catch_unwind(AssertUnwindSafe(|| copy_of(&base.scratch.0.join("data"), disk.as_ref(), scrub_every)))
+        .map_err(not_tried)?;
     let books = Books::of(&rig, base.dates.clone());
-    let mut trial = Trial { base, fault, disk: disk.as_ref(), rig, books };
+    let mut trial = Trial { base, fault, disk: disk.as_ref(), mounted: Vec::new(), rig, books };
     let result = catch_unwind(AssertUnwindSafe(|| trial.run())).unwrap_or_else(|panic| Err(not_tried(panic)));
     // An exit explains every other failure.
     let result = result.or_else(|failure| trial.check_processes().and(Err(failure)));
     if result.is_err() && std::env::var_os("DRACHMA_KEEP").is_some() {
-        let kept = std::env::temp_dir().join(format!("drachma-{}", fault.to_string().replace(' ', "_")));
+        let kept = std::env::temp_dir().join(format!("drachma-{}", fault.to_string().replace([' ', '/'], "_")));
         drop(Command::new("cp").arg("-aT").arg(trial.rig.cluster.data().join(".")).arg(&kept).output());
         println!("kept: {}", kept.display());
     }
@@ -296,6 +311,10 @@ fn every_fault_of_the_matrix_heals() {
     {
         skip(&format!("read errors need {why}"));
         faults.retain(|fault| !fault.has(Kind::Unreadable));
+    }
+    if !can_mount() {
+        skip("filling a disk needs the right to mount");
+        faults.retain(|fault| !matches!(fault.accident, Some((Accident::Fill, _))));
     }
     assert!(!faults.is_empty(), "no fault is selected");
     let base = Base::prepare().unwrap();

@@ -26,7 +26,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 pub(super) fn segments(directory: &Path) -> Vec<PathBuf> {
     let first_record = |path: &PathBuf| sample(&fs::File::open(path).ok()?, BLOCK as u64);
     let has_records = |path: &PathBuf| first_record(path).is_some_and(|bytes| bytes.iter().any(|byte| *byte != 0));
-    files(&directory.join("log")).into_iter().filter(has_records).collect()
+    files(&directory.join("segments")).into_iter().filter(has_records).collect()
 }
 
 /// The slots of g1's snapshots.
@@ -195,8 +195,11 @@ pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Ha
     assert!(!changed.is_empty(), "the damage changes nothing in {}", path.display());
     // Only these bytes, because a running node may append to the file meanwhile.
     let range = changed[0].min(bad.len())..(changed[changed.len() - 1] + 1).min(bad.len());
+    let modified = file.metadata().unwrap().modified().unwrap();
     file.write_all_at(&bad[range.clone()], range.start as u64).unwrap();
     file.set_len(bad.len() as u64).unwrap();
+    // A failing disk leaves the time alone.
+    file.set_modified(modified).unwrap();
     // A swap also fills the padding between a file's two promises, which is never read or written.
     let first = changed.iter().find(|at| byte(&good, **at) != 0).unwrap_or(&changed[0]);
     // With the checksum before it: a flipped bit in a promise's counter may equal the next write.

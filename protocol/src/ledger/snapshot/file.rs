@@ -441,7 +441,9 @@ fn load_from<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
         let linked = loader.open_linked(&mut |number| open_linked(device, name.group, name.slot, number, &mut opened));
         opened.map_err(LoadError::Device)?;
         linked?;
-        while let Some(task) = loader.next_task() {
+        while history.has_room()
+            && let Some(task) = loader.next_task()
+        {
             task.carry_out(history).map_err(|error| LoadError::Device(error.into()))?;
             loader.collect_finished();
         }

@@ -8,11 +8,11 @@ use drachma_protocol::ids::NodeId;
 use drachma_protocol::rng::Rng;
 
 /// The parts of a data directory that have data. One is drawn first, or nearly all flips would hit the many files of the history.
-const PARTS: [&str; 9] = ["log", "log", "history", "history", "snapshots", "twins", "promises", "", ""];
+const PARTS: [&str; 9] = ["segments", "segments", "history", "history", "snapshots", "twins", "promises", "", ""];
 /// The files at its top that have data.
 const AT_TOP: [&str; 3] = ["identity", "map", "summary"];
 /// The parts whose only other copies are on other nodes.
-const REPLICATED: [&str; 2] = ["log", "history"];
+const REPLICATED: [&str; 2] = ["segments", "history"];
 /// A record that is rewritten in place begins at a multiple of this.
 const BLOCK: usize = 4096;
 /// How many files are drawn until one may be hit.

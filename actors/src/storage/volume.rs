@@ -1,0 +1,310 @@
+//! The disk under a data directory: its free space, and whether the directory is still in its place.
+//!
+//! A lack of space for a new file never ends the process. A write that the node cannot do without
+//! [takes space from the ballast](Volume::insist), and then waits. Background work has an [`Allowance`], and starts
+//! over when there is more room. Only operations that start over are repeated, never a failed sync alone, whose next
+//! attempt could report success without having written the data.
+
+use std::fs::{self, File, Metadata};
+use std::io::{Error, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use drachma_protocol::role::FreeSpace;
+use drachma_protocol::wal::segment::Owner;
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+
+use super::files::{self, Layout};
+use super::identity::Stored;
+use super::stamp::{Stamp, warn_of_change};
+use super::{StorageError, private};
+
+/// The size of the ballast: an empty file that keeps some space from other programs.
+const BALLAST: u64 = 4 << 20;
+/// The first part of it that a write gets. It is small, because a program that fills the disk takes what is left over.
+const BALLAST_STEP: u64 = 128 << 10;
+/// The size of a segment on a disk without space, unless a record needs more.
+const SMALLEST_SEGMENT: u64 = 256 << 10;
+/// A disk with fewer free inodes counts as having no space.
+const FEWEST_INODES: u64 = 64;
+/// How long the disk counts as having no space after it has refused a write. A quota shows in no other way.
+const REFUSAL_LASTS: Duration = Duration::from_secs(3);
+/// The shortest pause before a write that has found no space is repeated.
+const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
+/// Background work is repeated after this time even without more room, because it may have become smaller.
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// How often a write is repeated while another program keeps deleting its files.
+const DELETIONS: u32 = 100;
+
+/// The disk of a data directory.
+pub(super) struct Volume {
+    layout: Layout,
+    /// The bytes by which the log may grow before segments are deleted.
+    log_reserve: u64,
+    snapshot_bytes: AtomicU64,
+    free: AtomicU64,
+    total: AtomicU64,
+    refused_at: Mutex<Option<Instant>>,
+    place: Mutex<Option<Place>>,
+    is_closing: AtomicBool,
+}
+
+/// The directory and the lock of a running node. They stay open, so that no other file gets their inodes.
+struct Place {
+    owner: Owner,
+    directory: File,
+    lock: Arc<File>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Volume {
+    pub(super) fn new(layout: Layout, log_reserve: u64) -> Volume {
+        Volume {
+            layout,
+            log_reserve,
+            snapshot_bytes: AtomicU64::new(0),
+            // A file system that does not tell its size must not prevent all writes.
+            free: AtomicU64::new(u64::MAX),
+            total: AtomicU64::new(u64::MAX),
+            refused_at: Mutex::default(),
+            place: Mutex::default(),
+            is_closing: AtomicBool::new(false),
+        }
+    }
+
+    /// Measures the disk, which may block. Returns its size, unless the file system does not tell.
+    pub(super) fn measure(&self) -> Option<u64> {
+        let system = statvfs(&self.layout.data).ok().filter(|system| system.f_blocks > 0)?;
+        let has_inodes = system.f_files == 0 || system.f_favail >= FEWEST_INODES;
+        let total = system.f_blocks.saturating_mul(system.f_frsize);
+        self.free.store(if has_inodes { system.f_bavail.saturating_mul(system.f_frsize) } else { 0 }, Relaxed);
+        self.total.store(total, Relaxed);
+        Some(total)
+    }
+
+    /// The space as last measured. The reserve covers the log until the next snapshot, as far as a small disk allows,
+    /// and for each group a snapshot twice as large as its last one.
+    pub(super) fn space(&self) -> FreeSpace {
+        let has_refused = locked(&self.refused_at).is_some_and(|at| at.elapsed() < REFUSAL_LASTS);
+        FreeSpace {
+            free: if has_refused { 0 } else { self.free.load(Relaxed) },
+            reserve: self.log_reserve.min(self.total.load(Relaxed) / 3) + 2 * self.snapshot_bytes.load(Relaxed),
+        }
+    }
+
+    /// Sets the size of all groups' snapshots.
+    pub(super) fn set_snapshot_bytes(&self, bytes: u64) {
+        self.snapshot_bytes.store(bytes, Relaxed);
+    }
+
+    /// The size for the next segment. It shrinks with the free space, so that no single segment uses up the reserve.
+    pub(super) fn segment_size(&self, usual: u32) -> u32 {
+        self.measure();
+        let affordable = (self.space().free / 4 / SMALLEST_SEGMENT).max(1) * SMALLEST_SEGMENT;
+        u64::from(usual).min(affordable) as u32
+    }
+
+    /// Remembers an error if the disk itself has refused a write for lack of space.
+    pub(super) fn note(&self, error: &StorageError) {
+        if error.is_disk_full() && matches!(error, StorageError::Io { error, .. } if error.raw_os_error().is_some()) {
+            *locked(&self.refused_at) = Some(Instant::now());
+        }
+    }
+
+    /// Repeats a write until it finds space, and its files are not deleted under it.
+    pub(super) fn insist<T>(&self, mut write: impl FnMut() -> Result<T, StorageError>) -> Result<T, StorageError> {
+        let mut step = BALLAST_STEP;
+        let mut deletions = 0;
+        let mut is_waiting = false;
+        loop {
+            let begun = Instant::now();
+            let error = match self.keep_place().and_then(|()| write()) {
+                Ok(written) => return Ok(written),
+                Err(error) => error,
+            };
+            self.note(&error);
+            if error.is_not_found() && deletions < DELETIONS && locked(&self.place).is_some() {
+                deletions += 1;
+            } else if error.is_disk_full() && self.shed_ballast(step) {
+                step = BALLAST.min(2 * step);
+            } else if error.is_disk_full() && !self.is_closing.load(Relaxed) {
+                if !std::mem::replace(&mut is_waiting, true) {
+                    tracing::error!(%error, "the disk is full; this node continues as soon as you add space");
+                }
+                std::thread::sleep(SHORTEST_PAUSE.max(begun.elapsed()));
+            } else {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Frees some bytes of the ballast, and in the end its inode. Returns false if there is none.
+    fn shed_ballast(&self, bytes: u64) -> bool {
+        let path = self.layout.ballast();
+        let shed = |file: File| match file.metadata()?.len().checked_sub(bytes) {
+            // Some file systems reuse the blocks only once the change is durable.
+            Some(rest) => file.set_len(rest).and_then(|()| file.sync_all()),
+            None => fs::remove_file(&path),
+        };
+        private::options().write(true).open(&path).and_then(shed).is_ok()
+    }
+
+    /// Gives the ballast its full size, if there is room for that. The node also works without one.
+    pub(super) fn fill_ballast(&self) {
+        let path = self.layout.ballast();
+        let is_whole = fs::metadata(&path).is_ok_and(|ballast| ballast.len() >= BALLAST);
+        if is_whole || self.free.load(Relaxed) < self.space().kept_for_log() + BALLAST {
+            return;
+        }
+        let file = private::options().write(true).create(true).truncate(false).open(&path);
+        if let Err(error) = file.and_then(|file| Ok(fallocate(file, FallocateFlags::empty(), 0, BALLAST)?)) {
+            self.note(&StorageError::Io { path, error });
+        }
+    }
+
+    /// From now on, each [essential write](Self::insist) first makes sure that the directory and its lock exist.
+    pub(super) fn occupy(&self, owner: Owner, lock: Arc<File>) -> Result<(), StorageError> {
+        let directory = File::open(&self.layout.data).map_err(StorageError::io(&self.layout.data))?;
+        if Stamp::of(&directory).is_none() {
+            tracing::warn!("the system call statx fails, so only the scrubber notices deleted files; allow that call");
+        }
+        *locked(&self.place) = Some(Place { owner, directory, lock });
+        Ok(())
+    }
+
+    /// Ends all waiting for space, because the node stops.
+    pub(super) fn stop_waiting(&self) {
+        self.is_closing.store(true, Relaxed);
+    }
+
+    /// Gives up the directory and its lock.
+    pub(super) fn vacate(&self) {
+        *locked(&self.place) = None;
+    }
+
+    /// Creates the directory, its lock and the folder of the log again, if they were deleted or replaced.
+    fn keep_place(&self) -> Result<(), StorageError> {
+        let mut place = locked(&self.place);
+        let Some(place) = place.as_mut() else { return Ok(()) };
+        let data = &self.layout.data;
+        let held = place.directory.metadata().map_err(StorageError::io(data))?;
+        if !fs::metadata(data).is_ok_and(|found| found.dev() == held.dev() && found.ino() == held.ino()) {
+            place.directory = self.take_over(&held, place.owner)?;
+        }
+        let path = self.layout.lock();
+        if Stamp::of(&place.lock).is_some_and(|stamp| !stamp.without_time().is_at(&path)) {
+            warn_of_change(&path);
+            place.lock = Arc::new(files::lock(&self.layout)?);
+            if self.layout.collected().exists() {
+                return Err(StorageError::Collected { path: self.layout.collected() });
+            }
+        }
+        self.layout.make_directory(&self.layout.log())
+    }
+
+    /// Takes the place of the `held` directory, if that was deleted, or replaced by a copy of itself. In every other
+    /// case, a repair would write to the wrong disk, destroy another node's data, or keep the moved one from
+    /// going back. Stopping on a copy would be worse than repairing it, because a supervisor would start the node on it.
+    fn take_over(&self, held: &Metadata, owner: Owner) -> Result<File, StorageError> {
+        let data = &self.layout.data;
+        let parent = data.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
+        let place = fs::metadata(data).or_else(|_| fs::metadata(parent));
+        let is_same_disk = place.is_ok_and(|place| place.dev() == held.dev());
+        let is_own = Stored::read(&self.layout)?.map_or(held.nlink() == 0, |stored| stored.owner == owner);
+        if !is_same_disk || !is_own {
+            return Err(StorageError::Displaced { path: data.clone() });
+        }
+        warn_of_change(data);
+        private::make_directory(data).map_err(StorageError::io(data))?;
+        files::sync_directory(parent)?;
+        File::open(data).map_err(StorageError::io(data))
+    }
+}
+
+/// The space that one attempt at some background work may take.
+#[derive(Clone)]
+pub(super) struct Allowance {
+    volume: Arc<Volume>,
+    kept_free: fn(FreeSpace) -> u64,
+    asked: u64,
+}
+
+impl Allowance {
+    pub(super) fn new(volume: &Arc<Volume>, kept_free: fn(FreeSpace) -> u64) -> Allowance {
+        Allowance { volume: volume.clone(), kept_free, asked: 0 }
+    }
+
+    fn room(&self) -> u64 {
+        self.volume.measure();
+        let space = self.volume.space();
+        space.free.saturating_sub((self.kept_free)(space))
+    }
+
+    /// Fails like a full disk unless these bytes may be written.
+    pub(super) fn take(&mut self, bytes: u64) -> Result<(), StorageError> {
+        self.asked += bytes;
+        if bytes <= self.room() {
+            return Ok(());
+        }
+        let error = Error::new(ErrorKind::StorageFull, "too little free disk space");
+        Err(StorageError::Io { path: self.volume.layout.data.clone(), error })
+    }
+
+    /// Ends an attempt that has failed. Returns the error unless another attempt may succeed.
+    pub(super) fn postpone(self, error: StorageError) -> Result<Postponed, StorageError> {
+        if !error.is_disk_full() && !error.is_not_found() {
+            return Err(error);
+        }
+        self.volume.note(&error);
+        tracing::warn!(%error, "cannot write a snapshot or a file of the history; trying again later");
+        Ok(Postponed { attempt: self, since: Instant::now() })
+    }
+}
+
+/// Background work that has found no room, or whose files were deleted under it.
+pub(super) struct Postponed {
+    attempt: Allowance,
+    since: Instant,
+}
+
+impl Postponed {
+    /// Whether another attempt is worth its writes, because it would get clearly further.
+    pub(super) fn is_due(&self) -> bool {
+        let paused = self.since.elapsed();
+        paused >= LONGEST_PAUSE || paused >= SHORTEST_PAUSE && self.attempt.room() > self.attempt.asked / 4 * 5
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::message::memory::Pressure;
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn an_essential_write_takes_only_a_part_of_the_ballast_and_other_errors_are_final() {
+        let directory = tempfile::tempdir().unwrap();
+        let volume = Volume::new(Layout::new(directory.path()), 1 << 20);
+        let ballast = volume.layout.ballast();
+        File::create(&ballast).unwrap().set_len(BALLAST).unwrap();
+        let shed = || BALLAST - fs::metadata(&ballast).map_or(0, |file| file.len());
+        let write = |bytes: u64, errno: Errno| {
+            volume.insist(|| if shed() >= bytes { Ok(()) } else { Err(StorageError::io(&ballast)(errno.into())) })
+        };
+        assert!(write(1, Errno::IO).is_err());
+        assert_eq!((shed(), volume.space().pressure()), (0, Pressure::None));
+        write(2 * BALLAST_STEP, Errno::DQUOT).unwrap();
+        assert_eq!(shed(), 3 * BALLAST_STEP);
+        volume.stop_waiting();
+        assert!(write(BALLAST + 1, Errno::NOSPC).is_err());
+        assert_eq!((ballast.exists(), volume.space().pressure()), (false, Pressure::Exhausted));
+    }
+}

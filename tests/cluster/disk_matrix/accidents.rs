@@ -1,0 +1,61 @@
+//! What other programs do to the disk of a running node. The scrubber has its usual period, so it finds nothing first.
+
+use std::process::Command;
+
+use drachma_protocol::ids::NodeId;
+
+use super::faults::Accident;
+use super::{Checked, End, NODES, Trial, directory, run};
+use crate::disks::{fill, move_to_small_disk};
+
+impl Trial<'_> {
+    /// Lets an accident happen to some nodes, and returns once it is over.
+    pub(super) fn suffer(&mut self, accident: Accident, nodes: &[NodeId]) -> Checked {
+        let script = match accident {
+            Accident::Fill => return self.fill_disks(nodes),
+            Accident::Delete(names) => format!("rm -r $node/{names}"),
+            Accident::Empty(names) => format!("truncate -s 0 $node/{names}"),
+            Accident::Overwrite(name) => format!("cp -rT $older/{name} $node/{name}"),
+            Accident::Replace(name) => format!("rm -r $node/{name} && cp -a $older/{name} $node/{name}"),
+        };
+        for node in nodes {
+            // A node that repairs in between would make the script fail.
+            let script = format!("kill -STOP {0}; trap 'kill -CONT {0}' EXIT; {script}", self.rig.pid(*node));
+            let older = self.base.scratch.0.join(format!("data/{node}"));
+            let paths = [("node", directory(&self.rig, *node)), ("older", older)];
+            run(Command::new("bash").args(["-c", &script]).envs(paths));
+        }
+        self.eventually(|trial| match nodes.iter().find(|node| !trial.rig.log(**node).contains("another program")) {
+            Some(node) => Err((End::Unnoticed, format!("{node} says nothing"))),
+            None => Ok(()),
+        })
+    }
+
+    fn fill_disks(&mut self, nodes: &[NodeId]) -> Checked {
+        self.rig.cluster.stop(&NODES).unwrap();
+        self.mounted.extend(nodes.iter().map(|node| move_to_small_disk(&self.rig, *node, 96).unwrap()));
+        self.start(&NODES)?;
+        self.eventually(|trial| trial.command("leader move g1 n1").map_err(|said| (End::NeedsOperator, said)))?;
+        for has_restarted in [false, true] {
+            for node in nodes {
+                fill(&directory(&self.rig, *node), 0);
+            }
+            self.rig.await_output("cluster health", |said| said.matches("may refuse writes").count() >= nodes.len());
+            if nodes.len() == 1 {
+                self.books.pay(100)?;
+            } else {
+                self.books.check_refusal()?;
+            }
+            self.command(&format!("backup full-{has_restarted}")).map_err(|said| (End::GroupDown, said))?;
+            self.check_processes()?;
+            if !has_restarted {
+                self.rig.cluster.kill_all(nodes).unwrap();
+                self.start(nodes)?;
+            }
+        }
+        for node in nodes {
+            std::fs::remove_file(directory(&self.rig, *node).join("filler")).unwrap();
+        }
+        Ok(())
+    }
+}
