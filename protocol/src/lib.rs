@@ -33,4 +33,6 @@ pub mod twin;
 pub mod txn;
 pub mod wal;
 
-pub use drachma_types::{durable, format, ids, message, model, placement, planted, quorum, rng, stream, time, wire};
+pub use drachma_types::{
+    durable, format, ids, message, model, placement, planted, quorum, rng, share, stream, time, wire,
+};

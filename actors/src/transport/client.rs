@@ -187,8 +187,8 @@ impl Client {
         // Large responses are created one after the other: several requests of one read must not create more than the
         // client has room for.
         let too_many = room > 0 && self.is_at_limit();
-        // An owner gets more only while it has less than what stays free, which leaves half to the others.
-        let is_over = || self.shared.requests.is_over_with(bytes + self.usage().request_bytes.get());
+        let owned = &self.usage().request_bytes;
+        let is_over = || !self.shared.requests.admits(&self.place.grant.borrow(), Some(owned.get()), bytes);
         if too_many || is_over() {
             self.sweep(now);
             if too_many || is_over() {
@@ -354,7 +354,9 @@ impl Client {
                 .append(LIMIT_CLIENT, |out| frame::encode(out, version, Kind::Response, correlation, &refused));
         }
         let owned = &self.usage().answer_bytes;
-        if self.shared.answers.is_over_with(added + owned.get()) && before + added > limits.answer_bytes_reserved {
+        if before + added > limits.answer_bytes_reserved
+            && !self.shared.answers.admits(&self.place.grant.borrow(), Some(owned.get()), added)
+        {
             return self.cut_off();
         }
         self.shared.answers.take(added);
@@ -610,7 +612,7 @@ mod tests {
         let other = client(&Shared { usage: Rc::default(), ..greedy.clone() });
         let crowd: Vec<Client> = (0..20).map(|_| client(&greedy)).collect();
         assert_eq!(crowd.iter().filter(|client| ask(client, 1, 1_000, 0) == Admission::Admitted).count(), 5);
-        assert_eq!(ask(&other, 1, 4_000, 0), Admission::Admitted);
+        assert_eq!(ask(&other, 1, 1_900, 0), Admission::Admitted);
         for client in crowd.iter().chain([&other]) {
             client.answer(1, &sized(2_500));
         }

@@ -239,14 +239,15 @@ impl Connection {
         let Some(budget) = self.talk.budget() else { return Ok(()) };
         let before = std::mem::replace(&mut self.charged, held);
         budget.give(before);
-        budget.take(held);
-        // An owner may have at most as much as is still free, so that a slow one leaves room for the others. This frame
-        // counts twice, so that the owner's large frames leave room for its small ones.
-        let share = self.talk.usage().map_or(0, |usage| {
-            usage.partial_bytes.update(|sum| sum - before + held);
-            usage.partial_bytes.get() + held
+        let own = self.talk.usage().map(|usage| {
+            let other_frames = usage.partial_bytes.get() - before;
+            usage.partial_bytes.set(other_frames + held);
+            // Up to twice this frame is counted, so that the owner's large frames leave room for its small ones.
+            other_frames + held.min(other_frames)
         });
-        if self.charged > 0 && budget.is_over_with(share) {
+        let has_room = budget.admits(&self.talk.place.grant.borrow(), own, held);
+        budget.take(held);
+        if !has_room {
             return Err(End::Word(goodbye(Refusal::Overloaded, "too many bytes of unfinished frames on this node")));
         }
         Ok(())

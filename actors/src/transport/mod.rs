@@ -48,8 +48,10 @@ use drachma_framing::reader::ReadBuffer;
 use drachma_protocol::ids::{NodeId, Origin};
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::Request;
+use drachma_protocol::model::Grant;
 use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::role::Input;
+use drachma_protocol::share::Pool;
 
 use crate::clock::Clock;
 use crate::counters::Counters;
@@ -117,9 +119,13 @@ impl Budget {
         self.used.set(left.expect("only taken memory is returned"));
     }
 
-    /// Whether taking this much more would exceed the limit.
-    pub(crate) fn is_over_with(&self, bytes: usize) -> bool {
-        self.used.get().saturating_add(bytes) > self.limit
+    /// Whether an owner that holds `own` may take `more`. Peers have no owner.
+    pub(crate) fn admits(&self, by: &Grant, own: Option<usize>, more: usize) -> bool {
+        // With little memory, the largest request exceeds any share, and must not be refused for ever.
+        let own = own.filter(|_| self.used.get() > 0);
+        let pool = Pool { limit: self.limit, used: self.used.get(), own };
+        // Without a user, the owner is an address, which has a share, too.
+        if by.user().is_some() { by.may_take(more, pool) } else { pool.admits(more) }
     }
 
     /// The amount in use.

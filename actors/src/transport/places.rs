@@ -5,8 +5,8 @@
 //! connections can keep out neither.
 //!
 //! When all places of a kind are taken, a new connection replaces the one that has been quiet for longest. A client is
-//! only replaced if it is idle. If none is, an [`Owner`] with more than half of the clients' places loses one to a client
-//! of another owner. Otherwise the new client is refused.
+//! only replaced if it is idle. If none is, the [`Owner`] with the most places loses one to an owner that has at least
+//! two fewer. Otherwise the new client is refused.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -18,6 +18,7 @@ use drachma_config::NodeLimits;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::hello::{Goodbye, Refusal};
 use drachma_protocol::model::Grant;
+use drachma_protocol::share::gives_way;
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_HELLO};
 use drachma_tls::{Proof, TokenHash};
@@ -220,7 +221,7 @@ impl Places {
             Admitted::Client if taken.clients.0.len() < self.limits.clients => {}
             Admitted::Client => {
                 let idle = taken.clients.quietest(now - self.limits.idle, now);
-                let Some(leaver) = idle.or_else(|| taken.of_a_crowd(&place.owner(), self.limits.clients / 2)) else {
+                let Some(leaver) = idle.or_else(|| taken.of_a_crowd(&place.owner())) else {
                     self.counters.connections_refused.bump();
                     return Err(goodbye(Refusal::Overloaded, "too many clients, none of them idle"));
                 };
@@ -291,9 +292,10 @@ impl Taken {
         }
     }
 
-    /// The quietest client of an owner other than `newcomer` with more than `share` clients.
-    fn of_a_crowd(&self, newcomer: &Owner, share: usize) -> Option<Rc<Place>> {
-        let (crowd, _) = self.owners.iter().find(|(owner, (count, _))| *count > share && *owner != newcomer)?;
+    /// The quietest client of the owner that gives way to `newcomer`.
+    fn of_a_crowd(&self, newcomer: &Owner) -> Option<Rc<Place>> {
+        let own = self.owners.get(newcomer).map_or(0, |(count, _)| *count);
+        let crowd = gives_way(self.owners.iter().map(|(owner, (count, _))| (owner, *count)), own)?;
         self.clients.0.values().find(|place| place.owner() == *crowd).cloned()
     }
 }
@@ -356,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_with_more_than_half_of_the_places_gives_way_to_others_only() {
+    fn the_owner_with_the_most_places_gives_way_to_others_only() {
         let places = places(4);
         enter(&places, Admitted::Client, THERE, 1).unwrap();
         (2..5).for_each(|now| drop(enter(&places, Admitted::Client, HERE, now).unwrap()));
@@ -364,7 +366,7 @@ mod tests {
         assert!(enter(&places, Admitted::Client, THERE, 6).is_some());
         assert_eq!(clients(&places), [1, 3, 4, 6]);
         assert!(enter(&places, Admitted::Client, THERE, 7).is_none(), "half of the places is allowed");
-        assert!(enter(&places, Admitted::Client, [10, 0, 0, 3], 8).is_none());
+        assert!(enter(&places, Admitted::Client, [10, 0, 0, 3], 8).is_some(), "two owners cannot keep out a third");
     }
 
     #[test]

@@ -502,7 +502,7 @@ fn too_many_bytes_of_requests_are_refused_early() {
     assert_eq!(refused(&client.response().1), None, "answering it frees its bytes");
     let silent = Arc::new(Builds(|_| Vec::from(RoleKind::ALL.map(|role| (role, idle())))));
     // One owner gets about half of it.
-    let limits = NodeLimits { request_bytes: 160 * KIB, ..NodeLimits::default() };
+    let limits = NodeLimits { request_bytes: 170 * KIB, ..NodeLimits::default() };
     let node = TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), limits, silent);
     let mut client = node.client();
     client.request(1, 1, command(40 * KIB));
@@ -513,9 +513,9 @@ fn too_many_bytes_of_requests_are_refused_early() {
     drop(client);
     let mut other = node.client();
     while count(&other.status(), "clients_open") > 1 {}
-    other.request(4, 1, command(60 * KIB));
-    other.request(5, 1, command(60 * KIB));
-    assert_eq!(other.response().0, 5, "a client's memory is freed when it disconnects");
+    other.request(4, 1, command(20 * KIB));
+    other.request(5, 1, command(40 * KIB));
+    assert_eq!(other.response().0, 5, "the requests of a client that has gone count until they are answered");
 }
 
 #[test]

@@ -80,9 +80,8 @@ impl<'a> Tunnel<'a> {
         if server.security.as_ref().zip(place.proof.as_ref()).is_some_and(|(tls, proof)| tls.node_of(proof).is_some()) {
             return Err(goodbye(Refusal::Unreachable, "tunnels are only for users, not for nodes"));
         }
-        // An owner may have at most as many as are still free, so that it leaves room for the others.
         let usage = server.places.usage(place);
-        if server.tunnels.is_over_with(usage.tunnels.get() + 1) {
+        if !server.tunnels.admits(&place.grant.borrow(), Some(usage.tunnels.get()), 1) {
             return Err(goodbye(Refusal::Overloaded, "too many tunnels through this node"));
         }
         server.tunnels.take(1);

@@ -7,7 +7,7 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | encoding and tables | [`wire`], [`table`], [`rng`], [`planted`] |
+//! | encoding and tables | [`wire`], [`table`], [`rng`], [`share`], [`planted`] |
 //! | basic types | [`ids`], [`time`], [`quorum`], [`durable`], [`format`](mod@format) |
 //! | data | [`model`]: accounts, transfers, keys, transactions; [`wal`]: the records of a replica's log |
 //! | data placement | [`placement`] |
@@ -23,6 +23,7 @@ pub mod placement;
 pub mod planted;
 pub mod quorum;
 pub mod rng;
+pub mod share;
 pub mod stream;
 pub mod table;
 pub mod time;

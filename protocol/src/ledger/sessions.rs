@@ -5,7 +5,7 @@
 //! waits here. New sessions never evict others. Sequence numbers count over all groups, so each group sees only some of
 //! them.
 //!
-//! A session belongs to the user who registered it, and one user gets at most half of the places that the others leave.
+//! A session belongs to the user who registered it, and counts towards that user's [share](crate::share).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::ledger::digest::DigestSum;
 use crate::ledger::genesis::Limits;
 use crate::ledger::section::{Fault, Rows};
 use crate::ledger::users::UserNumber;
-use crate::model::{CreateResult, is_within_share};
+use crate::model::CreateResult;
+use crate::share::Pool;
 use crate::time::{LogTime, Span};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len};
 
@@ -102,8 +103,9 @@ impl Sessions {
         if self.index.get(&session).is_some() {
             return self.belongs_to(session, owner);
         }
-        let (own, free) = (self.owned.get(&owner).copied().unwrap_or(0), self.limit.saturating_sub(self.index.len()));
-        if free == 0 || !is_within_share(owner != UserNumber::NONE, own, free) {
+        let own = (owner != UserNumber::NONE).then(|| self.owned.get(&owner).copied().unwrap_or(0));
+        let places = Pool { limit: self.limit, used: self.index.len(), own };
+        if !places.admits(1) {
             return false;
         }
         let number = self.free.pop_first().unwrap_or_else(|| self.new_place());

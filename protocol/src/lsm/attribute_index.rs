@@ -19,6 +19,7 @@ use std::sync::Arc;
 use foldhash::quality::FixedState;
 
 use super::CHUNKS;
+use super::effort;
 use super::file::{PageWriter, Pages, RowDevice, RowFile, reads};
 use crate::ids::TxnId;
 use crate::planted::{Bug, planted};
@@ -254,6 +255,7 @@ pub(crate) struct Found<T> {
 /// Calls `at` and charges its cost to the budget `looks`; returns `None` without calling it if the budget is used up.
 pub(crate) fn look<T>(looks: &mut usize, at: impl FnOnce() -> T) -> Option<T> {
     *looks = looks.checked_sub(1)?;
+    effort::spend(effort::ROW);
     let before = reads();
     let found = at();
     *looks = looks.saturating_sub(reads().wrapping_sub(before) * PAGE_LOOKS);
@@ -464,6 +466,7 @@ impl AttributeIndex {
                 let from = &sorted[sorted.partition_point(|entry| entry < range.start())..];
                 rows.extend(from.iter().take_while(|entry| range.contains(entry)).map(|entry| entry & ROW));
             } else {
+                effort::spend(self.open.len());
                 rows.extend(self.open.iter().filter(|entry| range.contains(entry)).map(|entry| entry & ROW));
             }
         }

@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
+use super::effort;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::{Decode, Encode, Reader, encode_array_len, from_stored};
 
@@ -46,6 +47,11 @@ pub trait RowDevice {
     /// If written data is lost.
     fn finish(&mut self, _file: &mut Self::File) -> Result<(), Self::Error> {
         Ok(())
+    }
+
+    /// Whether loading a snapshot should flush its rows. Otherwise they stay in memory until the replica runs.
+    fn has_room(&self) -> bool {
+        true
     }
 }
 
@@ -399,6 +405,7 @@ impl Pages {
 
     /// As [`page`](Self::page), for a thread that goes through the file.
     pub(super) fn uncached(&self, number: usize) -> Option<Page> {
+        effort::spend(effort::PAGE);
         // A failing disk may take seconds for each attempt.
         let is_hole = self.is_damaged() && self.is_hole(&self.at_hand(), number);
         let page = if is_hole { None } else { self.read(number) };

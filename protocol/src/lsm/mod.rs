@@ -13,6 +13,7 @@
 
 pub(crate) mod attribute_index;
 mod bloom;
+pub(crate) mod effort;
 pub mod file;
 pub(crate) mod id_index;
 mod job;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// The modules of each layer of `drachma-types`, lowest first. Modules in one row may not use each other, except in the first two rows.
 const TYPES: &[&[&str]] = &[
-    &["wire", "table", "rng", "planted"],
+    &["wire", "table", "rng", "share", "planted"],
     &["ids", "time", "quorum", "durable", "format"],
     &["model", "wal"],
     &["placement"],
@@ -19,7 +19,7 @@ const TYPES: &[&[&str]] = &[
 
 /// The same for this crate. It has both its own modules and those that it re-exports.
 const ENGINE: &[&[&str]] = &[
-    &["wire", "collections", "rng", "planted", "golden"],
+    &["wire", "collections", "rng", "share", "planted", "golden"],
     &["ids", "time", "quorum", "durable", "format"],
     &["model", "lsm", "wal"],
     &["placement", "message", "stream"],

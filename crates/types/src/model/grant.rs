@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use crate::ids::AccountId;
 use crate::planted::{Bug, planted};
+use crate::share::Pool;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
 use super::key::Key;
@@ -23,6 +24,9 @@ pub const BOUNDS_LIMIT: usize = 64;
 /// The `max_amount` of a new user, in smallest units. An account's totals then overflow only after 2^40 transfers, whose history
 /// would fill tens of terabytes; and a ledger with 18 decimals can still move 300 million at once.
 pub const DEFAULT_MAX_AMOUNT: u128 = 1 << 88;
+
+/// A manager may use the reserve of a shared resource while it holds at most one of this many parts of it.
+const FREEZE_PARTS: usize = 2048;
 
 /// The name of a user: a DNS label in lower case, because it is part of the name in a certificate.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -303,6 +307,22 @@ impl Grant {
         [UserRole::Backup, UserRole::Operator, UserRole::Admin].into_iter().any(|role| self.has(role))
     }
 
+    /// Whether the user runs the cluster or backs it up, so that other users must not be able to keep it out.
+    pub fn is_essential(&self) -> bool {
+        self.0.is_some() && self.reads_access_list()
+    }
+
+    /// Whether the user may take `more` of a shared resource for a request. Callers without a user have no share.
+    ///
+    /// Most queues do not decode their requests, and so cannot tell a freeze. Instead, a manager that holds next to
+    /// nothing may use the reserve.
+    #[inline]
+    pub fn may_take(&self, more: usize, pool: Pool) -> bool {
+        let Some(own) = self.user().and(pool.own) else { return Pool { own: None, ..pool }.admits(more) };
+        let may_be_freeze = || self.has(UserRole::Manager) && own + more <= pool.limit.div_ceil(FREEZE_PARTS);
+        pool.admits(more) || pool.with_reserve(self.is_essential() || may_be_freeze()).admits(more)
+    }
+
     /// The user, if there is one.
     pub fn user(&self) -> Option<&UserName> {
         self.0.as_ref().map(|rights| &rights.user)
@@ -382,10 +402,4 @@ impl Grant {
         let parts = self.bounds(role).and_then(|rights| rights.keys.as_ref());
         self.has(role) && parts.is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
     }
-}
-
-/// Whether a user that holds `own` of a shared resource may take more, while `free` is left: only if it holds less than that.
-/// So one user leaves about half to the others, without any setting. Callers without a user cannot be told apart.
-pub fn is_within_share(has_user: bool, own: usize, free: usize) -> bool {
-    !has_user || own < free
 }

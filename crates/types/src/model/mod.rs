@@ -37,9 +37,7 @@ pub use chart::{AccountType, CHART_LIMIT, Chart, ChartError, ChartLine, LABEL_LI
 pub use chart::{By, Grouping, LINES_LIMIT, LineKey, LineSums, Turnover};
 pub use checksum::Checksums;
 pub use digest::ContentDigest;
-pub use grant::is_within_share;
 pub use grant::{BOUNDS_LIMIT, DEFAULT_MAX_AMOUNT, Grant, NAME_LIMIT, UserName, UserRole};
-pub use key::NUMBER_LIMIT;
 pub use key::{KEY_LIMIT, Key, KeyParts, VALUE_LIMIT, Value};
 pub use list::{Cursor, Entry, Filter, LIST_LIMIT, List, ListOf, Listed, ListedRows, Recorded};
 pub use members::are_distinct;

@@ -111,9 +111,9 @@ impl Admission {
         *compared > STEPS_PER_USER * COMPARISONS_PER_STEP || self.is_locked(lock)
     }
 
-    /// Whether one more operation may wait for these needs.
+    /// Whether one more operation may wait for these locks. It also needs a place in the queue.
     pub(crate) fn may_queue(&self, needs: &LockSet) -> bool {
-        !self.queue.is_full() && self.locks.may_queue(needs.locks())
+        self.locks.may_queue(needs.locks())
     }
 
     /// Whether a prepare is older than everything that blocks it, so that it may wait (hazards L1, L2).

@@ -18,7 +18,8 @@ use crate::ledger::digest::DigestSum;
 use crate::ledger::section::{Fault, Row};
 use crate::ledger::shards::AccountRef;
 use crate::ledger::users::UserNumber;
-use crate::model::{ContentDigest, REQUESTERS_LIMIT, Transaction, Transfer, is_within_share};
+use crate::model::{ContentDigest, Grant, REQUESTERS_LIMIT, Transaction, Transfer};
+use crate::share::Pool;
 use crate::time::LogTime;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
@@ -190,16 +191,22 @@ impl Queue {
         self.waiters.len() + self.attached >= self.limit
     }
 
-    /// Whether a user may take another place. It leaves half to the others.
-    pub(crate) fn has_place_for(&self, user: UserNumber) -> bool {
-        let free = self.limit.saturating_sub(self.waiters.len() + self.attached);
-        free > 0 && is_within_share(user != UserNumber::NONE, self.places.of(Some(&user)), free)
+    /// The places, as a user sees them.
+    pub(crate) fn places_for(&self, user: UserNumber) -> Pool {
+        let own = (user != UserNumber::NONE).then(|| self.places.of(Some(&user)));
+        Pool { limit: self.limit, used: self.waiters.len() + self.attached, own }
     }
 
-    /// Whether there is memory for a transaction, of which its user leaves half to the others.
-    pub(crate) fn has_room_for(&self, it: &QueuedTransaction) -> bool {
-        let (own, free) = (self.bytes_of.get(&it.by).copied().unwrap_or(0), BYTES_LIMIT.saturating_sub(self.bytes));
-        it.transaction.memory() <= free && is_within_share(it.by != UserNumber::NONE, own, free)
+    /// Whether a user's transaction gets a place and memory.
+    pub(crate) fn has_room_for(&self, queued: &QueuedTransaction, by: &Grant) -> bool {
+        let own = self.bytes_of.get(&queued.by).copied().unwrap_or(0);
+        let memory = Pool { limit: BYTES_LIMIT, used: self.bytes, own: Some(own) };
+        by.may_take(1, self.places_for(queued.by)) && by.may_take(queued.transaction.memory(), memory)
+    }
+
+    /// Whether even the reserve is used up.
+    fn is_exhausted(&self) -> bool {
+        self.waiters.len() + self.attached >= Pool::ceiling(self.limit)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -214,7 +221,7 @@ impl Queue {
     /// Asserts its invariants. Takes constant time.
     pub(crate) fn check(&self) {
         assert_eq!(self.expiry.len(), self.waiters.len(), "every waiting operation expires");
-        assert!(self.waiters.len() + self.attached <= self.limit, "the queue is within its limit");
+        assert!(self.waiters.len() + self.attached <= Pool::ceiling(self.limit), "the queue is within its limit");
         assert!(self.named.len() + self.reads.len() <= self.waiters.len(), "only waiting operations have names");
         assert!(self.bytes == 0 || !self.waiters.is_empty(), "only waiting transactions take memory");
     }
@@ -227,7 +234,7 @@ impl Queue {
 
     /// Adds an operation at its position.
     pub(crate) fn insert(&mut self, turn: QueuePosition, waiter: QueuedOperation) {
-        assert!(!self.is_full(), "the queue is not full");
+        assert!(!self.is_exhausted(), "the queue is not full");
         let before = match &waiter.what {
             QueuedKind::Transfer(waiting) => self.named.insert(TxnId::from(&waiting.transfer), turn),
             QueuedKind::Transaction(waiting) => {
@@ -301,7 +308,7 @@ impl Queue {
             matches!(waiter.what, QueuedKind::Transaction(_)) && waiter.requesters.len() >= REQUESTERS_LIMIT
         };
         let user = self.get(turn).and_then(|waiter| waiter.what.user()).copied();
-        if !self.has_place_for(user.unwrap_or(UserNumber::NONE)) || self.get(turn).is_some_and(is_crowded) {
+        if !self.places_for(user.unwrap_or(UserNumber::NONE)).admits(1) || self.get(turn).is_some_and(is_crowded) {
             return false;
         }
         self.places.add(user.as_ref(), 1);
@@ -383,7 +390,7 @@ impl Queue {
         if known.is_some() || last.is_some_and(|last| last >= turn) || turn.arrival > self.arrivals {
             return Err("a waiter twice, or out of order");
         }
-        if self.waiters.len() + self.attached + attached >= self.limit {
+        if self.waiters.len() + self.attached + attached >= Pool::ceiling(self.limit) {
             return Err("more waiters than the limit");
         }
         self.attached += attached;

@@ -11,6 +11,7 @@ use crate::ledger::shards::scope::seen;
 use crate::ledger::shards::{AccountRef, Shards, keys};
 use crate::ledger::state::{LedgerState, View};
 use crate::lsm::attribute_index::LOOKS;
+use crate::lsm::effort;
 use crate::message::client::Found;
 use crate::message::output::{Coordinated, InDoubt};
 use crate::message::txn::VoteKind;
@@ -21,6 +22,9 @@ use crate::model::{
 use crate::planted::{Bug, planted};
 use crate::time::Date;
 use crate::wire::codec::Nothing;
+
+/// Comparisons with locks that take as long as examining a row.
+const COMPARISONS_PER_ROW: usize = 32;
 
 /// The result of reading an account.
 #[derive(Clone, Debug, PartialEq)]
@@ -107,7 +111,9 @@ impl View<'_> {
                 }
                 _ => return QueryState::Moved,
             };
-            bytes += one.reply.bytes();
+            let size = one.reply.bytes();
+            effort::spend(effort::ROW + size);
+            bytes += size;
             if bytes > REPLIES_LIMIT {
                 return QueryState::InDoubt;
             }
@@ -225,5 +231,8 @@ fn lacks_history(state: &LedgerState, list: &List, place: AccountRef) -> bool {
 }
 
 fn is_locked(state: &LedgerState, lock: &Lock, compared: &mut usize) -> bool {
-    planted!(Bug::QueryInDoubt => false, else state.admission.seems_locked(lock, compared))
+    let before = *compared;
+    let is_locked = planted!(Bug::QueryInDoubt => false, else state.admission.seems_locked(lock, compared));
+    effort::spend((*compared - before) * effort::ROW / COMPARISONS_PER_ROW);
+    is_locked
 }

@@ -13,6 +13,7 @@ use crate::ledger::history::attribute::Attribute;
 use crate::ledger::history::outcomes::Named;
 use crate::ledger::history::records::{self, Fragment, Tagging};
 use crate::lsm::attribute_index::{AttributeIndex, look};
+use crate::lsm::effort;
 use crate::lsm::row_log::Scan;
 use crate::message::changes::{ListedRecord, PAGE_BYTES, RecordsPage, RecordsQuestion};
 use crate::message::client::Why;
@@ -51,8 +52,6 @@ struct Room {
     steps: usize,
     bytes: usize,
     rows: usize,
-    /// The steps that were spent on the data of other users.
-    foreign: usize,
 }
 
 impl Room {
@@ -61,6 +60,7 @@ impl Room {
     }
 
     fn spend(&mut self, steps: usize) {
+        effort::spend(steps * effort::ROW / STEPS_PER_ROW);
         self.steps = self.steps.saturating_sub(steps);
     }
 
@@ -90,13 +90,8 @@ struct Search<'a> {
     found: Vec<ListedRecord>,
 }
 
-/// Answers after the work of about `rows` rows of the change stream, and counts those that were of other users.
-pub(super) fn page(
-    history: &History,
-    question: &RecordsQuestion,
-    by: &Grant,
-    (rows, withheld): (usize, &mut usize),
-) -> Result<RecordsPage, Why> {
+/// Answers after the work of about `rows` rows of the change stream.
+pub(super) fn page(history: &History, question: &RecordsQuestion, by: &Grant, rows: usize) -> Result<RecordsPage, Why> {
     let RecordsQuestion { since, until, ref filter, limit, ref position, .. } = *question;
     let position = position.as_ref().map(|it| from_slice::<Window>(it.as_bytes()));
     let position = position.transpose().map_err(|_| Why::Malformed)?;
@@ -104,7 +99,7 @@ pub(super) fn page(
         return Err(Why::Malformed);
     }
     let steps = rows.saturating_mul(STEPS_PER_ROW);
-    let room = Room { steps, bytes: PAGE_BYTES, rows: (limit as usize).max(1), foreign: 0 };
+    let room = Room { steps, bytes: PAGE_BYTES, rows: (limit as usize).max(1) };
     let mut search = Search::new(history, filter, by, room);
     let mut window = position.unwrap_or_else(|| search.window(until, FIRST_RUNS));
     window.until = window.until.min(until);
@@ -120,7 +115,6 @@ pub(super) fn page(
             search.room.spend((1 + history.records().index().run_count() / ENTRIES_PER_STEP).min(steps.div_ceil(4)));
         }
     }
-    *withheld = search.room.foreign / STEPS_PER_ROW;
     let position = (window.until > since).then(|| cursor(&window));
     Ok(RecordsPage { rows: search.found, searched: window.until.max(since).min(until), position })
 }
@@ -220,14 +214,11 @@ impl<'a> Search<'a> {
         let steps = STEPS_PER_RECORD + bytes / BYTES_PER_STEP;
         self.room.spend(steps);
         let Some((timestamp, txn, record)) = found else { return };
-        match from_slice::<Record>(&record).ok().filter(|it| it.is_listed_for(self.by)) {
-            None => self.room.foreign += steps,
-            Some(decoded) if self.filter.selects(&decoded) => {
-                self.room.rows -= 1;
-                self.room.bytes = self.room.bytes.saturating_sub(size_of::<ListedRecord>() + record.len());
-                self.found.push(ListedRecord { timestamp, txn, record: record.into() });
-            }
-            Some(_) => {}
+        let decoded = from_slice::<Record>(&record);
+        if decoded.is_ok_and(|decoded| decoded.is_listed_for(self.by) && self.filter.selects(&decoded)) {
+            self.room.rows -= 1;
+            self.room.bytes = self.room.bytes.saturating_sub(size_of::<ListedRecord>() + record.len());
+            self.found.push(ListedRecord { timestamp, txn, record: record.into() });
         }
     }
 

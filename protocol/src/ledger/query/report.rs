@@ -15,6 +15,7 @@ use crate::ledger::shards::AccountRef;
 use crate::ledger::shards::accounts::{Lookup, Residence};
 use crate::ledger::state::LedgerState;
 use crate::lsm::attribute_index::Indexed;
+use crate::lsm::effort;
 use crate::lsm::row_log::Scan;
 use crate::message::client::Why;
 use crate::message::moves::HistoryCursor;
@@ -36,8 +37,8 @@ const ANSWER: usize = 16;
 /// Lines of a chart that can be tried in one step.
 const SELECTORS_PER_STEP: usize = 4;
 
-/// Answers a call after about as much work as reading `rows` rows. Also counts the work that the data of other ledgers has caused, in
-/// rows. `names` must be those of the call's ledger, if it needs any. The user's rights must be checked before.
+/// Answers a call after about as much work as reading `rows` rows. `names` must be those of the call's ledger, if it
+/// needs any. The user's rights must be checked before.
 ///
 /// # Errors
 /// See [`ReportCall`].
@@ -48,7 +49,7 @@ pub(crate) fn answer_report(
     ledger: &Ledger,
     call: &ReportCall,
     mut names: Option<&mut Names>,
-    (rows, foreign): (usize, &mut usize),
+    rows: usize,
 ) -> Result<ReportAnswer, Why> {
     assert!(!ledger.is_busy(), "a mark is only valid between two entries");
     let state = &ledger.state;
@@ -84,7 +85,7 @@ pub(crate) fn answer_report(
             (page, next)
         }
     };
-    *foreign = page.foreign / STEPS_PER_ROW;
+    effort::spend((steps - page.steps) * effort::ROW / STEPS_PER_ROW);
     Ok(next.map_or_else(ReportAnswer::Missing, |next| page.end(next)))
 }
 
@@ -110,9 +111,8 @@ struct Page<'a> {
     needs_codes: bool,
     /// All sums of each line, and those of the period.
     lines: BTreeMap<LineKey<&'a str>, (Turnover, Turnover)>,
-    /// The steps that are left, and those that were spent on other ledgers.
+    /// The steps that are left.
     steps: usize,
-    foreign: usize,
 }
 
 /// The postings that a pass may want.
@@ -132,7 +132,7 @@ impl<'a> Page<'a> {
         steps: usize,
     ) -> Page<'a> {
         let needs_codes = grouping.by == By::Code || grouping.chart.iter().any(|it| it.code.is_some());
-        Page { state, question, names, grouping, needs_codes, lines: BTreeMap::new(), steps, foreign: 0 }
+        Page { state, question, names, grouping, needs_codes, lines: BTreeMap::new(), steps }
     }
 
     fn spend(&mut self, steps: usize) {
@@ -169,9 +169,8 @@ impl<'a> Page<'a> {
             }
             self.spend(1);
             let (debits, credits) = (row.balances.debits_posted, row.balances.credits_posted);
-            if row.ledger != self.question.ledger {
-                self.foreign += 1;
-            } else if row.residence != Residence::Departed && (debits, credits) != (0, 0) {
+            if row.ledger == self.question.ledger && row.residence != Residence::Departed && (debits, credits) != (0, 0)
+            {
                 self.add((row.id, row.code), Turnover { debits: debits.into(), credits: credits.into() }, false)?;
             }
         }
@@ -227,7 +226,7 @@ impl<'a> Page<'a> {
             while next < run_end.min(end) && self.steps > 0 {
                 self.spend(DECODE);
                 match scan.once(next) {
-                    Some(row) if row.posted.transfer.ledger != self.question.ledger => self.foreign += DECODE,
+                    Some(row) if row.posted.transfer.ledger != self.question.ledger => {}
                     Some(row)
                         if window.timestamps.contains(&row.moment().timestamp)
                             && window.dates.contains(&date(&row.posted, window.dated)) =>
@@ -289,6 +288,7 @@ fn sorted(state: &LedgerState, names: &Names, pass: &SortedPass, from: u64, step
             }
         }
     }
+    effort::spend(spent * effort::ROW / STEPS_PER_ROW);
     let account =
         |(name, place): (&str, AccountRef)| Some((name.parse().ok()?, state.shards.scope(None).account(place)));
     ReportAnswer::Sorted(SortedPage { accounts: found.into_iter().filter_map(account).collect(), next })

@@ -147,10 +147,10 @@ fn waiting_transactions_are_limited_in_bytes_and_a_user_gets_half() {
     let mut world = locked();
     let large = |id| Transaction { id: TransferId(id), ..of(2, &[Operation::Put(sized(key(0), VALUE_LIMIT))]) };
     let mut waits = |name, id| world.one(sent_by(&user(name), command(&large(id)))).is_empty();
-    assert_eq!((100..200).take_while(|id| waits("greedy", *id)).count(), 64);
+    assert_eq!((100..200).take_while(|id| waits("greedy", *id)).count(), 63);
     assert!(waits("modest", 200));
     world.time = LONG.0;
-    assert_eq!(world.run([]).len(), 65, "they expire");
+    assert_eq!(world.run([]).len(), 64, "they expire");
     assert_eq!(world.transact(&large(201)), None, "there is room again");
 }
 

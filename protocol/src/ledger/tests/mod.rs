@@ -321,6 +321,13 @@ pub(super) fn prepare_within(transfer: Transfer, number: u64, counter: u64, dead
     })
 }
 
+/// A ledger with a transfer to account 1 in doubt.
+pub(crate) fn with_credit_in_doubt() -> Ledger {
+    let mut world = World::new(G1);
+    assert_eq!(world.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
+    world.ledger
+}
+
 pub(super) fn prepare(transfer: Transfer, number: u64, counter: u64) -> Command {
     prepare_within(transfer, number, counter, LONG)
 }

@@ -108,7 +108,7 @@ impl Bank {
         match question {
             Question::Replica(call) => {
                 self.pages += usize::from(matches!(call, ReportCall::Page(_)));
-                let answer = answer_report(&world.ledger, &call, call.needs_names().then_some(names), (1, &mut 0));
+                let answer = answer_report(&world.ledger, &call, call.needs_names().then_some(names), 1);
                 let mut answer = answer.inspect_err(|why| assert_eq!(*why, Why::Moved)).ok()?;
                 (self.alter)(&mut answer);
                 if let (ReportCall::Page(asked), ReportAnswer::Lines(page)) = (&call, &mut answer)

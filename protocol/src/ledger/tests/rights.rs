@@ -294,12 +294,12 @@ fn a_session_belongs_to_the_user_who_registered_it() {
 }
 
 #[test]
-fn a_user_gets_half_of_the_sessions_that_the_others_leave() {
+fn a_user_gets_only_its_share_of_the_sessions() {
     let mut world = World::with(G1, Limits { sessions: 16, ..Limits::default() });
     let fill = |world: &mut World, by: Grant| {
         (0..).take_while(|id| matches!(result(world, &by, register(*id)), CommandResult::Registered(_))).count()
     };
-    assert_eq!((fill(&mut world, mallory()), fill(&mut world, alice())), (8, 4));
+    assert_eq!((fill(&mut world, mallory()), fill(&mut world, alice())), (8, 3));
     world.time += 2 * Limits::default().session_lifetime.0;
     assert_eq!(fill(&mut world, mallory()), 8, "expired sessions no longer count");
 }

@@ -33,7 +33,7 @@ impl Watchers {
         if let Some(leader) = common.leader.map(|(_, node)| node).filter(is_news) {
             return cx.effects.reply(origin, Response::Leader(LeaderDone { leader: Some(leader) }));
         }
-        if !Tally::has_room(&[&self.users], by.user(), WATCHERS_LIMIT) {
+        if !by.may_take(1, Tally::pool(&[&self.users], by.user(), WATCHERS_LIMIT)) {
             let refused = Refused { why: Why::Overloaded, leader: None, after: common.config.heartbeat };
             return cx.effects.reply(origin, Response::Refused(refused));
         }

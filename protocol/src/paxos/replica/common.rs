@@ -14,6 +14,7 @@ use crate::time::{Date, Span, Time};
 use crate::wal::lineage::LogMark;
 
 use super::ReplicaConfig;
+use super::pace::Pace;
 
 /// State that every part of a replica may use besides its own fields.
 #[derive(Clone, Debug)]
@@ -36,6 +37,7 @@ pub(super) struct Common {
     pub(super) hint: Follow,
     // Responses to reads that it can no longer serve.
     pub(super) answers: ReplyQueue,
+    pub(super) pace: Pace,
 }
 
 /// The free space of the disk, what this replica needs of it, and whether memory is left.
@@ -44,6 +46,10 @@ pub(super) struct Space {
     pub(super) disk: FreeSpace,
     // The bytes that the last offered snapshot needs, if it was refused.
     pub(super) wanted: u64,
+    // Until when the group can do without this replica if its disk is exhausted.
+    pub(super) excused_until: Time,
+    // The earliest time for the next snapshot that a full disk causes.
+    pub(super) next_relief: Time,
     pub(super) is_memory_full: bool,
     // The rows of the history at the last report about memory.
     pub(super) history_rows: u64,
@@ -71,12 +77,15 @@ impl Common {
             space: Space {
                 disk: FreeSpace::UNLIMITED,
                 wanted: 0,
+                excused_until: Time(0),
+                next_relief: Time(0),
                 is_memory_full: false,
                 history_rows: 0,
                 idle_reports: 0,
             },
             hint: Follow { leader: None, no_quorum: false },
             answers: ReplyQueue::default(),
+            pace: Pace::default(),
             config,
         }
     }

@@ -3,13 +3,14 @@
 //! A question may have to wait until the group's mark has reached a timestamp or a date. Marks only move with entries, so the replica
 //! has `Advance` logged if the group is behind (hazard B8). An idle cluster that nobody asks writes nothing.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use super::common::Context;
-use super::pace::Pace;
+use super::common::{Common, Context};
+use super::pace;
 use super::reads::or_lagging;
 use crate::ids::Origin;
 use crate::ledger::{Checking, Ledger, Summing, since_bookmark};
+use crate::lsm::effort;
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
 use crate::message::client::{Refused, Response, Why};
@@ -17,9 +18,10 @@ use crate::message::command::Command;
 use crate::message::cut::{CutAnswer, CutQuestion};
 use crate::message::local::CutTicket;
 use crate::message::moves::HistoryCursor;
-use crate::model::{Cursor, Fence, Grant, UserRole, is_within_share};
+use crate::model::{Cursor, Fence, Grant, UserRole};
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Timer};
+use crate::share::{Pool, gives_way};
 use crate::time::{Date, Moment, Span, Time, Timestamp};
 
 /// Maximum number of waiting questions, because each may be compared with all transactions in doubt after each entry.
@@ -48,7 +50,6 @@ pub(super) struct Cuts {
     advanced: Option<(Moment, Time)>,
     // When to examine the waiting questions again, even without an entry.
     look_at: Option<Time>,
-    pace: Pace,
 }
 
 #[derive(Clone, Debug)]
@@ -76,6 +77,14 @@ enum Step {
     Fence(Fence),
 }
 
+/// How far the groups are. It is computed once for all questions, because the mark depends on all transactions in doubt.
+#[derive(Clone, Copy)]
+struct Progress {
+    mark: Moment,
+    /// The greatest timestamp that another group has reported.
+    announced: Timestamp,
+}
+
 impl Waiting {
     fn end(&self) -> Time {
         self.since + self.ticket.call.deadline
@@ -86,8 +95,7 @@ impl Waiting {
         self.ticket.today + now.since(self.since)
     }
 
-    /// `announced` is the greatest timestamp that another group has reported.
-    fn examine(&self, ledger: &mut Ledger, announced: Timestamp, has_room: bool, now: Time) -> Step {
+    fn examine(&self, ledger: &mut Ledger, progress: Progress, has_room: bool, now: Time) -> Step {
         let (timeline, by) = (ledger.timeline(), &self.ticket.by);
         match &self.ticket.call.question {
             CutQuestion::Now(_) => Step::Answer(Ok(CutAnswer::Now(timeline.now()))),
@@ -102,22 +110,22 @@ impl Waiting {
                     found => Step::Answer(found.map(CutAnswer::Complete)),
                 }
             }
-            CutQuestion::Reach(wanted) if timeline.mark().latest(*wanted) == timeline.mark() => {
+            CutQuestion::Reach(wanted) if progress.mark.latest(*wanted) == progress.mark => {
                 Step::Answer(Ok(CutAnswer::Now(timeline.now())))
             }
             CutQuestion::Reach(wanted) => {
                 let date = Some(wanted.date).filter(|date| *date <= self.today(now)).unwrap_or_default();
-                Step::Wait(Moment { date, ..self.towards(wanted.timestamp, announced, now) })
+                Step::Wait(Moment { date, ..self.towards(wanted.timestamp, progress.announced, now) })
             }
             CutQuestion::Sums(it) if by.has_in_ledger(UserRole::Reader, it.ledger) => {
-                let from = self.at_cut(ledger, (it.cut, &it.bookmark), announced, has_room, now);
+                let from = self.at_cut(ledger, (it.cut, &it.bookmark), progress, has_room, now);
                 from.map_or_else(
                     |step| *step,
                     |from| Step::Run(Running::Sums(Box::new(Summing::begin(ledger, it, from)))),
                 )
             }
             CutQuestion::Check(it) if by.reads_everything() => {
-                let from = self.at_cut(ledger, (it.cut, &it.bookmark), announced, has_room, now);
+                let from = self.at_cut(ledger, (it.cut, &it.bookmark), progress, has_room, now);
                 from.map_or_else(
                     |step| *step,
                     |from| Step::Run(Running::Check(Box::new(Checking::begin(ledger, it.cut, from)))),
@@ -155,11 +163,11 @@ impl Waiting {
         &self,
         ledger: &Ledger,
         (cut, bookmark): (Timestamp, &Cursor),
-        announced: Timestamp,
+        Progress { mark, announced }: Progress,
         has_room: bool,
         now: Time,
     ) -> Result<HistoryCursor, Box<Step>> {
-        let mark = ledger.timeline().mark().timestamp;
+        let mark = mark.timestamp;
         let mark = planted!(Bug::MarkFromLeadersClock => mark.max(self.today(now).into()), else mark);
         let from = since_bookmark(ledger, bookmark, BOOKMARK_ROWS_LIMIT).map_err(|why| Step::Answer(Err(why)))?;
         if mark >= cut && has_room { Ok(from) } else { Err(Step::Wait(self.towards(cut, announced, now)).into()) }
@@ -177,13 +185,25 @@ impl Cuts {
 
     /// Takes a question whose position is applied. It is examined with the next call of [`Cuts::serve`].
     pub(super) fn push(&mut self, ticket: Box<CutTicket>, cx: &mut Context<'_>) {
-        let (user, free) = (ticket.by.user(), WAITING_LIMIT - self.waiting.len());
-        let own = self.all().filter(|other| other.ticket.by.user() == user).count();
-        if free > 0 && is_within_share(user.is_some(), own, free) {
-            return self.waiting.push(Waiting { ticket, since: cx.common.now, is_proposed: false });
+        cx.common.pace.charge(&ticket.by, pace::CALL);
+        let own = self.all().filter(|other| other.ticket.by.user() == ticket.by.user()).count();
+        if !ticket.by.may_take(1, Pool { limit: WAITING_LIMIT, used: self.waiting.len(), own: Some(own) }) {
+            let refused = Response::Refused(Refused { why: Why::Overloaded, leader: None, after: ADVANCE_EVERY });
+            let Some(displaced) = self.displace(own) else { return cx.effects.reply(ticket.origin, refused) };
+            cx.effects.reply(displaced.ticket.origin, refused);
         }
-        let refused = Refused { why: Why::Overloaded, leader: None, after: ADVANCE_EVERY };
-        cx.effects.reply(ticket.origin, Response::Refused(refused));
+        self.waiting.push(Waiting { ticket, since: cx.common.now, is_proposed: false });
+    }
+
+    /// Makes room for a user that has `own` questions. The others may wait for a date that never comes.
+    fn displace(&mut self, own: usize) -> Option<Waiting> {
+        let mut places = BTreeMap::new();
+        for waiting in self.waiting.iter().filter(|waiting| !waiting.ticket.by.is_essential()) {
+            *places.entry(waiting.ticket.by.user()).or_default() += 1;
+        }
+        let user = gives_way(places, own)?;
+        let newest = self.waiting.iter().rposition(|waiting| waiting.ticket.by.user() == user)?;
+        Some(self.waiting.remove(newest))
     }
 
     /// Answers what can be answered at this position, and continues the first sums.
@@ -191,14 +211,21 @@ impl Cuts {
         if !self.waiting.is_empty() && !ledger.is_busy() {
             self.examine(ledger, announced, cx);
         }
-        let Some((waiting, running)) = self.running.front_mut() else { return };
-        self.pace.charge(&waiting.ticket.by, cx.common.config.parts, cx.common.now);
+        // A user in debt must not keep the last place from the others. It pays before its next read instead.
+        let is_crowded = self.running.len() >= SUMS_LIMIT;
+        let may_continue = |by: &Grant| is_crowded || cx.common.pace.allows(by.user(), cx.common.now);
+        let Some(next) = self.running.iter().position(|(waiting, _)| may_continue(&waiting.ticket.by)) else { return };
+        self.running.rotate_left(next);
+        let (waiting, running) = &mut self.running[0];
+        cx.common.pace.charge(&waiting.ticket.by, cx.common.config.parts * effort::ROW);
         let result = or_lagging(|| match running {
             Running::Sums(it) => it.go_on(ledger, cx.common.config.parts).map(|sums| sums.map(CutAnswer::Sums)),
             Running::Check(it) => it.go_on(ledger, cx.common.config.parts).map(|check| check.map(CutAnswer::Check)),
         });
         if let Some(result) = result.transpose() {
             reply(waiting.ticket.origin, result, cx);
+            // The next place goes to another user.
+            self.waiting.sort_by_key(|other| other.ticket.by.user() == waiting.ticket.by.user());
             self.running.pop_front();
         } else {
             self.running.rotate_left(1);
@@ -207,16 +234,18 @@ impl Cuts {
     }
 
     /// Whether sums may begin for this grant's user.
-    fn has_room_for(&self, by: &Grant, now: Time) -> bool {
+    fn has_room_for(&self, by: &Grant, common: &Common) -> bool {
         let is_own = |(other, _): &(Waiting, Running)| by.user().is_some() && other.ticket.by.user() == by.user();
-        self.running.len() < SUMS_LIMIT && !self.running.iter().any(is_own) && self.pace.allows(by.user(), now)
+        let places = Pool { limit: SUMS_LIMIT, used: self.running.len(), own: None }.with_reserve(by.is_essential());
+        places.admits(1) && !self.running.iter().any(is_own) && common.pace.allows(by.user(), common.now)
     }
 
     fn examine(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut Context<'_>) {
         let (now, next) = (cx.common.now, ledger.timeline().next());
+        let progress = Progress { mark: ledger.timeline().mark(), announced };
         let mut wanted = next;
         for waiting in std::mem::take(&mut self.waiting) {
-            match waiting.examine(ledger, announced, self.has_room_for(&waiting.ticket.by, now), now) {
+            match waiting.examine(ledger, progress, self.has_room_for(&waiting.ticket.by, cx.common), now) {
                 Step::Answer(result) => reply(waiting.ticket.origin, result, cx),
                 Step::Run(running) => self.running.push_back((waiting, running)),
                 Step::Wait(least) => {
@@ -272,7 +301,6 @@ mod tests {
     use crate::message::address::Address;
     use crate::message::command::{Capacity, Content, Entry, LeaderStart};
     use crate::message::cut::{CheckQuestion, CutCall, SumsQuestion};
-    use crate::paxos::replica::common::Common;
     use crate::paxos::testing::{genesis, lone_config};
     use crate::role::Effects;
     use crate::time::LogTime;
@@ -306,10 +334,23 @@ mod tests {
     fn a_user_pays_for_its_sums_before_it_gets_the_next() {
         let (mut cuts, mut common) = (ask(&["a"], 1).0, Common::new(lone_config()));
         let by = Grant::new("a".parse().unwrap(), &[UserRole::Reader], Some(vec![1]), None).unwrap();
-        (cuts.running[0].0.ticket.by, common.config.parts) = (by.clone(), 10_000);
+        (cuts.running[0].0.ticket.by, common.config.parts) = (by.clone(), 20_000);
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         cuts.serve(&mut Ledger::new(1, &genesis()), Timestamp(0), &mut common.with(&mut effects));
-        assert_eq!([Time(19_999), Time(20_000)].map(|now| cuts.has_room_for(&by, now)), [false, true]);
+        common.pace.settle(Time(0));
+        for (now, has_room) in [(Time(29_999), false), (Time(30_000), true)] {
+            common.now = now;
+            assert_eq!(cuts.has_room_for(&by, &common), has_room);
+        }
+    }
+
+    #[test]
+    fn a_backup_is_checked_while_other_users_have_all_places_for_sums() {
+        let (cuts, _) = ask(&["a", "b", "c", "d"], 1);
+        for (role, has_room) in [(UserRole::Manager, false), (UserRole::Backup, true)] {
+            let by = Grant::new("e".parse().unwrap(), &[role], None, None).unwrap();
+            assert_eq!(cuts.has_room_for(&by, &Common::new(lone_config())), has_room);
+        }
     }
 
     #[test]
@@ -319,12 +360,13 @@ mod tests {
         let by = Grant::new("u".parse().unwrap(), &[UserRole::Reader], Some(vec![2]), None).unwrap();
         let sums = |ledger| CutQuestion::Sums(SumsQuestion { ledger, cut, bookmark: bookmark.clone() });
         let questions = [sums(2), sums(1), CutQuestion::Check(CheckQuestion { cut, bookmark: bookmark.clone() })];
+        let mark = ledger.timeline().mark();
         let is_denied = |question| {
             let call = CutCall { question, deadline: Span(1_000) };
             let ticket = Box::new(CutTicket { origin: Origin::default(), call, today: Date(0), by: by.clone() });
             let step = Waiting { ticket, since: Time(0), is_proposed: false }.examine(
                 &mut ledger,
-                Timestamp(0),
+                Progress { mark, announced: Timestamp(0) },
                 true,
                 Time(0),
             );
@@ -380,7 +422,7 @@ mod tests {
             let ticket = Box::new(CutTicket { origin: Origin::default(), call, today, by: Grant::UNRESTRICTED });
             let step = Waiting { ticket, since: Time(0), is_proposed: false }.examine(
                 &mut ledger,
-                Timestamp(0),
+                Progress { mark, announced: Timestamp(0) },
                 true,
                 Time(0),
             );

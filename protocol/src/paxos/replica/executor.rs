@@ -292,7 +292,11 @@ impl Replica {
         self.executor.decode_ahead(&self.acceptor, self.common.config.parts, effects);
         self.report.go_on(&self.executor.ledger, &mut self.acceptor, &mut self.common.with(effects));
         if self.executor.serving.is_some() && self.common.leader_node() == Some(self.common.config.node) {
-            self.memory.neighbours.report(&self.executor.ledger, &mut self.common.with(effects));
+            self.memory.neighbours.report(
+                &self.executor.ledger,
+                self.memory.claims.get(),
+                &mut self.common.with(effects),
+            );
         }
         if self.executor.has_dropped_copy(self.common.config.group) {
             self.snapshots.on_move_ended(&self.common);
@@ -316,6 +320,7 @@ impl Replica {
         self.local_reads.serve(&self.executor.ledger, is_restoring, &mut self.common.with(effects));
         self.local_reads.streams.serve(&self.executor.ledger, &mut self.common.with(effects));
         self.local_reads.reports.serve(&self.executor.ledger, &mut self.common.with(effects));
+        self.common.pace.settle(self.common.now);
         self.scans.go_on(&mut self.executor.ledger, self.common.config.parts, effects);
         // After the outputs, so that the mover knows of a freeze before it gets the seal.
         self.exports.go_on(&mut self.executor.ledger, &mut self.common.with(effects));

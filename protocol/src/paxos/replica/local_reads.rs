@@ -19,9 +19,10 @@ use crate::message::PaxosMessage;
 use crate::message::client::{Refused, Response, Why, only_reads};
 use crate::message::level::{ReplicaReadCall, ReplicaReadDone};
 use crate::message::paxos::{ReadIndex, ReadIndexReply};
-use crate::model::{Grant, Operation, UserName, is_within_share};
+use crate::model::{Grant, Operation, UserName};
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Timer};
+use crate::share::Pool;
 use crate::time::{Span, Time};
 
 use super::common::{Common, Context};
@@ -87,12 +88,11 @@ struct Age {
 
 impl LocalReads {
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.first_end.into_iter().chain(self.streams.deadline()).chain(self.reports.calls.deadline()).min()
+        self.first_end.into_iter().chain(self.reports.calls.deadline()).min()
     }
 
     /// A turn follows, which serves the calls that have waited.
     pub(super) fn on_timer(&mut self, now: Time) {
-        self.streams.on_timer(now);
         self.reports.calls.on_timer(now);
     }
 
@@ -108,12 +108,13 @@ impl LocalReads {
         if !only_reads(&call.operations) {
             return cx.effects.reply(origin, Response::refused(Why::Malformed));
         }
-        let (user, free) = (by.user().cloned(), LIMIT - self.waiting.len() - self.arrived.len());
+        let user = by.user().cloned();
+        let used = self.waiting.len() + self.arrived.len();
         // Only counted when it can matter.
         let waiting =
-            self.waiting.iter().take_while(|_| free <= LIMIT / 2).filter(|other| other.by.user() == by.user());
+            self.waiting.iter().take_while(|_| used >= LIMIT / 2).filter(|other| other.by.user() == by.user());
         let own = self.arrived.get(&user).map_or(0, VecDeque::len) + waiting.count();
-        if free == 0 || !is_within_share(user.is_some(), own, free) {
+        if !by.may_take(1, Pool { limit: LIMIT, used, own: Some(own) }) {
             let refused = Refused { why: Why::Overloaded, leader: None, after: Span::from_millis(5) };
             return cx.effects.reply(origin, Response::Refused(refused));
         }
@@ -162,11 +163,12 @@ impl LocalReads {
         }
         let mut budget = SLICE;
         while budget > 0
+            && self.arrived.skip_to(|user| cx.common.pace.allows(user.as_ref(), cx.common.now))
             && let Some(waiting) = self.arrived.pop(VecDeque::pop_front)
         {
             budget = budget.saturating_sub(cost(&waiting.operations) + self.serve_or_keep(waiting, &state, cx));
         }
-        if self.arrived.len() > 0 {
+        if budget == 0 && self.arrived.len() > 0 {
             cx.effects.push(Effect::Continue);
         }
     }
@@ -190,7 +192,10 @@ impl LocalReads {
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
         assert!(self.waiting.is_empty() || self.first_end.is_some(), "waiting reads have a deadline");
-        assert!(self.waiting.len() + self.arrived.len() <= LIMIT, "the number of waiting reads is limited");
+        assert!(
+            self.waiting.len() + self.arrived.len() <= Pool::ceiling(LIMIT),
+            "the number of waiting reads is limited"
+        );
     }
 
     /// Returns the cost of the response.
@@ -209,7 +214,7 @@ impl LocalReads {
             (false, false) if !over && age.is_none_or(|age| age >= YOUNG) => None,
             (false, false) => Some(ledger.peek(&waiting.operations, &waiting.by)),
         };
-        let Ok(result) = readable(read) else {
+        let Ok(result) = cx.common.pace.run(&waiting.by, || readable(read)) else {
             return respond(waiting.origin, Response::refused(Why::Lagging), cx.effects);
         };
         let done = |found| Response::ReplicaRead(ReplicaReadDone { slot: ledger.applied(), age, found });

@@ -6,10 +6,11 @@
 //! [`local_reads`] those at other consistency levels, [`streams`] readers of changes, [`report_pages`] reports, and [`operator`] the command line. [`scans`] computes totals.
 //! [`restore`] rebuilds a lost state, [`row_repair`] fills holes in the history, [`holes`] those in the log,
 //! [`exports`] reads shards that move away, [`cleaner`] frees their space, and [`report`] tells others of the
-//! members. [`space`] keeps copies from filling the disk, and [`neighbours`] watches
-//! the other groups. A [`witness`] only has the parts that concern the log.
+//! members. [`space`] keeps copies from filling the disk. [`neighbours`] watches the other groups, and [`reminders`] and
+//! [`claims`] reveal lost writes. A [`witness`] only has the parts that concern the log.
 
 mod acceptor;
+mod claims;
 mod cleaner;
 mod common;
 mod cuts;
@@ -26,11 +27,14 @@ mod peer_memory;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod reads;
+mod reminders;
 mod report;
 mod report_pages;
 mod restore;
 mod row_repair;
 mod scans;
+#[cfg(test)]
+mod share_tests;
 mod snapshot_transfer;
 mod snapshots;
 mod space;
@@ -43,6 +47,7 @@ use crate::ledger::{Genesis, Ledger};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, CancelCall, OutcomeDone, Request, Response, Why};
 use crate::message::local::{HeartbeatSeen, Read};
+use crate::message::operator::OperatorCall;
 use crate::message::paxos::{ChosenEntries, Evidence, Heartbeat, HeartbeatAck, Prepare};
 use crate::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
 use crate::model::Grant;
@@ -73,6 +78,8 @@ pub struct ReplicaConfig {
     pub group: GroupId,
     /// The nodes of the group's first members, in the order of their replica ids.
     pub founders: Vec<NodeId>,
+    /// Whether the creation of the cluster has [fixed their replicas](crate::bootstrap::first_members).
+    pub has_fixed_founders: bool,
     /// The id of the group's replica on this node.
     pub incarnation: Incarnation,
     /// The initial state of the group.
@@ -204,6 +211,9 @@ impl Replica {
             PaxosMessage::SnapshotPiece(piece) if !is_witness => self.on_snapshot_piece(node, &piece, effects),
             PaxosMessage::FetchRows(fetch) if !is_witness => row_repair::on_fetch(self, node, &fetch, effects),
             PaxosMessage::HistoryRows(rows) => self.learner.rows.on_rows(node, &rows, &self.executor.ledger, effects),
+            PaxosMessage::Claims(update) if self.memory.reminders.is_own_voter(node, cx.common) => {
+                self.memory.claims.on_update(&update, &self.executor.ledger, &mut self.acceptor, &mut cx);
+            }
             PaxosMessage::LogStart(other) => witness::on_log_start(self, node, other, effects),
             other => effects.trace(Event::IgnoreMisdirected, || other.kind().to_owned()),
         }
@@ -234,8 +244,12 @@ impl Replica {
             effects.note(Event::IgnoreNotMember, format!("a candidate on {node} that is not a voter"));
             return self.common.with(effects).send(node, hint);
         }
-        if self.report.has_begun() && prepare.length.max(self.acceptor.log().length()) == Slot(0) {
-            // Empty logs would found the group again. That needs every founder, so one that knows better prevents it (hazard G35).
+        // A late founder must be able to stand, because only a witness may be left with the entries.
+        let config = &self.common.config;
+        let may_be_late = node == config.node && config.has_fixed_founders && config.founders.len() > 1;
+        if self.report.has_begun() && !may_be_late && prepare.length.max(self.acceptor.log().length()) == Slot(0) {
+            // Empty logs would found the group again. An added group needs every founder for that, so one that knows
+            // better prevents it (hazard G35).
             return effects.trace(Event::IgnoreNotMember, || format!("an empty candidate on {node}"));
         }
         if node == self.common.config.node && (self.is_restoring() || self.ledger().files().awaited().is_some()) {
@@ -249,11 +263,13 @@ impl Replica {
         if self.acceptor.promise_to(prepare.ballot, effects) {
             self.executor.forget_told(); // The new candidate has not received any report.
         }
+        reminders::on_prepare(self, node, &prepare, effects);
         let evidence = Evidence {
             is_unchecked: self.acceptor.is_unchecked(),
             remembered: self.memory.rows(),
             mark: self.common.mark,
             lineage: self.executor.ledger.lineage().clone(),
+            claims: self.memory.claims.get().clone(),
         };
         let mut cx = self.common.with(effects);
         self.acceptor.send_promise(node, &prepare, &evidence, &mut cx);
@@ -265,7 +281,7 @@ impl Replica {
     /// Handles a leader's heartbeat.
     fn on_heartbeat(&mut self, node: NodeId, heartbeat: Heartbeat, effects: &mut Effects) {
         let own_kept = holes::kept(self);
-        let Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept } = heartbeat;
+        let Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept, excuses_exhausted } = heartbeat;
         let has_hole = operator::needs_peer(self);
         let (ledger, acceptor) = (&mut self.executor.ledger, &mut self.acceptor);
         let (led, cx) = (ledger.view().leader(), &mut self.common.with(effects));
@@ -274,8 +290,10 @@ impl Replica {
             return acceptor.refuse(node, ballot, led, cx);
         }
         (cx.common.leader, cx.common.announced) = (Some((node, ballot)), Some(chosen));
+        cx.common.set_excused(excuses_exhausted && node != cx.common.config.node);
         let heard = HeartbeatSeen { ballot, node, succession };
         cx.effects.send_local(RoleKind::Leader, LocalMessage::HeartbeatSeen(heard));
+        self.memory.claims.on_heartbeat(node, cx);
         if !planted!(Bug::HeartbeatBelowPromise => true, else acceptor.has_promised(node, ballot, led, cx)) {
             return;
         }
@@ -293,6 +311,7 @@ impl Replica {
             stored_level: self.transfer.stored_level(cx.common),
             is_memory_full: cx.common.space.is_memory_full,
             has_hole,
+            disk: cx.common.space.disk.pressure(),
         };
         cx.send_leader(node, PaxosMessage::HeartbeatAck(ack));
         let synchronised = acceptor.is_synchronised(ballot);
@@ -350,11 +369,19 @@ impl Replica {
     fn on_request(&mut self, origin: Origin, request: Request, by: Grant, effects: &mut Effects) {
         let (ledger, serves) = (&self.executor.ledger, self.executor.serving.is_some());
         match request.call {
+            Call::Operator(OperatorCall::Claims(call)) => {
+                let cx = &mut self.common.with(effects);
+                self.memory.claims.on_call((origin, &by), call, ledger, &mut self.acceptor, cx);
+            }
             Call::Operator(call) => self.on_operator(origin, call, effects),
+            _ if self.memory.claims.is_stopped() => effects.reply(origin, Response::refused(Why::NoQuorum)),
+            Call::Lookup(_) if !self.common.pace.allows_at_once(by.user(), self.common.now) => {
+                effects.reply(origin, reads::overloaded());
+            }
             // The outcome of an id, if it is already known.
             Call::Lookup(CancelCall { txn, name, .. }) if serves => {
-                let found = reads::or_lagging(|| ledger.outcome_for(txn, name.as_ref(), &by))
-                    .map(|outcome| Response::Outcome(OutcomeDone { outcome }));
+                let read = || reads::or_lagging(|| ledger.outcome_for(txn, name.as_ref(), &by));
+                let found = self.common.pace.run(&by, read).map(|outcome| Response::Outcome(OutcomeDone { outcome }));
                 effects.reply(origin, found.unwrap_or_else(Response::refused));
             }
             Call::Query(query) if !query.is_sound() => effects.reply(origin, Response::refused(Why::Malformed)),
@@ -396,12 +423,19 @@ impl Role for Replica {
             Input::Message { message: Message::Local(message), .. } => self.on_local(message, effects),
             Input::Message { from, message: Message::Txn(TxnMessage::LogPosition(position)) } => {
                 self.memory.neighbours.on_position(from, &position, &mut self.acceptor, &mut self.common.with(effects));
+                reminders::on_report(self, from, effects);
+            }
+            Input::Message { from, message: Message::Txn(TxnMessage::Reminder(reminder)) } => {
+                reminders::on_reminder(self, from, reminder, effects);
             }
             Input::Message { message: Message::Txn(_), .. } => {
                 effects.trace(Event::IgnoreMisdirected, || "transaction message".to_owned());
             }
             Input::Request { origin, request, by } => self.on_request(origin, request, by, effects),
-            Input::Persisted(token) => self.acceptor.on_persisted(token, &mut self.common.with(effects)),
+            Input::Persisted(token) => {
+                self.acceptor.on_persisted(token, &mut self.common.with(effects));
+                self.memory.claims.on_persisted(token, effects);
+            }
             Input::Fetched { start, entries } => self.on_fetched(start, entries, effects),
             Input::Snapshotted { slot, bytes } => self.on_snapshotted(slot, bytes, effects),
             Input::TaskDone => {
@@ -420,6 +454,7 @@ impl Role for Replica {
                 if up {
                     self.learner.rows.hurry();
                     self.memory.neighbours.hurry();
+                    reminders::on_link(self, node, effects);
                 } else if self.learner.on_link_lost(node, now) {
                     self.retry_catch_up(effects);
                 }
@@ -427,18 +462,20 @@ impl Role for Replica {
             Input::Groups(groups) => {
                 self.learner.rows.on_groups(&groups, self.common.config.group);
                 self.report.on_groups(&groups, self.common.config.group);
-                self.memory.neighbours.on_groups(&groups, &mut self.common.with(effects));
+                self.memory.neighbours.on_groups(&groups, self.common.config.group);
+                self.memory.reminders.on_groups(&groups, self.common.config.group);
             }
             Input::Owners(_) | Input::Map(_) => {}
             Input::Quarantine(slot) => self.executor.quarantine = slot,
             Input::Clock(date) => self.common.set_clock(date),
-            Input::Space(disk) => self.common.space.disk = disk,
+            Input::Space(disk) => space::on_disk(self, disk, effects),
             Input::Memory(memory) => space::on_memory(self, memory),
             Input::Timer => {
                 self.retry_catch_up(effects);
                 let cx = &mut self.common.with(effects);
                 self.reads.on_timer(cx);
                 self.local_reads.on_timer(now);
+                cx.common.pace.on_timer(now);
                 self.exports.on_timer(cx);
                 self.learner.rows.on_timer(cx);
                 self.snapshots.cleaner.on_timer(cx);
@@ -454,7 +491,11 @@ impl Role for Replica {
         let halfway = ledger.is_busy() && !ledger.view().awaits_disk();
         let local_reads = if halfway { None } else { self.local_reads.deadline() };
         let storage = [self.exports.deadline(), self.snapshots.cleaner.deadline(), self.learner.rows.deadline()];
-        [self.learner.deadline(), self.reads.deadline(), local_reads].into_iter().chain(storage).flatten().min()
+        [self.learner.deadline(), self.reads.deadline(), self.common.pace.deadline(), local_reads]
+            .into_iter()
+            .chain(storage)
+            .flatten()
+            .min()
     }
 
     fn finish_start(&mut self) -> bool {
@@ -463,6 +504,7 @@ impl Role for Replica {
 
     fn last_state(&self) -> LastState {
         let owns_shards = !self.common.is_witness() && self.executor.ledger.has_shards();
-        LastState { owns_shards, applying: self.executor.applying }
+        let is_forked = self.memory.reminders.is_forked() || self.memory.claims.is_stopped();
+        LastState { owns_shards, is_forked, applying: self.executor.applying }
     }
 }

@@ -16,13 +16,14 @@ use crate::message::address::RoleKind;
 use crate::message::client::{QueryCall, QueryDone, ReadDone, Refused, Response, Why};
 use crate::message::command::{Command, ReadCommand};
 use crate::message::local::{ConfirmedReads, QueryTicket, Read, ReadTicket};
-use crate::model::{Account, Grant, Operation, UserName, UserRole, is_within_share};
+use crate::model::{Account, Grant, Operation, UserName, UserRole};
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Timer};
+use crate::share::Pool;
 use crate::time::{Date, Span, Time};
 use crate::wire::codec::Encode;
 
-use super::common::Context;
+use super::common::{Common, Context};
 use super::cuts::Cuts;
 #[cfg(any(feature = "planted", debug_assertions))]
 use super::planted::CapturedReads;
@@ -80,16 +81,19 @@ impl Reads {
     }
 
     /// The next read that can be served with this applied length.
-    fn next(&mut self, applied: Slot) -> Option<Read> {
+    fn next(&mut self, applied: Slot, common: &Common) -> Option<Read> {
+        if !self.queued.skip_to(|user| common.pace.allows(user.as_ref(), common.now)) {
+            return None;
+        }
         let (_, read) = self.queued.pop(|queue| queue.pop_front_if(|(at, _)| *at <= applied))?;
         Some(read)
     }
 
     /// Queues a read until `at` is applied; returns false if there is no room for its user.
     fn queue(&mut self, at: Slot, read: Read) -> bool {
-        let (user, free) = (read.by().user().cloned(), LIMIT - self.queued.len());
-        let has_room =
-            free > 0 && is_within_share(user.is_some(), self.queued.get(&user).map_or(0, VecDeque::len), free);
+        let user = read.by().user().cloned();
+        let own = self.queued.get(&user).map_or(0, VecDeque::len);
+        let has_room = read.by().may_take(1, Pool { limit: LIMIT, used: self.queued.len(), own: Some(own) });
         if has_room {
             self.queued.push(user, |queue| queue.push_back((at, read)));
         }
@@ -120,7 +124,7 @@ impl Reads {
         }
         let mut budget = SLICE;
         while budget > 0
-            && let Some(read) = self.next(ledger.applied())
+            && let Some(read) = self.next(ledger.applied(), cx.common)
         {
             match read {
                 Read::Account(ticket) => {
@@ -149,7 +153,7 @@ impl Reads {
 
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
-        assert!(self.lists.len() <= LISTS, "the number of waiting lists is limited");
+        assert!(self.lists.len() <= Pool::ceiling(LISTS), "the number of waiting lists is limited");
     }
 
     /// Examines waiting lists again after more entries were applied. They do not wait for transactions that came into
@@ -214,15 +218,15 @@ impl Reads {
         cx: &mut Context<'_>,
     ) -> usize {
         let own = self.lists.iter().filter(|(other, ..)| other.by.user() == ticket.by.user()).count();
-        let free = LISTS - self.lists.len();
-        let has_room = free > 0 && is_within_share(ticket.by.user().is_some(), own, free);
+        let has_room = ticket.by.may_take(1, Pool { limit: LISTS, used: self.lists.len(), own: Some(own) });
         let lacks = || readable(|| ledger.view().lacks(&ticket.operations, &ticket.by, asked)) == Ok(true);
         if cx.common.now < end && has_room && lacks() {
             self.lists.push((ticket, asked, end));
             return 0;
         }
         let done = |found| Response::Queried(QueryDone { slot: ledger.applied(), found });
-        let response = match readable(|| ledger.query_as_of(&ticket.operations, &ticket.by, asked)) {
+        let read = || readable(|| ledger.query_as_of(&ticket.operations, &ticket.by, asked));
+        let response = match cx.common.pace.run(&ticket.by, read) {
             Ok(QueryState::Ready(found)) => done(Some(found)),
             Ok(QueryState::InDoubt) => done(None),
             Ok(QueryState::Denied) => Response::refused(Why::Denied),
@@ -330,7 +334,7 @@ fn shown_to(by: &Grant, response: Response) -> Response {
     }
 }
 
-fn overloaded() -> Response {
+pub(super) fn overloaded() -> Response {
     Response::Refused(Refused { why: Why::Overloaded, leader: None, after: DRAIN_EVERY })
 }
 
@@ -356,12 +360,13 @@ pub(super) fn cost(operations: &[Operation]) -> usize {
 mod tests {
     use super::*;
     use crate::ids::{Ballot, Epoch, GroupId, NodeId};
+    use crate::ledger::tests::with_credit_in_doubt;
     use crate::message::Message;
     use crate::message::address::Address;
     use crate::message::client::{Call, Request};
     use crate::message::level::ReplicaReadCall;
-    use crate::model::{Key, Scan};
-    use crate::paxos::testing::lone_replica;
+    use crate::model::{Key, List, ListOf, Scan};
+    use crate::paxos::testing::{lone_config, lone_replica};
     use crate::role::{Input, Role};
     use crate::wal::record::Recovered;
 
@@ -388,6 +393,23 @@ mod tests {
             });
             assert_eq!(Vec::from_iter(served), [0, 8, 1], "one in each turn");
         }
+    }
+
+    #[test]
+    fn a_user_gets_only_its_share_of_the_waiting_lists() {
+        let ledger = with_credit_in_doubt();
+        let mut reads = Reads::default();
+        let mut common = Common::new(lone_config());
+        let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
+        let of = ListOf::Account(AccountId(1));
+        let list = Operation::List(List { of, newest: false, since: None, until: None, from: None, limit: 1 });
+        for user in ["greedy"; LISTS].into_iter().chain(["modest"]) {
+            let by = Grant::new(user.parse().unwrap(), &[UserRole::Reader], None, None).unwrap();
+            let operations = vec![list.clone()].into();
+            let ticket = QueryTicket { origin: Origin::default(), operations, deadline: Span(1), by };
+            reads.serve_query(ticket, ledger.date(), Time(1), &ledger, &mut common.with(&mut effects));
+        }
+        assert_eq!(reads.lists.len(), LISTS / 2 + 1);
     }
 
     #[test]

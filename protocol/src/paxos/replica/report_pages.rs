@@ -8,6 +8,7 @@ use super::common::Context;
 use super::reads::or_lagging;
 use super::streams::{Calls, LEAST_ROWS};
 use crate::ledger::{Ledger, Names, answer_report};
+use crate::lsm::effort;
 use crate::message::client::{Response, Why};
 use crate::message::report::{ReportAnswer, ReportCall};
 use crate::model::UserRole;
@@ -43,24 +44,25 @@ impl Reports {
     /// Answers one call, if it is time for that.
     pub(super) fn serve(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
         let (config, now) = (&cx.common.config, cx.common.now);
-        let Some((origin, call, by)) = self.calls.next(ledger, self.next_page, now) else { return };
-        let mut foreign = 0;
+        let Some((origin, call, by)) = self.calls.next(ledger, self.next_page, cx.common) else { return };
         self.trim(config, now);
-        let answer = if !by.has_in_ledger(UserRole::Reader, call.ledger()) {
-            Err(Why::Denied)
-        } else if call.needs_names() && self.dropped.contains(&call.ledger()) {
-            Ok(ReportAnswer::NoMemory(Nothing {}))
-        } else if ledger.is_busy() {
-            Err(Why::Lagging) // The disk may take long.
-        } else {
-            let names = call.needs_names().then(|| self.names_of(call.ledger(), config, now));
-            or_lagging(|| answer_report(ledger, &call, names, (config.parts.max(LEAST_ROWS), &mut foreign)))
-        };
+        let (answer, spent) = effort::measure(|| {
+            if !by.has_in_ledger(UserRole::Reader, call.ledger()) {
+                Err(Why::Denied)
+            } else if call.needs_names() && self.dropped.contains(&call.ledger()) {
+                Ok(ReportAnswer::NoMemory(Nothing {}))
+            } else if ledger.is_busy() {
+                Err(Why::Lagging) // The disk may take long.
+            } else {
+                let names = call.needs_names().then(|| self.names_of(call.ledger(), config, now));
+                or_lagging(|| answer_report(ledger, &call, names, config.parts.max(LEAST_ROWS)))
+            }
+        });
         self.next_page = now + PAGE_EVERY;
         self.trim(config, now);
         let has_lost_names = call.needs_names() && !self.names.contains_key(&call.ledger());
         let answer = answer.map(|answer| if has_lost_names { ReportAnswer::NoMemory(Nothing {}) } else { answer });
-        self.calls.answer((origin, &by), answer.map_or_else(Response::refused, Response::Report), foreign, cx);
+        self.calls.answer((origin, &by), answer.map_or_else(Response::refused, Response::Report), spent, cx);
     }
 
     fn names_of(&mut self, ledger: u32, config: &ReplicaConfig, now: Time) -> &mut Names {

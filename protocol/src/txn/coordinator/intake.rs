@@ -6,9 +6,9 @@ use super::serving::Serving;
 use crate::ids::{Origin, TransferId, TxnId};
 use crate::message::client::{DEADLINE_LIMIT, LOCKING_DEADLINE_LIMIT, Refused, Response, Why};
 use crate::message::command::{ClientCommand, CommandKind};
-use crate::model::{
-    Action, BATCH_LIMIT, Grant, SMALL_TRANSACTIONS_LIMIT, Transaction, Transfer, TransferResult, is_within_share,
-};
+use crate::message::memory::Pressure;
+use crate::model::{Action, BATCH_LIMIT, Grant, SMALL_TRANSACTIONS_LIMIT, Transaction, Transfer, TransferResult};
+use crate::share::Pool;
 use crate::time::Span;
 use crate::txn::role::Context;
 use crate::wire::codec::{Decode, Reader, from_slice};
@@ -23,11 +23,11 @@ enum Asked {
 }
 
 impl Asked {
-    /// Whether all of it must wait while the group lacks memory.
-    fn takes_memory(&self) -> bool {
+    /// Whether all of it must wait until the group has room.
+    fn is_refused_at(&self, pressure: Pressure) -> bool {
         match self {
-            Asked::Transactions(all) => all.iter().all(Transaction::takes_memory),
-            Asked::Transfers(_) => true,
+            Asked::Transactions(all) => all.iter().all(|transaction| pressure.refuses(transaction)),
+            Asked::Transfers(_) => pressure.is_full(),
         }
     }
 
@@ -60,7 +60,6 @@ pub(super) fn on_command(
     let Some(asked) = Asked::of(command) else {
         return cx.effects.reply(origin, Response::refused(Why::Malformed));
     };
-    let free = cx.shared.limits.in_progress.saturating_sub(serving.requests.waiting().max(serving.txns.len()));
     let (count, memory, limit) = match &asked {
         Asked::Transactions(all) if command.kind == CommandKind::TransactionAcross => {
             (1, all[0].memory(), LOCKING_DEADLINE_LIMIT)
@@ -68,9 +67,8 @@ pub(super) fn on_command(
         Asked::Transactions(all) => (all.len(), 0, LOCKING_DEADLINE_LIMIT),
         Asked::Transfers(all) => (all.len(), 0, DEADLINE_LIMIT),
     };
-    let has_room = count <= free
-        && !(cx.shared.limits.is_memory_full && asked.takes_memory())
-        && is_within_share(by.user().is_some(), serving.requests.of_user(&by), free)
+    let has_room = has_places(serving, &by, count, cx.shared.limits.in_progress)
+        && !asked.is_refused_at(cx.shared.limits.pressure)
         && has_memory(serving, &by, memory);
     if !has_room {
         let refused = Refused { why: Why::Overloaded, leader: Some(cx.shared.me.node), after: OVERLOADED_FOR };
@@ -86,6 +84,17 @@ pub(super) fn on_command(
     }
 }
 
+/// Whether a user may begin `count` more transactions.
+fn has_places(serving: &Serving, by: &Grant, count: usize, limit: usize) -> bool {
+    let used = serving.requests.waiting().max(serving.txns.len());
+    let places = Pool { limit, used, own: Some(serving.requests.of_user(by)) };
+    if limit < 2 * BATCH_LIMIT && count > 1 {
+        // Under such a small limit, a batch may exceed any share, and must not be refused for ever.
+        return used + count <= limit && by.may_take(1, places);
+    }
+    by.may_take(count, places)
+}
+
 /// `memory` is that of the transaction, or 0 if it is small.
 fn admit(
     serving: &mut Serving,
@@ -98,7 +107,7 @@ fn admit(
     if !transaction.is_within(by) {
         return serving.requests.finish(item, &TransferResult::Denied.into(), cx.effects);
     }
-    if cx.shared.limits.is_memory_full && transaction.takes_memory() {
+    if cx.shared.limits.pressure.refuses(&transaction) {
         return serving.requests.finish(item, &TransferResult::Retry.into(), cx.effects);
     }
     if !transaction.keeps_id(by) {

@@ -10,7 +10,8 @@ use super::requests::RequestItem;
 use super::serving::Serving;
 use crate::ids::{Attempt, GroupId, TxnId};
 use crate::message::command::Verdict;
-use crate::model::{Grant, OperationReply, SMALL_MEMORY, UserName, is_within_share};
+use crate::model::{Grant, OperationReply, SMALL_MEMORY, UserName};
+use crate::share::Pool;
 
 /// The size in bytes from which a transaction or a vote counts.
 const LARGE: usize = SMALL_MEMORY;
@@ -49,8 +50,8 @@ impl LargeTransactions {
     fn has_room(&mut self, by: &Grant, bytes: usize, is_in_progress: impl Fn(&Large) -> bool) -> bool {
         let user = by.user().cloned();
         let fits = |all: &LargeTransactions| {
-            let (own, free) = (all.bytes_of.get(&user).copied().unwrap_or(0), LIMIT - all.bytes);
-            bytes <= free && is_within_share(user.is_some(), own, free)
+            let own = all.bytes_of.get(&user).copied().unwrap_or(0);
+            by.may_take(bytes, Pool { limit: LIMIT, used: all.bytes, own: Some(own) })
         };
         for examined in 0..self.entries.len().min(EXAMINED) {
             // Always examine more than are added, so that ended ones do not pile up.

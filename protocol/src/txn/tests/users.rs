@@ -48,7 +48,7 @@ fn a_transaction_that_its_grant_alone_forbids_reaches_no_log() {
 fn large_transactions_count_after_their_requests_have_timed_out() {
     let mut coordinator = serving();
     let [greedy, modest] = ["greedy", "modest"].map(|name| user(name, UserRole::Poster, "orders"));
-    assert_eq!((1..200).take_while(|id| begins(&mut coordinator, *id, &greedy)).count(), 64);
+    assert_eq!((1..200).take_while(|id| begins(&mut coordinator, *id, &greedy)).count(), 63);
     assert!(begins(&mut coordinator, 200, &modest));
 }
 
@@ -115,6 +115,6 @@ fn replies_in_votes_count_towards_the_memory_of_their_user() {
         role.step(Time(0), Input::Message { from, message }, effects);
         matches!(&proposed(role, effects)[..], [Command::Decide(decide)] if decide.verdict == Verdict::Abort)
     };
-    assert_eq!((1..200).take_while(|id| !is_aborted(*id, "greedy")).count(), 64);
+    assert_eq!((1..200).take_while(|id| !is_aborted(*id, "greedy")).count(), 63);
     assert!(!is_aborted(200, "modest"));
 }

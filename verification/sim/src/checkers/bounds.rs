@@ -19,6 +19,7 @@ use drachma_protocol::model::REPLIES_LIMIT;
 use drachma_protocol::placement::catalog::{CatalogCommand, CatalogOrder};
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::placement::event::Author;
+use drachma_protocol::share::Pool;
 use drachma_protocol::wal::record::Record;
 
 use super::{Applied, Checker, End, Persisted, Restarted, Sent, State, Verdict};
@@ -157,7 +158,8 @@ impl Checker for Bounds {
         if swarm.clients.changing {
             self.replicas = shape.nodes().len() as u64;
         }
-        self.limits = (shape.limits.waiting as u64, shape.limits.in_doubt_per_group as u64);
+        // The queue has a reserve beyond its limit, for freezes and operators.
+        self.limits = (Pool::ceiling(shape.limits.waiting) as u64, shape.limits.in_doubt_per_group as u64);
     }
 
     fn on_founding(&mut self, _fact: &GroupFact) {
@@ -248,6 +250,7 @@ impl Checker for Bounds {
             }
             Message::Txn(
                 TxnMessage::LogPosition(_)
+                | TxnMessage::Reminder(_)
                 | TxnMessage::Ping(_)
                 | TxnMessage::AskGuests(_)
                 | TxnMessage::Guests(_)
@@ -277,6 +280,7 @@ impl Checker for Bounds {
                 | Record::Snapshot(_)
                 | Record::Remember(_)
                 | Record::Neighbours(_)
+                | Record::Claims(_)
                 | Record::Skip(_) => 0,
             };
         }

@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::collections::turns::{Queue, Turns};
 use crate::ids::{Origin, TxnId};
 use crate::message::command::{COMMAND_LIMIT, Cancel, ClientCommand, Command};
-use crate::model::{Grant, TxnName, UserName, is_within_share};
+use crate::model::{Grant, TxnName, UserName};
+use crate::share::Pool;
 use crate::time::{Span, Time};
 use crate::wire::codec::Encode;
 
@@ -121,13 +122,11 @@ impl Batch {
     /// Adds a client's command; returns false if too many commands wait already, or have waited too long.
     pub(super) fn push(&mut self, pending: Pending) -> bool {
         let (bytes, user, connection) = (pending.bytes(), pending.by.user().cloned(), pending.origin.connection);
-        let (own, free) = (self.users.get(&user), WAITING_BYTES - self.bytes);
+        let own = self.users.get(&user);
+        let room = Pool { limit: WAITING_BYTES, used: self.bytes, own: Some(own.map_or(0, |own| own.bytes)) };
         let first = own.and_then(|own| own.connections.get(&connection)?.front());
         let is_old = first.is_some_and(|first| pending.arrived.since(first.arrived) >= OLDEST);
-        if bytes > free.min(COMMAND_LIMIT)
-            || is_old
-            || !is_within_share(user.is_some(), own.map_or(0, |own| own.bytes), free)
-        {
+        if bytes > COMMAND_LIMIT || is_old || !pending.by.may_take(bytes, room) {
             return false;
         }
         self.bytes += bytes;
@@ -194,7 +193,7 @@ impl Batch {
 
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
-        assert!(self.bytes <= WAITING_BYTES, "the size of waiting commands is limited");
+        assert!(self.bytes <= Pool::ceiling(WAITING_BYTES), "the size of waiting commands is limited");
         assert_eq!(self.bytes == 0, self.users.len() == 0, "only waiting commands take room");
     }
 
@@ -213,6 +212,7 @@ impl Batch {
 mod tests {
     use super::*;
     use crate::ids::{AccountId, TransferId};
+    use crate::model::UserRole;
 
     fn cancel(connection: u64, millis: u64) -> Pending {
         let txn = TxnId { id: TransferId(1), first: AccountId(1) };
@@ -234,11 +234,28 @@ mod tests {
     fn a_user_with_many_connections_gets_half_of_the_room_and_every_second_turn() {
         let mut batch = Batch::default();
         let admitted = (0..).take_while(|number| batch.push(of("greedy", 10 + number % 100))).count();
-        assert_eq!(admitted, (WAITING_BYTES / 2).div_ceil(of("greedy", 0).bytes()));
+        assert_eq!(admitted, WAITING_BYTES / 2 / of("greedy", 0).bytes());
         assert!(batch.push(of("modest", 1)) && batch.push(of("modest", 1)));
         let served: Vec<u64> =
             (0..5).filter_map(|_| batch.pop(usize::MAX, &[])).map(|next| next.origin.connection).collect();
         assert_eq!(served, [10, 1, 11, 1, 12]);
+    }
+
+    #[test]
+    fn twenty_greedy_users_leave_room_and_a_full_queue_still_takes_a_freeze() {
+        let mut batch = Batch::default();
+        for number in 0..20 {
+            let pending = of(&format!("greedy{number}"), number);
+            while batch.push(pending.clone()) {}
+        }
+        assert!((0..100).all(|_| batch.push(of("modest", 20))));
+        while batch.push(cancel(21, 0)) {}
+        let passes = [UserRole::Poster, UserRole::Manager, UserRole::Operator].map(|role| {
+            let by = Grant::new(role.word().parse().unwrap(), &[role], None, None).unwrap();
+            batch.push(Pending { by, ..cancel(22, 0) })
+        });
+        assert_eq!(passes, [false, true, true]);
+        batch.check();
     }
 
     #[test]

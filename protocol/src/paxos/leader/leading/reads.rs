@@ -116,7 +116,7 @@ impl ReadRounds {
 
     /// Handles a linearizable read, which waits for the next round.
     pub(super) fn on_read(&mut self, read: Read, effects: &mut Effects) {
-        if !Tally::has_room(&[&self.arrived.readers], read.by().user(), READS_LIMIT) {
+        if !read.by().may_take(1, Tally::pool(&[&self.arrived.readers], read.by().user(), READS_LIMIT)) {
             return refuse(read.origin(), effects);
         }
         let round = planted!(
@@ -136,7 +136,7 @@ impl ReadRounds {
         acks: &PendingAcks,
         cx: &mut Context<'_>,
     ) {
-        if !Tally::has_room(&[&self.arrived.askers, acks.askers()], by.user(), POSITIONS_LIMIT) {
+        if !by.may_take(1, Tally::pool(&[&self.arrived.askers, acks.askers()], by.user(), POSITIONS_LIMIT)) {
             return refuse(origin, cx.effects);
         }
         let until = give_up(cx.common.now, call.deadline);
