@@ -1,60 +1,111 @@
-//! Bounds the memory of requests in progress, and of responses that their callers have not read yet.
+//! Shares a front among users: the memory of requests in progress and of unread responses, and the turns for reports.
+//!
+//! A share belongs to a user, so more tokens do not earn a larger one.
 
-use std::sync::Arc;
+use std::collections::HashMap;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// The bytes that all requests of a front may be charged together.
-const BUDGET: usize = 256 << 20;
+use drachma_types::model::{Grant, UserName};
+use drachma_types::share::Pool;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The counter of all charges of a front that should use `memory` bytes. It begins with the part of the budget that the front must
-/// not use, but the largest batch always fits.
-pub(crate) fn counter(memory: usize) -> Arc<AtomicUsize> {
-    Arc::new(AtomicUsize::new(BUDGET - memory.clamp(BUDGET / 2 + BUDGET / 32, BUDGET)))
+/// The most bytes that all requests of a front may be charged together.
+pub(crate) const BUDGET: usize = 256 << 20;
+
+/// An estimate of a report with 10,000 lines, before it is rendered.
+const REPORT_MEMORY: usize = 12 << 20;
+
+/// The memory of a front, and the shares that are in use.
+pub(crate) struct Budget {
+    limit: usize,
+    used: AtomicUsize,
+    spare_report: Arc<Semaphore>,
+    shares: Mutex<HashMap<Option<UserName>, Weak<Share>>>,
 }
 
-/// One token's part of a front's budget.
-pub(crate) struct Share {
-    own: AtomicUsize,
-    all: Arc<AtomicUsize>,
-}
-
-impl Share {
-    /// `all` counts the charges of all shares.
-    pub(crate) fn new(all: Arc<AtomicUsize>) -> Arc<Share> {
-        Arc::new(Share { own: AtomicUsize::new(0), all })
+impl Budget {
+    /// The budget of a front that should use `memory` bytes. The largest batch always fits.
+    pub(crate) fn new(memory: usize) -> Arc<Budget> {
+        let limit = memory.clamp(BUDGET / 2 + BUDGET / 32, BUDGET);
+        Arc::new(Budget {
+            limit,
+            used: AtomicUsize::new(0),
+            spare_report: Arc::new(Semaphore::new(1)),
+            shares: Mutex::default(),
+        })
     }
+
+    /// The share of a user.
+    pub(crate) fn share_of(self: &Arc<Budget>, user: Option<&UserName>) -> Arc<Share> {
+        let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        shares.retain(|_, share| share.strong_count() > 0);
+        let known = shares.entry(user.cloned()).or_default();
+        let share = known.upgrade().unwrap_or_else(|| {
+            Arc::new(Share {
+                budget: Arc::clone(self),
+                own: AtomicUsize::new(0),
+                report: Semaphore::new(1),
+                trial_balance: Arc::new(Semaphore::new(1)),
+            })
+        });
+        *known = Arc::downgrade(&share);
+        share
+    }
+}
+
+/// One user's part of a front.
+pub(crate) struct Share {
+    budget: Arc<Budget>,
+    own: AtomicUsize,
+    /// The user's reports wait for each other here. Those of different users take turns in the groups.
+    pub(crate) report: Semaphore,
+    /// The same for its trial balances, which should not wait for a long report.
+    pub(crate) trial_balance: Arc<Semaphore>,
 }
 
 /// The memory that is charged to one request, until this is dropped.
 pub(crate) struct Charge {
     share: Arc<Share>,
+    by: Grant,
     bytes: usize,
 }
 
 impl Charge {
-    pub(crate) fn new(share: Arc<Share>) -> Charge {
-        Charge { share, bytes: 0 }
+    pub(crate) fn new(share: Arc<Share>, by: Grant) -> Charge {
+        Charge { share, by, bytes: 0 }
     }
 
-    /// Changes the charge; returns whether there was room. A token never grows beyond what stays free, so it leaves at least
-    /// half to the others.
+    /// Adds the memory of a report. A few greedy users shrink every share below that, so a report that does not fit
+    /// waits for the one spare place beyond the budget instead, and keeps it until the result is dropped.
+    pub(crate) async fn add_report(&mut self) -> Option<OwnedSemaphorePermit> {
+        if self.resize(self.bytes + REPORT_MEMORY) {
+            return None;
+        }
+        Arc::clone(&self.share.budget.spare_report).acquire_owned().await.ok()
+    }
+
+    /// Changes the charge; returns whether the user's share had room.
     #[must_use]
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
-        let Share { own, all } = &*self.share;
+        let Share { own, budget, .. } = &*self.share;
         match bytes.checked_sub(self.bytes) {
             Some(more) if more > 0 => {
                 // Other threads charge at the same time, so each counter is checked and raised in one step.
-                let wanted = own.fetch_add(more, Relaxed) + more;
-                let raise = |all: usize| (wanted <= BUDGET.saturating_sub(all + more)).then_some(all + more);
-                if all.fetch_update(Relaxed, Relaxed, raise).is_err() {
+                let held = own.fetch_add(more, Relaxed);
+                let raise = |used| {
+                    let pool = Pool { limit: budget.limit, used, own: Some(held) };
+                    self.by.may_take(more, pool).then_some(used + more)
+                };
+                if budget.used.fetch_update(Relaxed, Relaxed, raise).is_err() {
                     own.fetch_sub(more, Relaxed);
                     return false;
                 }
             }
             _ => {
                 own.fetch_sub(self.bytes - bytes, Relaxed);
-                all.fetch_sub(self.bytes - bytes, Relaxed);
+                budget.used.fetch_sub(self.bytes - bytes, Relaxed);
             }
         }
         self.bytes = bytes;
@@ -72,29 +123,58 @@ impl Drop for Charge {
 mod tests {
     use std::sync::atomic::Ordering::SeqCst;
 
+    use drachma_types::model::UserRole;
+    use futures_util::FutureExt;
+
     use super::*;
 
-    #[test]
-    fn a_token_leaves_half_of_the_rest_to_the_others() {
-        let all = Arc::new(AtomicUsize::new(0));
-        let (greedy, other) = (Share::new(all.clone()), Share::new(all.clone()));
-        let mut first = Charge::new(greedy.clone());
-        assert!(!first.resize(BUDGET / 2 + 1) && first.resize(BUDGET / 2));
-        assert!(!Charge::new(greedy.clone()).resize(1));
+    fn charge(budget: &Arc<Budget>, user: &str, role: UserRole) -> Charge {
+        let by = Grant::new(user.parse().unwrap(), &[role], None, None).unwrap();
+        Charge::new(budget.share_of(by.user()), by)
+    }
 
-        let mut second = Charge::new(other);
-        assert!(second.resize(BUDGET / 4) && !second.resize(BUDGET / 4 + 1));
+    #[test]
+    fn a_user_has_one_share_of_the_memory_and_greedy_users_leave_room() {
+        let budget = Budget::new(BUDGET);
+        let reader = |user: &str| charge(&budget, user, UserRole::Reader);
+        let mut first = reader("greedy");
+        assert!(!first.resize(BUDGET / 2 + 1) && first.resize(BUDGET / 2));
+        assert!(!reader("greedy").resize(1));
+
+        let mut others: Vec<Charge> = (0..20).map(|number| reader(&format!("greedy{number}"))).collect();
+        for polls in &mut others {
+            while polls.resize(polls.bytes + (16 << 10)) {}
+        }
+        assert!(reader("modest").resize(256 << 10));
+        assert!(charge(&budget, "operator", UserRole::Operator).resize(12 << 20));
+        let spare = reader("modest").add_report().now_or_never().flatten();
+        assert!(spare.is_some() && reader("next").add_report().now_or_never().is_none(), "reports take turns");
+        drop(spare);
+        assert!(reader("next").add_report().now_or_never().is_some());
         assert!(first.resize(1), "a charge can always shrink");
-        assert!(Charge::new(greedy).resize(1));
-        drop((first, second));
-        assert_eq!(all.load(Relaxed), 0);
+        assert!(reader("greedy").resize(1));
+        drop((first, others));
+        assert_eq!(budget.used.load(Relaxed), 0);
+    }
+
+    #[test]
+    fn r33_a_user_has_one_turn_and_takes_none_from_the_others() {
+        let budget = Budget::new(BUDGET);
+        let of = |user: &str| budget.share_of(Some(&user.parse().unwrap()));
+        let shop = of("shop");
+        let running = shop.report.try_acquire().unwrap();
+        assert!(of("shop").report.try_acquire().is_err() && of("bank").report.try_acquire().is_ok());
+        drop(running);
+        assert!(of("shop").report.try_acquire().is_ok());
+        assert_eq!(budget.shares.lock().unwrap().len(), 1, "idle users are forgotten");
     }
 
     #[test]
     fn threads_cannot_take_the_same_room() {
-        let (all, holders) = (Arc::new(AtomicUsize::new(0)), AtomicUsize::new(0));
-        let contend = || {
-            let mut charge = Charge::new(Share::new(all.clone()));
+        let budget = Budget::new(BUDGET);
+        let holders = AtomicUsize::new(0);
+        let contend = |user| {
+            let mut charge = charge(&budget, user, UserRole::Reader);
             for _ in 0..100_000 {
                 if charge.resize(BUDGET / 2) {
                     assert_eq!(holders.fetch_add(1, SeqCst), 0);
@@ -103,7 +183,11 @@ mod tests {
                 }
             }
         };
-        std::thread::scope(|scope| (0..3).for_each(|_| drop(scope.spawn(contend))));
-        assert_eq!(all.load(Relaxed), 0);
+        std::thread::scope(|scope| {
+            for user in ["a", "b", "c"] {
+                scope.spawn(move || contend(user));
+            }
+        });
+        assert_eq!(budget.used.load(Relaxed), 0);
     }
 }

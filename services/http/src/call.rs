@@ -88,7 +88,7 @@ pub(crate) struct Call {
     headers: HeaderMap,
     body: Vec<u8>,
     pub(crate) until: Instant,
-    charge: Charge,
+    pub(crate) charge: Charge,
 }
 
 impl Call {
@@ -98,7 +98,7 @@ impl Call {
             Ok(found) => found,
             Err(problem) => return Err(refuse(body, problem).await),
         };
-        let mut charge = Charge::new(Arc::clone(&session.share));
+        let mut charge = Charge::new(Arc::clone(&session.share), grant.clone().unwrap_or(Grant::UNRESTRICTED));
         if !charge.resize(REQUEST_MEMORY) {
             return Err(refuse(body, kinds::OVERLOADED.problem()).await);
         }

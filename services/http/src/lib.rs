@@ -84,7 +84,6 @@ pub enum Access {
 /// The state that all requests share.
 struct Shared {
     users: Users,
-    reports: api::reports::Turns,
     cluster: String,
     is_cut_off: Arc<AtomicBool>,
     stopping: CancellationToken,
@@ -101,8 +100,7 @@ pub fn service(front: Front) -> Service {
     let Front { options, access, is_loopback, is_cut_off, stopping, memory } = front;
     let cluster = options.cluster.expect("a front knows its cluster");
     let users = Users::new(options, access, memory);
-    let shared =
-        Arc::new(Shared { users, reports: Default::default(), cluster: cluster.to_string(), is_cut_off, stopping });
+    let shared = Arc::new(Shared { users, cluster: cluster.to_string(), is_cut_off, stopping });
     let routes: Router = api::routes()
         .merge(console::routes())
         .fallback(guard::not_found)

@@ -1,8 +1,8 @@
 //! Checks bearer tokens, and keeps one client for each token in use.
 
 use std::collections::HashMap;
+use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use drachma_client::books::Books;
 use drachma_client::{Client, Grant, Options};
 use drachma_tls::{Token, TokenHash, TokenRefusal};
 use sha2::{Digest, Sha256};
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::budget::Share;
+use crate::budget::{BUDGET, Budget, Share};
 use crate::problem::{Problem, kinds};
 use crate::tail::Tail;
 use crate::{Access, Tokens};
@@ -33,22 +33,12 @@ pub(crate) struct Session {
     books: OnceCell<Books>,
     pub(crate) share: Arc<Share>,
     pub(crate) tail: Arc<Tail>,
-    /// A token's trial balances wait for each other here. Those of different users take turns in the groups.
-    pub(crate) trial_balance: Arc<Semaphore>,
     idle_checks: AtomicU32,
 }
 
 impl Session {
-    fn new(options: Options, charged: Arc<AtomicUsize>) -> Arc<Session> {
-        let (books, share) = (OnceCell::new(), Share::new(charged));
-        Arc::new(Session {
-            options,
-            books,
-            share,
-            tail: Tail::new(),
-            trial_balance: Arc::new(Semaphore::new(1)),
-            idle_checks: AtomicU32::new(0),
-        })
+    fn new(options: Options, share: Arc<Share>) -> Arc<Session> {
+        Arc::new(Session { options, books: OnceCell::new(), share, tail: Tail::new(), idle_checks: AtomicU32::new(0) })
     }
 
     /// Connects at the first call. That needs one node, and no quorum (hazard H17).
@@ -75,7 +65,7 @@ fn lock(sessions: &Sessions) -> MutexGuard<'_, Known> {
 
 /// The callers of a front.
 pub(crate) enum Users {
-    Tokens { rights: Tokens, options: Options, sessions: Arc<Sessions>, charged: Arc<AtomicUsize> },
+    Tokens { rights: Tokens, options: Options, sessions: Arc<Sessions>, budget: Arc<Budget> },
     Console { code: [u8; 32], expires: Instant, token: OnceLock<Token>, session: Arc<Session> },
 }
 
@@ -83,10 +73,11 @@ impl Users {
     pub(crate) fn new(options: Options, access: Access, memory: usize) -> Users {
         match access {
             Access::Tokens(rights) => {
-                Users::Tokens { rights, options, sessions: Arc::default(), charged: crate::budget::counter(memory) }
+                Users::Tokens { rights, options, sessions: Arc::default(), budget: Budget::new(memory) }
             }
             Access::Console { code } => {
-                let (session, expires) = (Session::new(options, Arc::default()), Instant::now() + CODE_LIFETIME);
+                let session = Session::new(options, Budget::new(BUDGET).share_of(None));
+                let expires = Instant::now() + CODE_LIFETIME;
                 Users::Console { code: Sha256::digest(code).into(), expires, token: OnceLock::new(), session }
             }
         }
@@ -102,7 +93,7 @@ impl Users {
             bearer(headers).ok_or_else(|| kinds::UNAUTHENTICATED.because("the request has no valid bearer token"))?;
         let unknown = || kinds::UNAUTHENTICATED.because("this cluster does not know the token, or it was revoked");
         match self {
-            Users::Tokens { rights, options, sessions, charged } => {
+            Users::Tokens { rights, options, sessions, budget } => {
                 let (hash, session) = lock(sessions).get(&token).cloned().unzip();
                 let hash = hash.unwrap_or_else(|| token.digest());
                 let grant = rights(hash).map_err(|refusal| match refusal {
@@ -111,7 +102,13 @@ impl Users {
                 })?;
                 let start = |token: &Token| {
                     tokio::spawn(expire(Arc::downgrade(sessions), token.clone(), Arc::clone(rights)));
-                    (hash, Session::new(Options { token: Some(token.clone()), ..options.clone() }, Arc::clone(charged)))
+                    (
+                        hash,
+                        Session::new(
+                            Options { token: Some(token.clone()), ..options.clone() },
+                            budget.share_of(grant.user()),
+                        ),
+                    )
                 };
                 let session =
                     session.unwrap_or_else(|| Arc::clone(&lock(sessions).entry(token).or_insert_with_key(start).1));

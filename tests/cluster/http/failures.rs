@@ -77,8 +77,8 @@ fn h17_the_console_needs_no_quorum(api: &Api) {
 }
 
 fn a_request_is_charged_for_what_it_will_read(api: &Api) {
-    // Each waits, and is charged over 8 MiB of the token's 128 MiB.
-    let searches = [(); 16].map(|()| api.send("GET", "/v1/transactions?reference=a&limit=128", ""));
+    // Each waits, and is charged over 8 MiB of an operator's 144 MiB: half of the budget and its reserve.
+    let searches = [(); 18].map(|()| api.send("GET", "/v1/transactions?reference=a&limit=128", ""));
     searches.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
     let answered = || searches.iter().find(|stream| stream.peek(&mut [0]).is_ok());
     until("a search is refused", || answered().is_some());

@@ -1,13 +1,11 @@
 //! Charts of accounts, reports, and closed periods.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderName, HeaderValue};
 use drachma_client::books::{Books, By, Dated, Error, LedgerRef, ReportRequest};
 use serde::Deserialize;
-use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 
 use super::accounts::{Dates, Format};
@@ -26,23 +24,6 @@ const LATE: &str = "The report did not finish in time. A large one needs `Prefer
     account restarts it.";
 const UNFINISHED: &str = "The closing did not finish in time. Repeat it; until then, some groups may reject late transfers, and \
     reports may not be complete. It needs every group, and waits for transactions in doubt.";
-
-/// An estimate of a report with 10,000 lines, before it is rendered.
-const REPORT_MEMORY: usize = 12 << 20;
-
-/// Lets each user run one report at a time, whatever its tokens (hazard R33).
-#[derive(Default)]
-pub(crate) struct Turns(Mutex<HashMap<Option<String>, Weak<Semaphore>>>);
-
-impl Turns {
-    fn of(&self, user: Option<String>) -> Arc<Semaphore> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, turn| turn.strong_count() > 0);
-        let turn = all.get(&user).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(Semaphore::new(1)));
-        all.insert(user, Arc::downgrade(&turn));
-        turn
-    }
-}
 
 /// Set a chart of accounts
 ///
@@ -150,12 +131,13 @@ async fn in_turn<T, F: Future<Output = Result<T, Error>>>(
     work: impl FnOnce(Books, Option<Duration>) -> F,
 ) -> Result<T, Problem> {
     let shared = Arc::clone(&call.shared);
-    let turns = shared.reports.of(call.grant().await?.user().map(ToString::to_string));
+    let session = call.session();
     let computing = async {
-        let turn = timeout_at(call.until, turns.acquire()).await;
+        let turn = timeout_at(call.until, session.share.report.acquire()).await;
         let _turn =
             turn.map_err(|_| kinds::OVERLOADED.because("a node computes one report at a time for each user"))?;
-        call.reserve(REPORT_MEMORY)?;
+        let place = timeout_at(call.until, call.charge.add_report()).await;
+        let _place = place.map_err(|_| kinds::OVERLOADED.because("other requests use the memory for reports"))?;
         let books = call.books().await?.clone();
         work(books, Some(call.time_left())).await.map_err(|error| match error {
             Error::Unknown(_) if call.time_left().is_zero() => kinds::UNAVAILABLE.with_detail(LATE.to_owned()),
@@ -204,20 +186,4 @@ pub(crate) async fn close_period(With(mut call, Named { ledger }): With<Named>) 
 pub(crate) async fn get_closing(With(call, Selected { ledger }): With<Selected>) -> Answer {
     let closed_before = call.books().await?.closed_before(&ledger.0, Some(call.time_left())).await?;
     call.ok(&Closing { closed_before: closed_before.map(DateTime) })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn r33_a_user_has_one_turn_and_takes_none_from_the_others() {
-        let turns = Turns::default();
-        let of = |user: &str| turns.of(Some(user.to_owned()));
-        let running = of("shop").try_acquire_owned().unwrap();
-        assert!(of("shop").try_acquire().is_err() && of("bank").try_acquire().is_ok());
-        drop(running);
-        assert!(of("shop").try_acquire().is_ok());
-        assert_eq!(turns.0.lock().unwrap().len(), 1, "idle users are forgotten");
-    }
 }
