@@ -561,11 +561,14 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             Ok(found) => found,
             Err(page) => return Some(page),
         };
+        found.iter().find_map(|position| self.pin_row(*position, pins))
+    }
+
+    /// Pins the page of a flushed row, or returns it if it must be read first.
+    pub(crate) fn pin_row(&self, position: u64, pins: &mut Pins) -> Option<PageRef> {
         let batch = self.kept.chunk * CHUNKS;
-        found.iter().find_map(|position| {
-            let (pages, page) = (self.kept.flushed.get(*position as usize / batch)?, *position as usize % batch / PAGE);
-            pins.add(pages, page).err()
-        })
+        let pages = self.kept.flushed.get(position as usize / batch)?;
+        pins.add(pages, position as usize % batch / PAGE).err()
     }
 
     /// Appends a row. `digest` covers the row and its position.

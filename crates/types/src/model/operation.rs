@@ -42,7 +42,8 @@ pub enum Condition {
     HeldAtMost(HeldIs),
     /// The account has no open pending transfer, in either direction.
     NoHolds(AccountId),
-    /// The transaction with this name has committed. This one then follows it in every order of changes (hazard B20).
+    /// The transaction with this name has committed, and the user may read all its ledgers. This one then follows it in
+    /// every order of changes.
     Committed(TxnName),
     /// Never holds, and rejects with this reason, before anything else is checked. It lets a client make a rejection of its own
     /// the outcome of a name. Only in named transactions, and not with `Cancelled`, `IdConflict` or `ZeroId`.

@@ -68,11 +68,15 @@ pub(super) fn transaction(history: &mut History, shards: &Shards, transaction: &
 
 /// For the ids that the conditions and operations of a transaction refer to.
 fn referenced(history: &mut History, shards: &Shards, transaction: &Transaction) {
-    let committed = transaction.conditions.iter().filter_map(|condition| match condition {
-        Condition::Committed(name) => Some(name.txn(shards.map())),
-        _ => None,
-    });
-    for txn in transaction.operations.iter().filter_map(Operation::named).chain(committed) {
+    for condition in &transaction.conditions {
+        let Condition::Committed(name) = condition else { continue };
+        let txn = name.txn(shards.map());
+        if shards.lookup(txn.first).is_own() {
+            history.prefetch(txn);
+            prefetch::ledgers(history, txn);
+        }
+    }
+    for txn in transaction.operations.iter().filter_map(Operation::named) {
         if shards.lookup(txn.first).is_own() {
             history.prefetch(txn);
         }

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use super::History;
+use super::records::head_positions;
 use crate::ids::TxnId;
 use crate::lsm::{Job, PageRef, Pins, Reading, StorageTask};
 use crate::planted::{Bug, planted};
@@ -20,6 +21,8 @@ const AT_ONCE: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Lookup {
     Outcome(TxnId),
+    /// The ledgers in the record of a name.
+    Ledgers(TxnId),
     /// The end of a pending transfer.
     End(TxnId),
     /// The same for one that was open. If it ends before the lookup, its row is the newest one, and in memory until files change.
@@ -129,9 +132,16 @@ impl History {
 
 #[inline]
 fn prepare(history: &mut History, lookup: Lookup) {
-    let History { posted, outcomes, transitions, prefetch, .. } = history;
+    let History { posted, outcomes, transitions, records, prefetch, .. } = history;
     let pages = match lookup {
         Lookup::Outcome(txn) => [posted.prefetch(txn, &mut prefetch.pins), outcomes.prefetch(txn, &mut prefetch.pins)],
+        Lookup::Ledgers(txn) => {
+            let pins = &mut prefetch.pins;
+            let page = outcomes.prefetch(txn, pins).or_else(|| {
+                head_positions(outcomes, txn).into_iter().find_map(|position| records.pin_row(position, pins))
+            });
+            [page, None]
+        }
         Lookup::End(txn) | Lookup::Open(txn) => [transitions.prefetch(txn, &mut prefetch.pins), None],
     };
     pages.into_iter().for_each(|page| prefetch.want(lookup, page));
@@ -165,6 +175,12 @@ pub(crate) fn end(history: &mut History, txn: TxnId, is_open: bool) {
     if !is_open {
         prepare(history, Lookup::End(txn));
     }
+}
+
+/// Collects the pages that must be read before looking up the ledgers of a name.
+pub(crate) fn ledgers(history: &mut History, txn: TxnId) {
+    history.prefetch.lookups.push(Lookup::Ledgers(txn));
+    prepare(history, Lookup::Ledgers(txn));
 }
 
 /// The number of lookups and pinned pages so far.

@@ -452,3 +452,33 @@ fn a_named_transaction_is_only_decoded_with_its_own_id_its_ledgers_and_a_bounded
     let largest = noted(RECORD_LIMIT - 100);
     assert_eq!(from_slice(&to_vec(&largest)), Ok(largest));
 }
+
+#[test]
+fn a_condition_is_not_met_by_a_name_that_the_user_cannot_read() {
+    let most: Vec<u32> = (0..63).map(|number| u32::MAX - number).chain([1]).collect();
+    let wide = Grant::new("u".parse().unwrap(), &[Poster], Some(most.clone()), None).unwrap();
+    let narrow = user(&[Poster], Some(1), None);
+    let unbounded = user(&[Poster], None, None);
+    for (ledgers, by, is_met) in [
+        (vec![1], &narrow, true),
+        (vec![], &narrow, true),
+        (vec![2], &narrow, false),
+        (vec![1, 2], &narrow, false),
+        (vec![2], &unbounded, true),
+        (most.clone(), &wide, true),
+        (most, &narrow, false),
+    ] {
+        let mut world = World::new(G1);
+        let required = name_in(G1, &"long".repeat(63), 0);
+        let naming = Naming { name: required.clone(), ledgers, note: vec![0; 2_000].into() };
+        assert_eq!(run(&mut world, &Transaction::default().named(naming)).result, COMMITTED);
+        assert_eq!(matches!(record(&world, &required, by), RecordReply::Found(..)), is_met);
+
+        let conditions = [Condition::Committed(required)];
+        let expected = if is_met { COMMITTED } else { rejected(Reason::Condition) };
+        assert_eq!(send(&mut world, by, &named(&name(0), &conditions, &[pay(1, 2, 1)])).result, expected);
+        assert_eq!(send(&mut world, by, &when(7, &conditions, &[pay(1, 2, 1)])).result, expected);
+        let across = Over::new(named(&name_in(G2, "shop", 0), &conditions, &[pay(11, 12, 1)]), 1);
+        assert_eq!(votes(&world.one(sent_by(by, across.prepare()))) == [VoteKind::Yes], is_met);
+    }
+}

@@ -56,6 +56,8 @@ enum Asked {
 struct Name {
     /// Its contents, each with when it was first sent.
     contents: Vec<(Transaction, u64)>,
+    /// For each set of rights with which it has arrived, the only ledger that they may read; `None` for all.
+    readable: BTreeSet<Option<u32>>,
     is_cancel_sent: bool,
     /// Its only content has an [excess](hostile::excess). It may then get a conflict with itself.
     is_excessive: bool,
@@ -71,6 +73,12 @@ struct Name {
 impl Name {
     fn has_committed(&self) -> bool {
         matches!(self.outcome, Some((Outcome::Committed, _)))
+    }
+
+    /// For each content that may have the outcome, whether a reader of only this ledger sees its record.
+    fn visibility(&self, only: Option<u32>) -> impl Iterator<Item = bool> {
+        let candidates = (0..self.contents.len()).filter(|index| self.winner.is_none_or(|winner| winner == *index));
+        candidates.map(move |index| only.is_none_or(|only| self.contents[index].0.ledgers().all(|used| used == only)))
     }
 
     fn settle(&mut self, outcome: Outcome, now: u64) -> Verdict {
@@ -162,7 +170,14 @@ impl Names {
             let other = self.names.get(&required.id()).filter(|other| other.has_committed());
             let was_sent = other.is_some_and(|other| other.contents.iter().any(|(_, at)| *at < told));
             let was_known = other.and_then(|other| other.outcome).is_some_and(|(_, at)| at < *sent);
-            if (name.has_committed() && !was_sent) || (decision.blame == Some(Blame::Condition(index)) && was_known) {
+            // Rights change between the copies of a request, and any copy may have been the one that was judged.
+            let mut visibility = BTreeSet::new();
+            for only in &name.readable {
+                visibility.extend(other.into_iter().flat_map(|other| other.visibility(*only)));
+            }
+            let may_hold = was_sent && visibility != BTreeSet::from([false]);
+            let must_hold = was_known && !visibility.contains(&false);
+            if (name.has_committed() && !may_hold) || (decision.blame == Some(Blame::Condition(index)) && must_hold) {
                 return Err(format!(
                     "its condition on {required} was judged wrongly: {:?}",
                     self.names.get(&required.id())
@@ -251,6 +266,11 @@ impl Checker for Names {
     fn on_arrival(&mut self, origin: Origin, _: &Request, rights: &Rights) -> Verdict {
         if !rights.are_all() && self.requests.contains_key(&origin) {
             self.restricted.insert(origin);
+        }
+        if let Some((_, Asked::Transactions(all))) = self.requests.get(&origin) {
+            for transaction in all.iter().filter(|transaction| transaction.naming.is_some()) {
+                self.names.entry(transaction.id).or_default().readable.insert(rights.only_readable_ledger());
+            }
         }
         Ok(())
     }
