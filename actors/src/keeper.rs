@@ -104,6 +104,11 @@ impl MapKeeper {
         missing.or_else(|| self.keeper.borrow().access().lag(&self.draft()))
     }
 
+    /// Whether the node knows of a newer list, and cannot get it.
+    pub(crate) fn is_access_outdated(&self) -> bool {
+        self.keeper.borrow().access().is_outdated(&self.draft())
+    }
+
     /// Whether the node knows that the cluster has a list.
     pub(crate) fn knows_of_access_list(&self) -> bool {
         self.keeper.borrow().access().knows_of_list(&self.draft())

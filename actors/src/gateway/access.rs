@@ -3,26 +3,33 @@
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use drachma_protocol::ids::{GroupId, Origin};
 use drachma_protocol::message::access::{AccessPage, AccessRefusal, SetAccessCall};
-use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
+use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::operator::{LeaderTransferCall, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::placer::CatalogDone;
-use drachma_protocol::model::Grant;
-use drachma_protocol::placement::access::AccessVersion;
+use drachma_protocol::model::{Grant, UserRole};
+use drachma_protocol::placement::access::{AccessLag, AccessVersion};
 use drachma_protocol::placement::catalog::CatalogResult;
 use drachma_protocol::wire::codec::Nothing;
 use drachma_tls::{Denial, Presented, Rules};
 
-use super::GatewayActor;
+use super::{GatewayActor, Question};
 use crate::shell::blocking;
 
 impl GatewayActor {
-    /// Handles a call about the access list. Returns any other request, and a change that the placer shall log.
+    /// Handles a call about the access list, and refuses users while that is outdated. Returns any other request, and a
+    /// change that the placer shall log.
     pub(super) fn intercept_access(
         &mut self,
         (origin, mut request): (Origin, Request),
         by: &Grant,
         ctx: &mut Context<Self>,
     ) -> Option<Request> {
+        // Operators and admins must get through to repair it.
+        let is_for_data = |role| !matches!(role, UserRole::Operator | UserRole::Admin);
+        if self.is_access_outdated() && request.call.role().is_some_and(is_for_data) {
+            self.answer(origin, &Response::refused(Why::Lagging));
+            return None;
+        }
         let answer = match &mut request.call {
             Call::Operator(OperatorCall::Access(call)) => {
                 Ok(OperatorAnswer::Access(self.access_page(call.with_text, by)))
@@ -40,6 +47,23 @@ impl GatewayActor {
         None
     }
 
+    pub(super) fn is_access_outdated(&self) -> bool {
+        self.about.security.is_some() && self.about.keeper.is_access_outdated()
+    }
+
+    /// Offers the leaderships of a node that serves no users to the peer that has the newer list.
+    pub(super) fn hand_over_if_outdated(&mut self) {
+        let lag = self.about.keeper.access_lag().filter(|_| self.is_access_outdated());
+        let Some(AccessLag::Outdated(peer, _)) = lag else { return };
+        let map = self.about.view.map();
+        for fact in map.data_groups() {
+            if fact.voters.contains(&peer) && self.registry.has(fact.group) {
+                let call = OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(peer) });
+                self.ask(Question::HandOver, fact.group, call);
+            }
+        }
+    }
+
     fn access_page(&self, with_text: bool, by: &Grant) -> AccessPage {
         // Only once the map has it does the node pass it on, and notice its loss.
         let list = self.about.keeper.access_list().filter(|list| self.about.view.map().access == Some(list.version));
@@ -52,7 +76,9 @@ impl GatewayActor {
             return page;
         }
         let rules = self.about.security.as_ref().map(|security| security.rules());
+        let credentials = self.about.security.as_ref().map(|security| security.credentials());
         AccessPage {
+            serial: credentials.map(|own| own.certificate().serial.clone()).unwrap_or_default(),
             text: list.filter(|_| with_text).map(|list| list.text.clone()).unwrap_or_default(),
             denials: rules.iter().flat_map(Rules::own_revocations).map(|denial| denial.to_string()).collect(),
             rescuers: rules.iter().flat_map(Rules::rescuers).map(|user| user.to_string()).collect(),

@@ -10,6 +10,10 @@
 //! | only from its own replica, or a full voter of the open placement group | any node can claim to have one (hazard D19) |
 //! | only if that group has logged it | a voter may still hold the list of a replaced group (hazard D21) |
 //! | only if it is newer than the node's own, and as new as its map says | a lagging voter would revive a token (hazard D20) |
+//!
+//! A node that knows of a newer list, and cannot get it, is [outdated](AccessLag::Outdated) and must serve no users. Any member's
+//! word suffices for that, unless a majority of the voters contradicts it. So while they respond, only a voter can stop a
+//! node with a lie, and only until it is revoked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,8 +28,12 @@ use crate::wire::codec::wire_struct;
 
 /// Maximum size of the list's text in bytes.
 pub const ACCESS_LIMIT: usize = 1_000_000;
-/// The number of rounds after which a version is forgotten that only other nodes than voters have named.
+/// The number of rounds after which a version is forgotten that a majority of the voters does not have.
 const FORGET_ROUNDS: u32 = 10;
+/// The number of rounds in which a node must fetch a newer list, or stop serving users.
+const FETCH_ROUNDS: u32 = 2;
+/// The same for storing it. The list is in force while it is written, unless the node cannot read it.
+const STORE_ROUNDS: u32 = 10;
 
 /// Identifies an access list.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -98,6 +106,8 @@ pub enum AccessLag {
     Missing,
     /// This node has this newer list.
     Behind(NodeId, AccessVersion),
+    /// The same, and fetching it has failed. It may revoke any user, so the node serves none.
+    Outdated(NodeId, AccessVersion),
     /// The list's placement group was replaced by this one, which has no list yet.
     Orphaned(GroupId),
 }
@@ -152,6 +162,10 @@ pub struct AccessKeeper {
     has_asked: bool,
     // The voters that have told this process their versions.
     heard: BTreeSet<NodeId>,
+    // Those that have named no newer list in this round.
+    heard_lately: BTreeSet<NodeId>,
+    // The number of successive rounds that have ended with a claim which the voters have not contradicted.
+    rounds_behind: u32,
     // The list that each peer was sent in this round.
     served: BTreeMap<NodeId, AccessVersion>,
 }
@@ -181,7 +195,18 @@ impl AccessKeeper {
         let claim = self.claim.filter(|claim| map.may_prefer(claim.version, held));
         let successor =
             map.placement_group().map(|open| open.group).filter(|it| held.is_some_and(|of| of.group != *it));
-        claim.map(|claim| AccessLag::Behind(claim.from, claim.version)).or(successor.map(AccessLag::Orphaned))
+        let Some(claim) = claim else { return successor.map(AccessLag::Orphaned) };
+        let patience = if self.taken == held { FETCH_ROUNDS } else { STORE_ROUNDS };
+        if self.rounds_behind >= patience {
+            Some(AccessLag::Outdated(claim.from, claim.version))
+        } else {
+            Some(AccessLag::Behind(claim.from, claim.version))
+        }
+    }
+
+    /// Whether the node must serve no users. Cheap while its list is the newest.
+    pub fn is_outdated(&self, map: &ClusterMap) -> bool {
+        self.rounds_behind > 0 && matches!(self.lag(map), Some(AccessLag::Outdated(..)))
     }
 
     /// A peer that has lately named a list of a replaced placement group that is later than this node's, with that version. The
@@ -203,12 +228,18 @@ impl AccessKeeper {
     /// Whether a starting node need not wait longer for the newest list: a majority of the voters has none that is newer. A node
     /// that knows of no list does not wait for voters that it cannot reach.
     pub fn is_settled(&self, map: &ClusterMap, is_up: impl Fn(NodeId) -> bool) -> bool {
-        let (sources, is_heard) =
-            (map.access_sources(), |node: &NodeId| *node == self.node || self.heard.contains(node));
-        let has_majority =
-            Quorum::new(sources.len().max(1)).is_quorum(sources.iter().filter(|it| is_heard(it)).count());
+        let sources = map.access_sources();
+        let is_heard = |node: &NodeId| *node == self.node || self.heard.contains(node);
+        let has_majority = self.is_majority(map, &self.heard);
         let is_alone = self.held.is_none() && sources.iter().all(|node| is_heard(node) || !is_up(*node));
         matches!(self.lag(map), None | Some(AccessLag::Orphaned(_))) && (has_majority || is_alone || sources.is_empty())
+    }
+
+    /// Whether these peers and this node include a majority of the voters.
+    fn is_majority(&self, map: &ClusterMap, peers: &BTreeSet<NodeId>) -> bool {
+        let sources = map.access_sources();
+        let count = sources.iter().filter(|node| **node == self.node || peers.contains(node)).count();
+        Quorum::new(sources.len().max(1)).is_quorum(count)
     }
 
     /// The version of the list on the node's disk.
@@ -234,6 +265,9 @@ impl AccessKeeper {
         let is_source = map.access_sources().contains(&from);
         if is_source && is_whole {
             self.heard.insert(from);
+            if !facts.access.is_some_and(|version| map.may_prefer(version, self.version())) {
+                self.heard_lately.insert(from);
+            }
         }
         let Some(version) = facts.access.filter(|_| map.is_in_any_group(from)) else {
             return Vec::new();
@@ -268,6 +302,7 @@ impl AccessKeeper {
 
     pub(super) fn on_saved(&mut self, list: Arc<AccessList>) {
         self.held = Some(list);
+        self.rounds_behind = 0;
     }
 
     /// The list for a peer that has this version, if it is better.
@@ -288,18 +323,25 @@ impl AccessKeeper {
     /// Begins a round. Returns the peers to ask.
     pub(super) fn next_round(&mut self, map: &ClusterMap) -> Vec<NodeId> {
         self.served.clear();
-        let (held, node) = (self.version(), self.node);
+        let held = self.version();
+        // One voter may be ahead of the others, but not for long.
+        let is_disputable = |claim: Claim| {
+            claim.from != self.node && (claim.silence >= FORGET_ROUNDS || !map.access_sources().contains(&claim.from))
+        };
+        let is_contradicted = self.claim.is_some_and(is_disputable) && self.is_majority(map, &self.heard_lately);
+        self.heard_lately.clear();
         self.claim.take_if(|claim| {
             claim.silence = claim.silence.saturating_add(1);
-            let is_hearsay = claim.from != node && !map.access_sources().contains(&claim.from);
-            !map.may_prefer(claim.version, held) || is_hearsay && claim.silence > FORGET_ROUNDS
+            !map.may_prefer(claim.version, held) || is_contradicted && claim.silence > FORGET_ROUNDS
         });
+        let is_behind = self.claim.is_some() && !is_contradicted;
+        self.rounds_behind = if is_behind { self.rounds_behind.saturating_add(1) } else { 0 };
         self.missed.take_if(|claim| {
             claim.silence += 1;
             claim.silence > FORGET_ROUNDS
         });
         let is_missing = self.taken.is_none() && map.access.is_some();
-        self.has_asked = is_missing || self.claim.is_some_and(|claim| map.prefers(claim.version, self.taken));
+        self.has_asked = is_missing || self.claim.is_some_and(|claim| map.may_prefer(claim.version, self.taken));
         if self.has_asked { self.others(map) } else { Vec::new() }
     }
 

@@ -66,6 +66,20 @@ impl Node {
         self.settle()
     }
 
+    /// Lets rounds pass in which two voters name this list, until the node has forgotten all hearsay.
+    fn confirm(&mut self, list: &AccessList) {
+        for _ in 0..=FORGET_ROUNDS {
+            self.hear_of(1, list);
+            self.hear_of(2, list);
+            self.round();
+            assert!(!self.is_outdated());
+        }
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.0.access().is_outdated(self.0.draft())
+    }
+
     fn lag(&self) -> Option<AccessLag> {
         self.0.access().lag(self.0.draft())
     }
@@ -85,7 +99,7 @@ fn d19_only_a_full_voter_of_the_placement_group_is_believed_about_the_list() {
     assert!(node.takes(2, &list(G0, 1)), "a false number blocks no true list");
 
     node.hear_of(6, &forged);
-    (0..=FORGET_ROUNDS).for_each(|_| drop(node.round()));
+    node.confirm(&list(G0, 1));
     assert_eq!((node.lag(), node.round()), (None, Vec::new()));
     node.0.order(ClusterOrder::AdoptMap(ClusterMap { access: Some(forged.version), ..map() }));
     assert_eq!(node.0.draft().access, Some(list(G0, 1).version), "nor is an operator believed");
@@ -106,7 +120,7 @@ fn a_node_asks_until_it_has_the_list_that_a_voter_has_named() {
     assert_eq!(node.hear_of(3, &list(G0, 3)), [3]);
     assert!(node.takes(1, &list(G0, 2)) && !node.takes(1, &list(G0, 1)));
     assert!((0..3 * FORGET_ROUNDS).all(|_| node.round() == [1, 2, 3]));
-    assert_eq!(node.lag(), Some(AccessLag::Behind(NodeId(3), list(G0, 3).version)));
+    assert_eq!(node.lag(), Some(AccessLag::Outdated(NodeId(3), list(G0, 3).version)));
     assert!(node.takes(2, &list(G0, 3)));
     assert_eq!((node.lag(), node.round()), (None, Vec::new()));
 }
@@ -128,7 +142,7 @@ fn d21_the_list_of_a_new_placement_group_replaces_any_older_one() {
     assert!(!node.takes(1, &list(SUCCESSOR, 1)));
     assert_eq!(node.hear_of(6, &list(SUCCESSOR, 1)), [], "it has missed the reset, so it can only report this");
     assert_eq!(node.lag(), Some(AccessLag::Behind(NodeId(6), list(SUCCESSOR, 1).version)));
-    (0..=FORGET_ROUNDS).for_each(|_| drop(node.round()));
+    node.confirm(&list(G0, 5));
     node.0.order(ClusterOrder::AbandonGroup(G0));
     node.0.order(ClusterOrder::FoundGroup(GroupFact::founding_placement(SUCCESSOR, vec![NodeId(1), NodeId(6)])));
     assert_eq!((node.0.access().held(), node.lag()), (Some(&list(G0, 5)), Some(AccessLag::Orphaned(SUCCESSOR))));
@@ -199,4 +213,40 @@ fn no_peer_takes_a_list_beyond_the_limit() {
         MapMessage::decode(frame::Kind::AccessList, &to_vec(&list)).is_ok()
     };
     assert_eq!([ACCESS_LIMIT, ACCESS_LIMIT + 1].map(is_read), [true, false]);
+}
+
+#[test]
+fn a_node_serves_no_users_while_it_cannot_get_a_list_that_it_has_heard_of() {
+    for (from, newer) in [(3, list(G0, 2)), (6, list(G0, 2)), (6, list(SUCCESSOR, 1))] {
+        let mut node = Node::start(None, Some(list(G0, 1)));
+        for _ in 0..3 * FORGET_ROUNDS {
+            node.round();
+            assert!(!node.is_outdated(), "the silence of the placement group stops nothing");
+        }
+        node.hear_of(from, &newer);
+        for round in 1..3 * FORGET_ROUNDS {
+            // One voter may have missed the list, too.
+            node.hear_of(1, &list(G0, 1));
+            assert_eq!(node.round(), [1, 2, 3]);
+            assert_eq!(node.is_outdated(), round >= FETCH_ROUNDS);
+        }
+        if from == 6 {
+            node.confirm(&list(G0, 1));
+        }
+        assert!(node.takes(2, &list(G0, 2)) && !node.is_outdated());
+    }
+}
+
+#[test]
+fn the_other_voters_end_the_false_claim_of_one() {
+    for (theirs, is_outdated) in [(list(G0, 1), false), (list(G0, 99), true)] {
+        let mut node = Node::start(None, Some(list(G0, 1)));
+        node.hear_of(3, &list(G0, 99));
+        for _ in 0..=FORGET_ROUNDS {
+            node.hear_of(1, &theirs);
+            node.hear_of(2, &theirs);
+            node.round();
+        }
+        assert_eq!(node.is_outdated(), is_outdated);
+    }
 }
