@@ -8,11 +8,13 @@ use drachma_admin::access::{self, AccessList, AccessVersion, Coverage, Survey};
 use drachma_admin::{Admin, Error};
 use drachma_client::Client;
 use drachma_config::{Settings, TlsMode};
-use drachma_tls::{AccessText, Denial, Directory, FileError, LIST, Token, files};
+use drachma_protocol::ids::NodeId;
+use drachma_tls::{Access, AccessText, Denial, Directory, FileError, LIST, Token, files};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::advice::RIGHTS;
 use super::context::present;
 use super::exit::{Exit, Failure, Outcome};
 use super::globals::Globals;
@@ -42,6 +44,15 @@ pub(crate) fn directory(dir: Option<PathBuf>, globals: &Globals) -> Result<(Sett
 pub(crate) async fn connect(directory: &Directory, globals: &Globals) -> Result<Context, Failure> {
     let identity = tls::identity(&configured(globals)?, globals.identity.as_deref(), directory.owner()).file();
     Context::connect(&Globals { identity, ..globals.clone() }).await
+}
+
+/// The same for a command that one might expect to work on files alone.
+pub(crate) async fn connect_for_list(directory: &Directory, globals: &Globals) -> Result<Admin, Failure> {
+    let context = connect(directory, globals).await.map_err(|failure| Failure {
+        message: format!("cannot reach the cluster's access list: {}", failure.message),
+        ..failure
+    })?;
+    Ok(context.admin())
 }
 
 /// The users as this machine last saw them, for warnings.
@@ -151,21 +162,12 @@ impl<'a> Users<'a> {
         let has_list = directory.last_list().exists() || written.restored_users().is_some();
         let has_tls = settings.tls_mode() != TlsMode::Off || !globals.endpoints.is_empty();
         if has_list || has_tls && is_listening(&settings, globals).await {
-            return Users::connect(directory, globals).await;
+            return Ok(Users::of(directory, connect_for_list(directory, globals).await?, globals.output));
         }
         Ok(Users { directory, cluster: None, format: globals.output })
     }
 
-    /// The list of the running cluster.
-    pub(crate) async fn connect(directory: &'a Directory, globals: &Globals) -> Result<Users<'a>, Failure> {
-        let context = connect(directory, globals).await.map_err(|failure| Failure {
-            message: format!("cannot reach the cluster's access list: {}", failure.message),
-            ..failure
-        })?;
-        Ok(Users::of(directory, context.admin(), globals.output))
-    }
-
-    /// The same over an open connection.
+    /// The list of a running cluster.
     pub(crate) fn of(directory: &'a Directory, admin: Admin, format: Format) -> Users<'a> {
         Users { directory, cluster: Some(admin), format }
     }
@@ -194,8 +196,12 @@ impl<'a> Users<'a> {
         };
         let (end, mut list) = (Instant::now() + 2 * admin.timeout(), current(admin).await?);
         loop {
-            let (read, mut users) = (list.version, self.parse(list)?);
+            let read = list.version;
+            let before = self.parse(list)?;
+            let mut users = before.clone();
             let result = edit(&mut users, Some(read))?;
+            let added = users.access().revoked() - before.access().revoked();
+            require_majorities(admin, self.directory, &added).await?;
             list = match access::submit(admin, read.number, users.text()).await.map_err(advised)? {
                 Some(version) => AccessList { version, text: users.text().to_owned() },
                 None => {
@@ -247,7 +253,7 @@ pub(crate) async fn survey(admin: &Admin) -> Result<Survey, Failure> {
     let (grant, survey) = tokio::join!(admin.client().grant(admin.timeout()), Survey::take(admin, true));
     match grant? {
         grant if grant.reads_access_list() => Ok(survey),
-        _ => Err(Error::NotAdmin.into()),
+        _ => Err(Failure::failed("reading the access list needs the role admin, operator or backup").hint(RIGHTS)),
     }
 }
 
@@ -261,25 +267,90 @@ async fn current(admin: &Admin) -> Result<AccessList, Failure> {
 /// The failure of a change, with advice that fits the access list.
 pub(crate) fn advised(error: Error) -> Failure {
     match error {
-        Error::PlacementDown(_) | Error::NoPlacementGroup => Failure::from(error).hint(
-            "users keep their rights meanwhile. `access token revoke --direct` and `access cert revoke --direct` need no placement group",
-        ),
+        Error::PlacementDown(_) | Error::NoPlacementGroup => Failure::from(error)
+            .hint("users keep their rights meanwhile, but `access token revoke` and `access cert revoke` still work"),
         error => error.into(),
     }
 }
 
-/// Makes every node that responds refuse a token or certificate, and says which ones do.
-pub(crate) async fn deny(admin: &Admin, denial: &Denial) -> Outcome {
-    let coverage = access::deny(admin, denial.to_string()).await?;
-    let exit = print_coverage(&format!("Revoked {denial} directly"), &coverage);
-    if exit != Exit::Done {
-        let nodes = output::list(coverage.lacking.keys().copied());
-        output::remark(format!("hint: {nodes} may still accept it, and will not catch up: repeat this command"));
+/// The lists of all nodes that have sent one.
+pub(crate) fn lists(survey: &Survey, directory: &Directory) -> impl Iterator<Item = Access> {
+    let texts: BTreeSet<&str> = survey.pages().map(|(_, page)| page.text.as_str()).collect();
+    texts.into_iter().filter_map(move |text| Access::parse(text, Path::new(LIST), directory.domain()).ok())
+}
+
+/// Refuses to revoke the certificates with these serial numbers if a group needs their nodes. A node's file in the
+/// directory counts like the certificate that it uses, because a stopped node would start with that file.
+async fn require_majorities(admin: &Admin, directory: &Directory, serials: &BTreeSet<String>) -> Result<(), Failure> {
+    if serials.is_empty() {
+        return Ok(());
     }
-    output::remark(
-        "hint: a node that joins, or gets a new disk, does not know of this: revoke it without --direct, too",
-    );
-    Ok(exit)
+    let survey = survey(admin).await?;
+    let list =
+        survey.newest().ok().and_then(|list| Access::parse(&list.text, Path::new(LIST), directory.domain()).ok());
+    let mut working = Vec::new();
+    let mut revoked = Vec::new();
+    for (node, page) in &survey.nodes {
+        let in_file = directory.serial(node).ok().map(|serial| serial.to_string());
+        let own: Vec<&String> = page.iter().map(|page| &page.serial).chain(&in_file).collect();
+        let was_revoked = |serial: &String| {
+            list.as_ref().is_some_and(|list| list.revokes(serial))
+                || page.as_ref().is_some_and(|page| page.denials.contains(&format!("certificate {serial}")))
+        };
+        if page.is_some() && !own.iter().any(|serial| was_revoked(serial)) {
+            working.push(*node);
+        }
+        if own.iter().any(|serial| serials.contains(*serial) && !was_revoked(serial)) {
+            revoked.push(*node);
+        }
+    }
+    let map = admin.client().map();
+    let mut groups = map.groups.iter().chain(&map.placement);
+    let Some(group) = groups.find(|group| access::costs_majority(group, &working, &revoked)) else { return Ok(()) };
+    revoked.retain(|node| group.nodes.contains(node));
+    let nodes = output::list(&revoked);
+    Err(Failure::failed(format!("without the certificate of {nodes}, {} would have no majority", group.group)).hint(
+        "note its serial number from `drachma access cert show`, give the node a new file with `drachma access cert \
+         renew`, and then revoke the old one with --serial. For a stolen node, write the number under `revoked` in the \
+         other nodes' access.toml",
+    ))
+}
+
+/// Revokes a token or certificate in the list, by `edit`, and directly at each node that the list does not reach.
+pub(crate) async fn revoke(
+    admin: &Admin,
+    directory: &Directory,
+    denial: &Denial,
+    mut edit: impl FnMut(&mut AccessText) -> Result<(), FileError>,
+) -> Outcome {
+    let users = Users::of(directory, admin.clone(), Format::Table);
+    let version = match users.change(|users, _| edit(users)).await {
+        Ok(changed) => changed.version.expect("a cluster's list has a version"),
+        Err(failure) => {
+            let survey = survey(admin).await?;
+            let is_refused = failure.exit != Exit::Unavailable && matches!(survey.current(), Ok(Some(_)));
+            if is_refused || !survey.has_list() {
+                return Err(failure);
+            }
+            if let Denial::Certificate(serial) = denial {
+                require_majorities(admin, directory, &[serial.to_string()].into()).await?;
+            }
+            let nodes: Vec<NodeId> = survey.nodes.into_keys().collect();
+            let coverage = access::deny(admin, &nodes, denial.to_string()).await?;
+            print_coverage(&format!("Revoked {denial} directly"), &coverage);
+            return Err(Failure::unavailable(format!("the access list may still admit it: {}", failure.message))
+                .hint("a new node or disk would accept it, so repeat this command once the list can be changed"));
+        }
+    };
+    let mut coverage = access::wait_in_force(admin, version).await;
+    let stale = coverage.stale();
+    if let Ok(direct) = access::deny(admin, &stale, denial.to_string()).await {
+        for node in stale.iter().filter(|node| !direct.lacking.contains_key(node)) {
+            output::remark(format!("{node} lacks the new list, and was told directly"));
+            coverage.lacking.remove(node);
+        }
+    }
+    Ok(report(&format!("Revoked it in access list {version}"), &coverage))
 }
 
 /// Prints where a change is in force. The exit status is 3 unless that is everywhere.
@@ -297,8 +368,7 @@ pub(crate) fn report(what: &str, coverage: &Coverage) -> Exit {
         return Exit::Done;
     }
     output::remark(
-        "hint: a node gets the list when it reaches the placement group; `drachma access status` shows which have it. \
-         `revoke --direct` reaches nodes that are cut off from that group",
+        "hint: a node gets the list when it reaches the placement group; `drachma access status` shows which have it",
     );
     Exit::Unavailable
 }
@@ -310,6 +380,8 @@ pub(crate) fn without_header(file: &AccessText) -> String {
 
 /// Gives a placement group its first list, and says where that is in force.
 pub(crate) async fn seed(admin: &Admin, directory: &Directory, text: String) -> Outcome {
+    let users = Access::parse(&text, Path::new(LIST), directory.domain())?;
+    require_majorities(admin, directory, users.revoked()).await?;
     let end = Instant::now() + 2 * admin.timeout();
     let list = loop {
         if let Some(version) = access::submit(admin, 0, &text).await.map_err(advised)? {

@@ -38,7 +38,8 @@ pub use lock::DirectoryLock;
 pub use temporary::temporary_directory;
 pub use variant::Variant;
 
-/// Tells a node how many nodes share its machine's memory. It is no argument, because the node may be of an older version.
+/// Tells a node that its cluster is local, and how many nodes share its machine's memory.
+/// It is no argument, because the node may be of an older version.
 pub const NODES_VARIABLE: &str = "DRACHMA_LOCAL_NODES";
 
 /// How long a node may take to shut down before it is killed.
@@ -311,6 +312,7 @@ impl LocalCluster {
         if let Some(node) = self.running().first() {
             return Err(LocalError::State(format!("{node} is running: stop it before formatting")));
         }
+        self.keep_revocations().map_err(LocalError::data)?;
         self.settings = self.settings.clone().with_map(self.settings.first_map().clone());
         for node in data::inspect(&self.settings, &self.data)?.filled {
             data::wipe(&self.data, node)?;

@@ -3,12 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use drachma_actors::storage::{self, StoredAccess};
 use drachma_client::{Identity, Options};
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::NodeId;
 use drachma_tls::{AccessText, Directory, Domain, FileError};
 
-use super::{LocalCluster, LocalError};
+use super::{LocalCluster, LocalError, data};
 
 /// The TLS files of a configuration, if `data` contains the nodes' data directories.
 pub fn directory(settings: &Settings, data: &Path) -> Directory {
@@ -70,6 +71,26 @@ impl LocalCluster {
     pub fn client_options(&self, deadline: Option<Duration>) -> Options {
         let cluster = Some(self.settings.cluster_id());
         Options { endpoints: self.endpoints(), cluster, deadline, identity: self.identity(), token: None }
+    }
+
+    /// Copies the nodes' newest list and their direct revocations to the file from which the next cluster gets its
+    /// users. Without that file, the user has chosen to start from `access.toml`.
+    pub(super) fn keep_revocations(&self) -> Result<(), FileError> {
+        let directory = self.tls();
+        let file = directory.last_list();
+        let read = |node| storage::stored_access(&data::directory(&self.data, node)).ok();
+        let stored: Vec<StoredAccess> = data::named(&self.data, "").into_iter().filter_map(read).collect();
+        let newest = stored.iter().filter_map(|node| node.list.as_ref()).max_by_key(|list| list.version.rank());
+        let Some(newest) = newest.filter(|_| file.exists()) else { return Ok(()) };
+        let denials = stored.iter().flat_map(|node| &node.denials).filter_map(|denial| denial.parse().ok());
+        // A missing directory may have had a later list, which the file may have, too.
+        let mut users = if stored.iter().filter(|node| node.list.is_some()).count() < self.settings.nodes().len() {
+            directory.read_file(&file)?
+        } else {
+            AccessText::parse(newest.text.clone(), &file, directory.domain())?
+        };
+        users.revoke_denied(&denials.collect())?;
+        drachma_tls::files::write(&file, users.text())
     }
 
     /// Creates the certificates that the cluster lacks, and the owner's token if it serves HTTP.

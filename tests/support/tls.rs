@@ -7,9 +7,11 @@ use std::process::Output;
 use std::sync::Arc;
 
 use drachma_client::{Client, ClientError};
-use drachma_protocol::ids::{DirectoryId, NodeId};
+use drachma_protocol::ids::{DirectoryId, GroupId, NodeId};
+use drachma_protocol::message::access::DenyCall;
 use drachma_protocol::message::hello::{Caller, Hello};
-use drachma_tls::{Credentials, files};
+use drachma_protocol::message::operator::OperatorCall;
+use drachma_tls::{Credentials, Token, files};
 use rustls::{ClientConfig, ClientConnection};
 
 use super::{Line, PATIENCE, Rig, client_hello, configuration, until};
@@ -50,6 +52,14 @@ impl Rig {
     /// `shop --role poster --ledgers 978 --names shop`.
     pub(crate) fn tokens<const N: usize>(&self, users: [&str; N]) -> [String; N] {
         users.map(|user| self.says(0, &format!("access token create {user}")).lines().next().unwrap().to_owned())
+    }
+
+    /// Revokes a token at each node, but not in the list, as the command does while the placement group is down.
+    pub(crate) fn revoke_directly(&self, token: &str) {
+        let denial = format!("token {}", token.parse::<Token>().unwrap().digest().id());
+        for node in self.nodes() {
+            self.ask(node, GroupId::NONE.0, OperatorCall::Deny(DenyCall { denial: denial.clone() }));
+        }
     }
 
     /// Exports the access list to a file, and edits it. Returns the command that applies it.

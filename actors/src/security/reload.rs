@@ -44,9 +44,9 @@ impl<T> Watched<T> {
         Ok((Watched { path, protection, parse, text, error: None }, value))
     }
 
-    /// The new contents, if the file has changed and is valid.
-    async fn poll(&mut self, counters: &Counters) -> Option<Arc<T>> {
-        let result = self.changed().await;
+    /// The new contents, if the file has changed, is valid, and passes `check`.
+    async fn poll(&mut self, counters: &Counters, check: impl Fn(&T) -> Result<(), String>) -> Option<Arc<T>> {
+        let result = self.changed(check).await;
         let error = result.as_ref().err();
         if let Some(error) = error.filter(|_| error != self.error.as_ref()) {
             tracing::error!(error = error.to_string(), "cannot reload a file; its previous contents stay in force");
@@ -56,7 +56,7 @@ impl<T> Watched<T> {
         result.ok().flatten().map(Arc::new)
     }
 
-    async fn changed(&mut self) -> Result<Option<T>, FileError> {
+    async fn changed(&mut self, check: impl Fn(&T) -> Result<(), String>) -> Result<Option<T>, FileError> {
         if self.text.is_empty() && is_omitted(&self.path, self.protection) {
             return Ok(None);
         }
@@ -69,6 +69,7 @@ impl<T> Watched<T> {
             return Ok(None);
         }
         let value = (self.parse)(&text, &self.path)?;
+        check(&value).map_err(|message| FileError::new(&self.path, message))?;
         self.text = text;
         tracing::info!(target: "audit", file = %self.path.display(), "reloaded");
         Ok(Some(value))
@@ -78,6 +79,15 @@ impl<T> Watched<T> {
 /// Whether a node does without this file. It needs its keys, but no `access.toml`.
 fn is_omitted(path: &Path, protection: Protection) -> bool {
     protection == Protection::Trusted && matches!(path.try_exists(), Ok(false))
+}
+
+/// Refuses an identity file that the node's peers would refuse. Copied to all nodes, it would stop the cluster.
+fn check_identity(security: &Security, new: &Credentials) -> Result<(), String> {
+    let serial = &new.certificate().serial;
+    if security.rules().revokes(serial) {
+        return Err(format!("certificate {serial} is revoked: get a new one with `drachma access cert renew`"));
+    }
+    new.check_replaces(&security.credentials())
 }
 
 /// Keeps a [`Security`] up to date.
@@ -124,17 +134,17 @@ impl Reloader {
         loop {
             sleep(INTERVAL).await;
             self.security.audit.tick();
-            if let Some(access) = self.access.poll(&counters).await {
+            if let Some(access) = self.access.poll(&counters, |_| Ok(())).await {
                 self.security.trust.send_modify(|trust| trust.rules.file = access);
                 tracing::warn!(target: "audit", "access.toml does not change the access list: only `revoked` and `rescue` count");
                 counters.tls_reloads.bump();
             }
-            if let Some(credentials) = self.identity.poll(&counters).await {
+            if let Some(credentials) = self.identity.poll(&counters, |new| check_identity(&self.security, new)).await {
                 self.security.trust.send_modify(|trust| trust.credentials = credentials);
                 counters.tls_reloads.bump();
             }
             if let Some(file) = &mut self.https
-                && let Some(https) = file.poll(&counters).await
+                && let Some(https) = file.poll(&counters, |_| Ok(())).await
             {
                 self.security.trust.send_modify(|trust| trust.https = Some(https));
                 counters.tls_reloads.bump();

@@ -39,8 +39,11 @@ pub struct Access {
     tokens: BTreeMap<TokenHash, (Grant, Range<usize>)>,
     // One set for all entries, so that a serial number under the wrong name is still revoked.
     revoked: BTreeSet<String>,
+    // Those that are written in the entry of a user.
+    revoked_of_users: Vec<(UserName, Serial)>,
     // The users that say their `max_amount`, even if that is `unlimited`.
     bounded: BTreeSet<UserName>,
+    ledger_numbers: BTreeMap<String, u32>,
 }
 
 /// Where another item of a user's list goes in the text, and what goes before and after it.
@@ -102,6 +105,31 @@ struct Written {
     node: Vec<Node>,
     #[serde(default)]
     revoked: Vec<Revoked>,
+    #[serde(default)]
+    ledger: Vec<LedgerEntry>,
+}
+
+/// The number of a named ledger. Nodes need the list before they can read any ledger, so commands write it down.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct LedgerEntry {
+    name: Text,
+    number: u32,
+}
+
+/// The text that tells nodes the number of a ledger. It can be appended to a list.
+pub fn ledger_entry(name: &str, number: u32) -> String {
+    format!("\n[[ledger]]\nname = {}\nnumber = {number}\n", Value::from(name))
+}
+
+/// The names of ledgers in a text, each with its number if the text has one. A malformed text has none.
+pub fn named_ledgers(text: &str) -> BTreeMap<String, Option<u32>> {
+    let Ok(written) = toml::from_str::<Written>(text) else { return BTreeMap::new() };
+    let used = written.user.iter().flat_map(|user| &user.ledgers).flatten();
+    let mut ledgers: BTreeMap<_, _> =
+        used.filter_map(|ledger| Some((ledger.get_ref().as_str()?.to_owned(), None))).collect();
+    ledgers.extend(written.ledger.into_iter().map(|entry| (entry.name.into_inner(), Some(entry.number))));
+    ledgers
 }
 
 /// A certificate whose owner is not known.
@@ -168,8 +196,16 @@ impl Access {
             rescuers: BTreeSet::new(),
             tokens: BTreeMap::new(),
             revoked: revoked.map(serial).collect::<Result<_, _>>()?,
+            revoked_of_users: Vec::new(),
             bounded: BTreeSet::new(),
+            ledger_numbers: BTreeMap::new(),
         };
+        for LedgerEntry { name, number } in &written.ledger {
+            if access.ledger_numbers.insert(name.get_ref().clone(), *number).is_some() {
+                let advice = "remove its [[ledger]] tables, and `drachma access apply` adds the right one";
+                return Err((name.span(), format!("the ledger {} has two numbers: {advice}", name.get_ref())));
+            }
+        }
         written.user.iter().try_for_each(|user| access.add(user, text))?;
         Ok(access)
     }
@@ -180,14 +216,8 @@ impl Access {
         let roles = user.roles.iter().map(|role| role.get_ref().parse().map_err(|form| expected(form, role)));
         let roles: Vec<UserRole> = roles.collect::<Result<_, _>>()?;
         let keys = user.keys.as_ref().map_or(Ok(Some(Vec::new())), keys)?;
-        let ledgers = user.ledgers.as_ref().map(|all| all.iter().map(ledger).collect()).transpose()?;
-        if roles == [UserRole::Operator]
-            && (user.ledgers.is_some() || user.names.is_some() || keys.as_ref().is_some_and(|keys| !keys.is_empty()))
-        {
-            return Err(wrong(format!(
-                "{name} is an operator, who reads everything: omit its ledgers, names and keys"
-            )));
-        }
+        let number = |written| ledger(written, &self.ledger_numbers);
+        let ledgers = user.ledgers.as_ref().map(|all| all.iter().map(number).collect()).transpose()?;
         let grant = Grant::new(name.clone(), &roles, ledgers, keys)
             .and_then(|grant| grant.with_names(user.names.clone()))
             .map_err(|form| wrong(format!("the rights of {name}: expected {form}")))?
@@ -197,6 +227,9 @@ impl Access {
             Some(other) => self.other_name(other)?,
             None => self.domain.user(&name),
         };
+        for written in user.revoked.iter().flat_map(Spanned::get_ref) {
+            self.revoked_of_users.push((name.clone(), Serial(serial(written)?)));
+        }
         self.rescuers.extend(user.rescue.then(|| name.clone()));
         let gaps = [("tokens", &user.tokens), ("revoked", &user.revoked)];
         if self.users.insert(name.clone(), gaps.map(|(key, list)| Gap::new(text, user, key, list.as_ref()))).is_some() {
@@ -267,13 +300,23 @@ impl Access {
     }
 
     /// Whether the certificate with this serial number is revoked.
-    pub(crate) fn revokes(&self, serial: &str) -> bool {
+    pub fn revokes(&self, serial: &str) -> bool {
         self.revoked.contains(serial)
     }
 
     /// The serial numbers of the revoked certificates.
-    pub(crate) fn revoked(&self) -> &BTreeSet<String> {
+    pub fn revoked(&self) -> &BTreeSet<String> {
         &self.revoked
+    }
+
+    /// The revoked certificates of the users whom `next` no longer lists.
+    pub fn revoked_of_removed(&self, next: &Access) -> impl Iterator<Item = Serial> {
+        self.revoked_of_users.iter().filter(move |(user, _)| !next.has(user)).map(|(_, serial)| serial.clone())
+    }
+
+    /// Describes a bound that its user could get around. Parsing allows it, so that no node fails to start because of it.
+    pub(crate) fn ineffective_bound(&self) -> Option<String> {
+        self.grants.values().find_map(ineffective_bound)
     }
 
     /// The users with `rescue = true`.
@@ -355,6 +398,28 @@ impl Access {
     }
 }
 
+fn ineffective_bound(grant: &Grant) -> Option<String> {
+    let powers = [
+        (UserRole::Admin, "can give itself any right"),
+        (UserRole::Operator, "reads everything"),
+        (UserRole::Backup, "must read everything"),
+    ];
+    let (role, power) = powers.into_iter().find(|(role, _)| grant.has(*role))?;
+    let bounds = [
+        ("ledgers", grant.ledgers().is_some()),
+        ("names", grant.names().is_some()),
+        ("keys", grant.keys().is_some_and(|parts| !parts.is_empty())),
+        // The default only guards against mistakes.
+        ("max_amount", role == UserRole::Admin && grant.max_amount().is_some_and(|most| most < DEFAULT_MAX_AMOUNT)),
+    ];
+    let (bound, _) = bounds.into_iter().find(|(_, is_set)| *is_set)?;
+    Some(format!(
+        "`{bound}` cannot restrict {}, because the role {role} {power}: give that role to a separate user without \
+         this bound",
+        grant.user()?
+    ))
+}
+
 fn expected(form: &str, got: &Text) -> Mistake {
     (got.span(), format!("expected {form}; got {:?}", got.get_ref()))
 }
@@ -368,11 +433,17 @@ fn user_name(written: &Text) -> Result<UserName, Mistake> {
     name.parse().map_err(|form| expected(form, written))
 }
 
-/// Nodes need this file before they can read any ledger, so it cannot have names.
-fn ledger(written: &Spanned<Value>) -> Result<u32, Mistake> {
-    let advice = "a ledger must be a number here: `drachma ledger list` shows the number of each name";
-    let number = written.get_ref().as_integer().and_then(|number| u32::try_from(number).ok());
-    number.ok_or_else(|| (written.span(), advice.to_owned()))
+fn ledger(written: &Spanned<Value>, numbers: &BTreeMap<String, u32>) -> Result<u32, Mistake> {
+    let number = match written.get_ref() {
+        Value::String(name) => numbers
+            .get(name)
+            .copied()
+            .ok_or("this ledger is not known here: define it in the running cluster, and use `drachma access apply`"),
+        other => {
+            other.as_integer().and_then(|number| u32::try_from(number).ok()).ok_or("expected a ledger's name or number")
+        }
+    };
+    number.map_err(|message| (written.span(), message.to_owned()))
 }
 
 fn keys(written: &Spanned<Value>) -> Result<Option<Vec<String>>, Mistake> {
@@ -437,8 +508,8 @@ pub struct NewUser {
     pub name: UserName,
     /// The user's roles.
     pub roles: Vec<UserRole>,
-    /// The user's ledgers; `None` for all.
-    pub ledgers: Option<Vec<u32>>,
+    /// The numbers of the user's ledgers, each with any name to write instead; `None` for all.
+    pub ledgers: Option<Vec<(u32, Option<String>)>>,
     /// The user's keys.
     pub keys: Keys,
     /// The prefixes of the user's transaction names; `None` for all names.
@@ -460,7 +531,10 @@ impl NewUser {
 
     pub(crate) fn to_toml(&self) -> String {
         let roles: Vec<&str> = self.roles.iter().map(|role| role.word()).collect();
-        let ledgers = self.ledgers.as_ref().map(|ledgers| format!("ledgers = {ledgers:?}\n")).unwrap_or_default();
+        let written =
+            |(number, name): &(u32, Option<String>)| name.as_deref().map_or(Value::from(*number), Value::from);
+        let ledgers = self.ledgers.as_ref().map(|ledgers| Value::Array(ledgers.iter().map(written).collect()));
+        let ledgers = ledgers.map(|ledgers| format!("ledgers = {ledgers}\n")).unwrap_or_default();
         let keys = match &self.keys {
             Keys::All => Value::from("all"),
             Keys::Parts(parts) => Value::from(parts.clone()),

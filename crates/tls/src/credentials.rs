@@ -138,6 +138,23 @@ impl Credentials {
         self.in_use().filter(|it| it.due() <= now).map(|it| u64::try_from(it.expires - now).unwrap_or(0)).min()
     }
 
+    /// Checks that a node can change over from `old` to these credentials while its peers still have files like `old`.
+    ///
+    /// # Errors
+    /// If one does not trust the other's CA.
+    pub fn check_replaces(&self, old: &Credentials) -> Result<(), String> {
+        if old.expires() < now() || self.trusts(old) && old.trusts(self) {
+            return Ok(());
+        }
+        Err("it changes the CA in one step, which would cut this node off from its peers: put the previous file back, \
+             and follow \"Replacing the CA\" in docs/guides/security.md"
+            .to_owned())
+    }
+
+    fn trusts(&self, other: &Credentials) -> bool {
+        other.in_use().any(|issuer| self.authorities.iter().any(|trusted| trusted.public_key == issuer.public_key))
+    }
+
     /// The configuration for connecting.
     pub fn client(&self) -> Arc<ClientConfig> {
         self.configs.client.clone()

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use drachma_types::ids::NodeId;
 use drachma_types::model::UserName;
 
-use crate::access::NewUser;
+use crate::access::{NewUser, Serial};
 use crate::authority::Authority;
+use crate::certificate::Certificate;
 use crate::error::FileError;
 use crate::files::{self, Protection};
 use crate::names::Domain;
@@ -53,6 +54,17 @@ impl Directory {
     /// The identity file of a node or user.
     pub fn identity(&self, name: impl Display) -> PathBuf {
         self.path.join(format!("{name}.pem"))
+    }
+
+    /// The serial number in the identity file of a node or user.
+    ///
+    /// # Errors
+    /// If the file is missing, or has no certificate.
+    pub fn serial(&self, name: impl Display) -> Result<Serial, FileError> {
+        let file = self.identity(name);
+        let text = files::read(&file, Protection::None)?;
+        let certificates = Certificate::all_in(&text).map_err(|message| FileError::new(&file, message))?;
+        Ok(Serial(certificates[0].serial.clone()))
     }
 
     /// The identity file of the first user.

@@ -27,7 +27,7 @@ mod verifier;
 #[cfg(test)]
 mod tests;
 
-pub use access::{Access, Keys, MaxAmount, NewUser, Principal, Serial};
+pub use access::{Access, Keys, MaxAmount, NewUser, Principal, Serial, ledger_entry, named_ledgers};
 pub use authority::Authority;
 pub use certificate::{Certificate, DAY, expiry, now};
 pub use credentials::{Credentials, Proof};

@@ -78,6 +78,12 @@ impl Rules {
         of_file.map(|serial| Denial::Certificate(Serial(serial.clone()))).chain(self.denials.iter().cloned()).collect()
     }
 
+    /// Whether the list, the file or a denial revokes a certificate.
+    pub fn revokes(&self, serial: &str) -> bool {
+        self.list.iter().chain([&self.file]).any(|text| text.access().revokes(serial))
+            || self.denials.contains(&Denial::Certificate(Serial(serial.to_owned())))
+    }
+
     /// The users whom only the file admits.
     pub fn rescuers(&self) -> Vec<UserName> {
         self.file.access().rescuers().iter().cloned().collect()

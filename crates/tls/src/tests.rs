@@ -46,6 +46,10 @@ async fn a_user_has_all_ledgers_and_no_keys_unless_the_entry_says_otherwise() {
         _ => None,
     };
     assert_eq!(rights(""), Some([true, false, false]));
+    for number in [3, 4] {
+        let named = format!("ledgers = ['EUR']{}", crate::ledger_entry("EUR", number));
+        assert_eq!(rights(&named), Some([number == 3, false, false]));
+    }
     assert_eq!(rights("ledgers = []\nkeys = ['orders']"), Some([false, true, false]));
     assert_eq!(rights(&format!("keys = 'all'\ntokens = ['sha256:{:064}']", 0)), Some([true; 3]));
     assert_eq!(rights("certificate = 'pay.example.com'"), None, "the other name replaces the usual one");
@@ -57,7 +61,8 @@ fn a_mistake_in_access_toml_is_reported_with_its_line() {
     for (more, expected) in [
         ("ledger = [1]", "4: unknown field"),
         ("ledgers = [-1]", "4: "),
-        ("ledgers = [1,\n'EUR']", "5: a ledger must be a number here"),
+        ("ledgers = [1,\n'EUR']", "5: this ledger is not known here"),
+        ("[[ledger]]\nname = 'A'\nnumber = 1\n[[ledger]]\nname = 'A'\nnumber = 2", "8: the ledger A has two numbers"),
         ("keys = 'orders'", "4: keys must be"),
         ("keys = ['a/b']", "2: the rights of pay"),
         ("revoked = ['']", "4: expected a hexadecimal"),
@@ -65,7 +70,6 @@ fn a_mistake_in_access_toml_is_reported_with_its_line() {
         ("certificate = '*.example.com'", "4: expected a DNS name"),
         ("certificate = 'N1.node.drachma'", "4: expected a DNS name"),
         (USER, "5: pay is defined twice"),
-        ("[[user]]\nname = 'b'\nroles = ['operator']\nledgers = [2]", "5: b is an operator"),
         ("[[user]]\nname = 'b'\nroles = ['root']", "6: expected reader"),
         ("[[user]]\nname = 'b'\nroles = []\ncertificate = 'pay.user.drachma'", "5: b has the same certificate"),
         ("[[node]]\nid = 'pay'\nrevoked = []", "5: expected a node"),
@@ -248,4 +252,32 @@ async fn a_nodes_own_revocations_can_be_written_into_a_list() {
     }
     assert!(list.access().identify(&proof).unwrap_err().contains("revoked"));
     assert_eq!([denied, kept].map(|token| list.access().bearer(token).is_some()), [false, true]);
+}
+
+#[test]
+fn a_list_with_a_bound_that_does_not_bind_is_refused() {
+    let bounds = ["ledgers = [2]", "ledgers = []", "names = ['shop']", "keys = ['shop']", "max_amount = 5"];
+    for (role, refused) in [("admin", 5), ("operator", 4), ("backup", 4), ("forcer", 0)] {
+        for (index, bound) in bounds.into_iter().enumerate() {
+            let admin = USER.replace("poster", "admin");
+            let list = format!("{admin}[[user]]\nname = 'shop'\nroles = ['manager', '{role}']\n{bound}");
+            let why = rules(&list).file.check_as_list().err().map(|error| error.message);
+            assert_eq!(why.is_some(), index < refused, "{list}");
+            assert!(why.is_none_or(|why| why.contains(&format!("cannot restrict shop, because the role {role}"))));
+        }
+    }
+}
+
+#[test]
+fn no_step_of_replacing_the_ca_can_be_skipped() {
+    let [old, new] = [(); 2].map(|()| Authority::generate().unwrap());
+    let steps = [(&old, ""), (&old, new.certificates()), (&new, old.certificates()), (&new, "")];
+    let files = steps.map(|(issuer, trusted)| {
+        Credentials::parse(&(issuer.node(&Domain::default(), NodeId(1), 1).unwrap() + trusted)).unwrap()
+    });
+    for (from, present) in files.iter().enumerate() {
+        for (to, next) in files.iter().enumerate() {
+            assert_eq!(next.check_replaces(present).is_ok(), from.abs_diff(to) <= 1, "{from} to {to}");
+        }
+    }
 }

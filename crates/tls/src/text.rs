@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use drachma_types::model::UserName;
 use drachma_types::placement::access::ACCESS_LIMIT;
 
-use crate::access::{Access, NewUser};
+use crate::access::{Access, NewUser, ledger_entry, named_ledgers};
 use crate::error::FileError;
 use crate::names::Domain;
 use crate::rules::{Denial, LIST};
@@ -48,7 +48,7 @@ impl AccessText {
     /// Checks that it can be a cluster's access list.
     ///
     /// # Errors
-    /// If it is too large, has a rescue user, or has no admin.
+    /// If it is too large, has a rescue user or a bound that does not bind, or has no admin.
     pub fn check_as_list(&self) -> Result<(), FileError> {
         if self.text.len() > ACCESS_LIMIT {
             return Err(self.error(format!("it has {} bytes; the limit is {ACCESS_LIMIT}", self.text.len())));
@@ -60,7 +60,11 @@ impl AccessText {
         if !self.access.has_admin() {
             return Err(self.error("it needs a user with the role admin, or the users could never be changed again"));
         }
-        Ok(())
+        self.check_bounds()
+    }
+
+    fn check_bounds(&self) -> Result<(), FileError> {
+        self.access.ineffective_bound().map_or(Ok(()), |why| Err(self.error(why)))
     }
 
     /// Revokes the tokens and certificates that single nodes refuse. Returns how many of them were still valid.
@@ -72,7 +76,7 @@ impl AccessText {
         let denied: Vec<TokenHash> = tokens.filter(|hash| denials.contains(&Denial::Token(hash.id()))).collect();
         let mut count = denied.len();
         for hash in denied {
-            self.replace(self.access.without_token(&self.text, hash))?;
+            self.revoke_token(hash)?;
         }
         let mut text = self.text.clone();
         for denial in denials {
@@ -95,7 +99,18 @@ impl AccessText {
             let advice = format!("edit its entry to change the rights, or omit --role to {otherwise}");
             return Err(self.error(format!("{} already exists: {advice}", user.name)));
         }
-        self.replace(self.text.clone() + &user.to_toml())
+        let mut text = self.text.clone();
+        let mut known = named_ledgers(&text);
+        for (number, name) in user.ledgers.iter().flatten() {
+            // If the name has another number, from an earlier cluster, the second entry makes the text invalid.
+            if let Some(name) = name
+                && known.insert(name.clone(), Some(*number)) != Some(Some(*number))
+            {
+                text += &ledger_entry(name, *number);
+            }
+        }
+        self.replace(text + &user.to_toml())?;
+        self.check_bounds()
     }
 
     /// Adds a token's hash to a user.
@@ -107,15 +122,12 @@ impl AccessText {
         self.replace(text).map_err(|_| self.error(format!("cannot add a token: write {user} as a [[user]] table")))
     }
 
-    /// Removes a token; see [`Access::find_token`].
+    /// Removes a token, if it is listed.
     ///
     /// # Errors
-    /// If there is no such token.
-    pub fn revoke_token(&mut self, id: &str) -> Result<(UserName, TokenHash), FileError> {
-        let found = self.access.find_token(id);
-        let (user, hash) =
-            found.ok_or_else(|| self.error("no such token; `drachma access token list` shows the ids"))?;
-        self.replace(self.access.without_token(&self.text, hash)).map(|()| (user, hash))
+    /// If the layout of the text does not allow the edit.
+    pub fn revoke_token(&mut self, token: TokenHash) -> Result<(), FileError> {
+        self.replace(self.access.without_token(&self.text, token))
     }
 
     /// Revokes a certificate of a node or a listed user, unless it is revoked.

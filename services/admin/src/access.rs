@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::access::{AccessCall, DenyCall, SetAccessCall};
-use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::client::{Call, GroupNodes, Request, Response, Why};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::catalog::CatalogResult;
 use tokio::time::{Instant, sleep};
@@ -168,6 +168,20 @@ pub struct Coverage {
 
 const NO_RESPONSE: &str = "no response";
 
+impl Coverage {
+    /// The nodes that respond, but lack the change.
+    pub fn stale(&self) -> Vec<NodeId> {
+        self.lacking.iter().filter(|(_, why)| *why != NO_RESPONSE).map(|(node, _)| *node).collect()
+    }
+}
+
+/// Whether revoking the certificates of the nodes `revoked` leaves a group unable to serve, if only `working` count now.
+pub fn costs_majority(group: &GroupNodes, working: &[NodeId], revoked: &[NodeId]) -> bool {
+    let left: Vec<_> = group.nodes.iter().filter(|node| working.contains(node) && !revoked.contains(node)).collect();
+    let can_serve = 2 * left.len() > group.nodes.len() && left.iter().any(|node| !group.witnesses.contains(node));
+    group.nodes.iter().any(|node| revoked.contains(node)) && !can_serve
+}
+
 /// Waits until every node has a list in force and on its disk, or a later one. Waits two seconds for nodes that do not respond, and
 /// for the others as long as the timeout.
 pub async fn wait_in_force(admin: &Admin, version: AccessVersion) -> Coverage {
@@ -187,12 +201,12 @@ pub async fn wait_in_force(admin: &Admin, version: AccessVersion) -> Coverage {
     }
 }
 
-/// Makes each node that responds refuse `token ID` or `certificate SERIAL` for ever. It needs no placement group.
+/// Makes these nodes refuse `token ID` or `certificate SERIAL` for ever. It needs no placement group.
 ///
 /// # Errors
 /// If a node refuses it, and none has taken it.
-pub async fn deny(admin: &Admin, denial: String) -> Result<Coverage, Error> {
-    let (nodes, call) = (admin.nodes(), Call::Operator(OperatorCall::Deny(DenyCall { denial })));
+pub async fn deny(admin: &Admin, nodes: &[NodeId], denial: String) -> Result<Coverage, Error> {
+    let call = Call::Operator(OperatorCall::Deny(DenyCall { denial }));
     // Each node gets the whole timeout, because it writes to its disk.
     let asked = nodes.iter().map(|node| {
         let (admin, node, request) = (admin.clone(), *node, Request { group: GroupId::NONE, call: call.clone() });

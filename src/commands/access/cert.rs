@@ -49,9 +49,6 @@ enum CertCommand {
         /// The serial number, from `access cert show` or a node's log [default: that of NAME.pem]
         #[arg(long)]
         serial: Option<Serial>,
-        /// Tell each node itself, for nodes that cannot reach the placement group
-        #[arg(long)]
-        direct: bool,
     },
     /// Show names, serial numbers and expiry dates; exit status 1 if a certificate in use is due for renewal
     Show {
@@ -90,9 +87,7 @@ pub(crate) fn cert(args: CertArgs, globals: &Globals) -> Outcome {
         CertCommand::Show { file: None } => return show(&all_in(directory.path())?, globals.output),
         CertCommand::Create => create(&directory, &settings)?,
         CertCommand::User(args) => return block_on(user(&directory, args, globals)),
-        CertCommand::Revoke { name, serial, direct } => {
-            return block_on(revoke(&directory, (name, serial), direct, globals));
-        }
+        CertCommand::Revoke { name, serial } => return block_on(revoke(&directory, name, serial, globals)),
         CertCommand::Renew { names, days } => block_on(renew(&directory, &names, days, globals))?,
         CertCommand::Join { node: NodeId(0), .. } => return Err(Failure::usage("nodes are numbered from n1")),
         CertCommand::Join { node, zone } => {
@@ -136,19 +131,13 @@ fn create(directory: &Directory, settings: &Settings) -> Result<Created, FileErr
     Ok((created, advice))
 }
 
-/// The serial number in an identity file, which is its only record.
-fn serial_of(file: &Path) -> Result<Serial, FileError> {
-    let own = certificates(file)?.into_iter().next().map(|own| own.serial).unwrap_or_default();
-    own.parse().map_err(|_| FileError::new(file, "it has no certificate"))
-}
-
 async fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Outcome {
     let UserArgs { name, rights, days } = args;
     if name.as_str().parse::<NodeId>().is_ok() && rights.role.is_empty() {
         return Err(Failure::usage(format!("{name} is a node"))
             .hint(format!("`drachma access cert renew {name}` renews its certificate")));
     }
-    let old = serial_of(&directory.identity(&name)).ok();
+    let old = directory.serial(&name).ok();
     let unless = |old| format!("unless you run `drachma access cert revoke {name} --serial {old}`");
     if rights.role.is_empty() {
         let (created, advice) = renew(directory, std::slice::from_ref(&name), Some(days), globals).await?;
@@ -164,22 +153,13 @@ async fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Outco
     users.conclude(&format!("Added {name} to"), &changed).await
 }
 
-async fn revoke(
-    directory: &Directory,
-    (name, serial): (UserName, Option<Serial>),
-    is_direct: bool,
-    globals: &Globals,
-) -> Outcome {
-    let serial = serial.map_or_else(|| serial_of(&directory.identity(&name)), Ok);
+async fn revoke(directory: &Directory, name: UserName, serial: Option<Serial>, globals: &Globals) -> Outcome {
+    let serial = serial.map_or_else(|| directory.serial(&name), Ok);
     let serial =
         serial.map_err(|error| Failure::from(error).hint("--serial names a certificate whose file is elsewhere"))?;
-    let exit = if is_direct {
-        users::deny(&users::connect(directory, globals).await?.admin(), &Denial::Certificate(serial.clone())).await?
-    } else {
-        let users = Users::connect(directory, globals).await?;
-        let changed = users.change(|users, _| users.revoke_certificate(&name, &serial)).await?;
-        users.conclude("Revoked it in", &changed).await?
-    };
+    let admin = users::connect_for_list(directory, globals).await?;
+    let denial = Denial::Certificate(serial.clone());
+    let exit = users::revoke(&admin, directory, &denial, |users| users.revoke_certificate(&name, &serial)).await?;
     output::print(globals.output, &["name", "revoked"], &[vec![Cell::text(name), Cell::text(serial)]])?;
     Ok(exit)
 }

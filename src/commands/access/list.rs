@@ -8,14 +8,16 @@ use drachma_admin::Admin;
 use drachma_admin::access::{AccessList, AccessPage, AccessVersion};
 use drachma_backup::Backup;
 use drachma_protocol::ids::NodeId;
-use drachma_tls::{AccessText, Directory, FileError, LIST};
+use drachma_tls::files::{self, Protection};
+use drachma_tls::{AccessText, Denial, Directory, FileError, LIST, ledger_entry, named_ledgers};
 
-use crate::cli::block_on;
+use crate::cli::accounts::ledger_name;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::grants::warn_of_shared_names;
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::users::{self, Users, advised, seed, split_header};
+use crate::cli::{Context, block_on};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum ListCommand {
@@ -63,10 +65,11 @@ pub(super) fn run(command: ListCommand, dir: Option<PathBuf>, globals: &Globals)
     }
     let (_, directory) = users::directory(dir, globals)?;
     block_on(async {
-        let admin = users::connect(&directory, globals).await?.admin();
+        let context = users::connect(&directory, globals).await?;
+        let admin = context.admin();
         match command {
             ListCommand::Export { from, .. } => export(&admin, from).await,
-            ListCommand::Apply { file } => apply(admin, &directory, &file, globals.output).await,
+            ListCommand::Apply { file } => apply(&context, &directory, &file, globals.output).await,
             ListCommand::Status => status(&admin, globals.output).await,
         }
     })
@@ -93,8 +96,32 @@ fn no_list() -> Failure {
         .hint("`drachma access apply FILE` gives it one")
 }
 
-async fn apply(admin: Admin, directory: &Directory, path: &Path, format: Format) -> Outcome {
-    let file = directory.read_file(path)?;
+/// Reads an edited list, and adds the numbers of the ledgers that it names. Those that the `present` list has are not
+/// looked up again, so that other edits need neither the ledgers' groups nor the right to read them.
+async fn with_ledger_numbers(context: &Context, path: &Path, present: &str) -> Result<String, Failure> {
+    let mut text = files::read(path, Protection::Trusted)?;
+    let known = named_ledgers(present);
+    for (name, written) in named_ledgers(&text) {
+        if written.is_some() && known.get(&name) == Some(&written) {
+            continue;
+        }
+        let invalid = |why: &str| FileError::new(path, format!("the ledger {name}: {why}"));
+        let ledger = ledger_name(&name).map_err(|why| invalid(&why))?.into();
+        let number = context.books.ledger(&ledger, Some(context.timeout)).await?.number;
+        match written {
+            None => text += &ledger_entry(&name, number),
+            Some(written) if written == number => {}
+            Some(_) => return Err(invalid("its [[ledger]] table has the wrong number; remove that table").into()),
+        }
+    }
+    Ok(text)
+}
+
+async fn apply(context: &Context, directory: &Directory, path: &Path, format: Format) -> Outcome {
+    let admin = context.admin();
+    let survey = users::survey(&admin).await?;
+    let present = survey.current().ok().flatten().map(|list| list.text).unwrap_or_default();
+    let file = AccessText::parse(with_ledger_numbers(context, path, &present).await?, path, directory.domain())?;
     let (exported, text) = split_header(file.text());
     let edited = AccessText::parse(text.to_owned(), Path::new(LIST), directory.domain())?;
     edited.check_as_list().map_err(Failure::failed)?;
@@ -108,7 +135,6 @@ async fn apply(admin: Admin, directory: &Directory, path: &Path, format: Format)
         )),
         _ => Ok(()),
     };
-    let survey = users::survey(&admin).await?;
     if survey.current().map_err(advised)?.is_none() {
         check_exported(survey.agreed().ok().map(|list| list.version))?;
         return seed(&admin, directory, text.to_owned()).await;
@@ -116,8 +142,10 @@ async fn apply(admin: Admin, directory: &Directory, path: &Path, format: Format)
     let users = Users::of(directory, admin, format);
     let changed = users.change(|present, version| {
         check_exported(version)?;
+        // Or a user who is added again would bring its stolen certificates back.
+        let kept = present.access().revoked_of_removed(edited.access()).map(Denial::Certificate).collect();
         present.clone_from(&edited);
-        Ok(())
+        present.revoke_denied(&kept)
     });
     let changed = changed.await?;
     warn_of_shared_names(&changed.users);

@@ -1,10 +1,10 @@
 //! `drachma access token`: creates, lists and revokes bearer tokens for the HTTP API.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use drachma_protocol::model::UserName;
-use drachma_tls::{AccessText, Denial, Directory, LIST, Token, TokenHash};
+use drachma_tls::{AccessText, Denial, Directory, Token, TokenHash};
 
 use crate::cli::block_on;
 use crate::cli::exit::{Exit, Failure, Outcome};
@@ -41,9 +41,6 @@ enum TokenCommand {
     Revoke {
         /// Its id from `access token list`, or the token itself
         id: String,
-        /// Tell each node itself, for nodes that cannot reach the placement group
-        #[arg(long)]
-        direct: bool,
     },
 }
 
@@ -65,13 +62,7 @@ pub(crate) fn token(args: TokenArgs, globals: &Globals) -> Outcome {
                 output::print(globals.output, &["user", "id"], &Vec::from_iter(users.access().tokens().map(row)))?;
                 Ok(Exit::Done)
             }
-            TokenCommand::Revoke { id, direct: true } => revoke_directly(&directory, &id, globals).await,
-            TokenCommand::Revoke { id, direct: false } => {
-                let users = Users::connect(&directory, globals).await?;
-                let changed = users.change(|users, _| users.revoke_token(&id)).await?;
-                output::print(globals.output, &["user", "revoked"], &[row(changed.result.clone())])?;
-                users.conclude("Removed it from", &changed).await
-            }
+            TokenCommand::Revoke { id } => revoke(&directory, &id, globals).await,
         }
     })
 }
@@ -108,20 +99,15 @@ async fn create(
     exit
 }
 
-async fn revoke_directly(directory: &Directory, id: &str, globals: &Globals) -> Outcome {
-    let admin = users::connect(directory, globals).await?.admin();
+async fn revoke(directory: &Directory, id: &str, globals: &Globals) -> Outcome {
+    let admin = users::connect_for_list(directory, globals).await?;
     let survey = users::survey(&admin).await?;
     // The newest list may lack it already.
-    let parse = |text: &String| AccessText::parse(text.clone(), Path::new(LIST), directory.domain()).ok();
-    let mut lists = survey.pages().filter_map(|(_, page)| parse(&page.text));
-    let found = lists.find_map(|list| list.access().find_token(id));
-    // A mistyped id must not look like a success.
-    let hash = found.as_ref().map(|(_, hash)| *hash).or_else(|| id.parse().ok().map(|token: Token| token.digest()));
-    let hash = hash.ok_or_else(|| {
-        Failure::usage("no node that responds has such a token").hint("`drachma access token list` shows the ids")
+    let (user, hash) = users::lists(&survey, directory).find_map(|list| list.find_token(id)).ok_or_else(|| {
+        Failure::usage("no such token on any node that responds").hint("`drachma access token list` shows the ids")
     })?;
-    let exit = users::deny(&admin, &Denial::Token(hash.id())).await?;
-    let row = vec![Cell::maybe(found.map(|(user, _)| user)), Cell::text(hash.id())];
-    output::print(globals.output, &["user", "revoked"], &[row])?;
+    let remove = |users: &mut AccessText| users.revoke_token(hash);
+    let exit = users::revoke(&admin, directory, &Denial::Token(hash.id()), remove).await?;
+    output::print(globals.output, &["user", "revoked"], &[row((user, hash))])?;
     Ok(exit)
 }

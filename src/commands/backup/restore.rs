@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -260,7 +261,9 @@ async fn prepare(
     // A replay only meets the checks up to the cut. The later ones prove that nothing before it is missing.
     backup.verify().await?;
     let replayed = replay(args, backup, cut, async |_, _| Ok(())).await?;
-    let written = std::fs::File::create_new(file).and_then(|mut out| out.write_all(text.as_bytes()));
+    // It may contain the access list, which only some users may read.
+    let created = std::fs::File::options().write(true).create_new(true).mode(0o600).open(file);
+    let written = created.and_then(|mut out| out.write_all(text.as_bytes()));
     written.map_err(|error| unwritable(&error))?;
     let (file, url) = (file.display(), &args.url);
     let key = args.key.as_ref().map_or(String::new(), |key| format!(" --key {}", key.display()));

@@ -71,7 +71,8 @@ fn d20_d21_d22_one_command_changes_the_users_of_all_nodes() {
     a_node_without_its_list_admits_only_a_rescuer(&mut rig, [&in_file, &denied, &kept]);
 
     // The new group counts from 1 again, and its list must still replace the old one.
-    partly(&rig, "access token revoke 0123456789ab", &["no leader", "--direct"]);
+    partly(&rig, &format!("access token revoke {denied}"), &["no leader", "directly: in force on 3 of 5 nodes"]);
+    assert_eq!(status(&rig, N1, &denied), 401);
     partly(
         &rig,
         "cluster placement reset --yes",
@@ -149,7 +150,7 @@ fn only_an_admin_changes_the_list_and_stays_one(rig: &Rig) {
     rig.expect(0, &by("keys", "access token create reports --role reader"), EVERYWHERE);
 
     let demote = rig.edited_access(|list| list.replace(", \"admin\"", ""));
-    for line in ["access cert revoke owner", "access cert revoke owner --direct", &demote] {
+    for line in ["access cert revoke owner", &demote] {
         rig.expect(1, line, "your own certificate");
     }
     rig.says(0, "access status");
@@ -164,17 +165,17 @@ fn a_node_that_is_cut_off_says_so_and_is_reached_directly(rig: &Rig) -> String {
         VOTERS.into_iter().for_each(|node| drop(rig.ask(node, GroupId::NONE.0, call.clone())));
     };
     cut(true);
-    partly(rig, &format!("access token revoke {stolen}"), &["in force on 4 of 5 nodes", "n1: has list g0/"]);
-    assert_eq!(status(rig, N1, &stolen), 200);
+    let revoked = rig.cli(&["access", "token", "revoke", &stolen, "--timeout", "4s"]);
+    assert!(revoked.status.success() && text(&revoked.stderr).contains("n1 lacks the new list"), "{revoked:?}");
+    assert_eq!(statuses(rig, &stolen), [401; 5]);
     until("n1 has heard of the list from n2", || {
-        text(&rig.cli(&["cluster", "health"]).stdout).contains("access_stale")
+        text(&rig.cli(&["cluster", "health"]).stdout).contains("serves no users")
     });
-    for token in [&stolen, &denied] {
-        rig.expect(0, &format!("access token revoke {token} --direct"), EVERYWHERE);
-        assert_eq!(statuses(rig, token), [401; 5]);
-    }
+    rig.says(3, "transfer 1 2 1 --id 77");
+    rig.revoke_directly(&denied);
     cut(false);
     until("n1 has the list", || rig.cli(&["access", "status"]).status.success());
+    assert!(!rig.says(0, "transfer 1 2 1 --id 77 --output json").contains("\"replayed\":true"));
     denied
 }
 

@@ -1,6 +1,7 @@
 //! The users in backups: no restore or recovery revives a revoked token or certificate.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 
 use drachma_client::Status;
 use drachma_tls::files;
@@ -20,7 +21,7 @@ fn cluster(name: &str) -> (Rig, [String; 3]) {
 
 /// Revokes the second token in the list, and the third directly.
 fn revoke(rig: &Rig, [_, listed, direct]: &[String; 3]) {
-    rig.says(0, &format!("access token revoke {direct} --direct"));
+    rig.revoke_directly(direct);
     rig.says(0, &format!("access token revoke {listed}"));
 }
 
@@ -30,6 +31,9 @@ fn prepare(rig: &Rig, options: &str) -> (String, Option<String>) {
     let line = format!("--config shape.toml backup restore {options} --prepare new.toml");
     let output = rig.scratch.run(&line.split(' ').collect::<Vec<_>>());
     let written = fs::read_to_string(rig.scratch.path("new.toml")).ok();
+    if let Ok(file) = fs::metadata(rig.scratch.path("new.toml")) {
+        assert_eq!(file.mode() & 0o777, 0o600);
+    }
     assert_eq!(output.status.success(), fs::remove_file(rig.scratch.path("new.toml")).is_ok(), "{output:?}");
     (text(&output.stderr), written)
 }
@@ -81,7 +85,7 @@ fn a_file_overrides_the_list_and_is_required_for_a_backup_without_one() {
     plain.says(0, "backup ./list");
     plain.says(0, "backup list");
     plain.says(0, "backup saved");
-    plain.expect(0, "backup verify saved", "smallest unit");
+    plain.expect(0, "backup verify saved", "20000");
     plain.expect(0, "backup verify saved", "no access list");
     let (said, prepared) = prepare(&plain, "saved");
     assert!(prepared.is_none() && said.contains("--access FILE"), "{said}");

@@ -103,6 +103,7 @@ fn a_certificate_that_is_due_is_reported_by_its_node_and_by_status() {
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs((drachma_tls::now() + days * drachma_tls::DAY) as u64)
     };
     let old = read_to_string(rig.identity("ca")).unwrap();
+    rig.edit_identities(|_, text| text + company.root());
     rig.edit_identities(|name, _| {
         let names: &[&str] = if name == "n1" { &["n1.node.drachma", "node.drachma"] } else { &["owner.user.drachma"] };
         company.issue_with(names, |it| (it.not_before, it.not_after) = (in_days(-335), in_days(30))) + &old

@@ -121,13 +121,17 @@ fn every_call_by_every_role() {
 }
 
 fn a_restore_needs_an_operator_who_manages_everything(rig: &Rig) {
-    let bounds = [
-        "both --keys all",
-        "ledgers --keys all --ledgers 1 --names all",
-        "keys --keys a",
-        "names --keys all --names a",
-    ];
-    rig.add_users(&bounds.map(|user| format!("{user} --role operator,manager")).each_ref().map(String::as_str));
+    rig.add_users(&["both --keys all --role operator,manager"]);
+    // The list refuses operators with bounds, but a node's own file can still have them.
+    let mut file = String::new();
+    for (user, bounds) in
+        [("ledgers", "keys = 'all'\nledgers = [1]"), ("keys", "keys = ['a']"), ("names", "keys = 'all'\nnames = ['a']")]
+    {
+        file += &format!("[[user]]\nname = '{user}'\nroles = ['operator', 'manager']\nrescue = true\n{bounds}\n");
+    }
+    drachma_tls::files::write(&rig.cluster.tls().access(), &file).unwrap();
+    rig.says(0, "access cert renew ledgers keys names");
+    rig.until("the node has read its file", || rig.count(N1, "tls_reloads") > 0);
     let offer = Restore::offer(ShardId(0));
     let piece =
         Piece { stream: offer.stream, number: 0, rows: Default::default(), history: Default::default(), seal: None };

@@ -14,7 +14,7 @@ pub struct AccessCall {
     pub with_text: bool,
 }
 
-/// The response to [`AccessCall`] and [`DenyCall`]. The last three fields are empty for users who may not read the list.
+/// The response to [`AccessCall`] and [`DenyCall`]. The last four fields are empty for users who may not read the list.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AccessPage {
     /// Whether the node knows that the cluster has a list. One that was created without TLS has none.
@@ -28,6 +28,9 @@ pub struct AccessPage {
     pub denials: Vec<String>,
     /// The users with `rescue = true` in the node's `access.toml`.
     pub rescuers: Vec<String>,
+    /// The serial number of the certificate that the node uses.
+    #[serde(default)]
+    pub serial: String,
 }
 
 /// Replaces the list. The response is that of a [`CatalogCall`](super::placer::CatalogCall): `Submitted` with the new number, or

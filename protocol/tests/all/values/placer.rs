@@ -220,7 +220,8 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
         (option::of(access_version()), vec(text(), 0..3)).prop_map(|(version, denials)| {
             let text = denials.concat();
             let rescuers = denials.clone();
-            OperatorAnswer::Access(AccessPage { has_list: version.is_some(), version, text, denials, rescuers })
+            let serial = text.clone();
+            OperatorAnswer::Access(AccessPage { has_list: version.is_some(), version, text, denials, rescuers, serial })
         }),
         text().prop_map(|why| OperatorAnswer::AccessRefused(AccessRefusal { why })),
         (load(), vec((any::<u16>(), u128s().prop_map(AccountId)), 0..3))

@@ -34,7 +34,7 @@ pub(super) fn add_users(rig: &Rig) -> String {
 /// Changes the list after the snapshots. Returns requests that depend on the users' rights.
 pub(super) fn change(rig: &Rig) -> Vec<Step> {
     let token = add_user(rig, DENIED, "stolen --role reader");
-    rig.says(0, &format!("access token revoke {token} --direct"));
+    rig.revoke_directly(&token);
     add_user(rig, BOUNDED, "till --role manager --max-amount 5");
     let allowed = first_payment("JPY", "till");
     let mut excess = allowed.clone();
