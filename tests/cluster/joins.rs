@@ -288,7 +288,7 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     run("up --detach");
     assert_eq!(run("up --join n2 n3 --zone b").matches("joined").count(), 2);
     run("group add g3 n2 --empty --timeout 30s");
-    run("node stop n2");
+    run("node stop n2 --allow-downtime");
     run("node start n2");
     assert_eq!(run("down").matches("stopped").count(), 3);
     assert!(run("up --detach").contains("3 nodes, 3 groups"));

@@ -78,6 +78,20 @@ impl Health {
         })
     }
 
+    /// Describes a group that has a majority of responding voters, and would have none without these nodes.
+    pub fn majority_lost_without(&self, stopping: &[NodeId]) -> Option<String> {
+        self.groups.iter().chain(&self.placement).find_map(|group| {
+            if self.reports.all().any(|(_, problem)| problem.impact == Impact::Group && problem.concerns(group.id)) {
+                return None; // It has stopped already, and stopping a node may be the cure.
+            }
+            let responding: Vec<NodeId> = voters(group).filter(|node| self.reports.0.contains_key(node)).collect();
+            let is_affected = responding.iter().any(|node| stopping.contains(node)) && suffice(group, &responding);
+            let mut left = self.reports.dependable(group);
+            left.retain(|node| !stopping.contains(node));
+            (is_affected && !suffice(group, &left)).then(|| format!("{} would have {}", group.id, count(group, &left)))
+        })
+    }
+
     /// The groups that need one of these nodes; nothing if all of them may stop now.
     ///
     /// # Errors

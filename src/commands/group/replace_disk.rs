@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use drachma_admin::member::disk;
+use drachma_admin::{Admin, Error};
 use drachma_protocol::ids::{NodeId, ReplicaId};
 use drachma_protocol::message::operator::ReplaceDiskEnd;
 use tokio::time::Instant;
@@ -40,7 +41,7 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globals: &Globals) -> Outcome {
     let admin = &context.admin();
     let (mut groups, placement) = (disk::groups(admin, args.node).await?, disk::placement_group(admin, args.node));
-    prepare(args, globals).await?;
+    prepare(admin, args, globals).await?;
     if let Some(group) = placement {
         match admin.elected(group).await {
             Some(_) => groups.push(group),
@@ -76,7 +77,7 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
 }
 
 /// Ensures that the node runs, if `up` has started its cluster here.
-async fn prepare(args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure> {
+async fn prepare(admin: &Admin, args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure> {
     let settings = configured(globals)?;
     let (node, root) = (args.node, data_dir(globals, &settings));
     let attached =
@@ -96,6 +97,15 @@ async fn prepare(args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure
             return Err(Failure::usage(format!("{node} is running; stop it before you discard its data directory")));
         }
         return Ok(());
+    }
+    if args.discard && !data::is_empty(&data::directory(&root, node))? {
+        disk::check_dispensable(admin, node).await.map_err(|error| match error {
+            Error::DiskNeeded { group, .. } if disk::placement_group(admin, node) == Some(group) => {
+                Failure::from(error)
+                    .hint("start its other nodes; if it is lost for good, run `drachma cluster placement reset` first")
+            }
+            error => error.into(),
+        })?;
     }
     if args.discard
         && let Some(place) = data::set_aside(&root, node)?

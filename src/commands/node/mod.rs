@@ -29,8 +29,11 @@ pub(crate) enum NodeCommand {
     /// Restart nodes of a local cluster, and wait until they have caught up
     Start(TargetArgs),
     /// Shut nodes of a local cluster down gracefully (SIGTERM)
-    #[command(after_help = "Each node transfers its leaderships first.")]
-    Stop(TargetArgs),
+    #[command(
+        after_help = "Each node transfers its leaderships first. Unless you stop the whole cluster, every group must \
+                      keep its majority."
+    )]
+    Stop(processes::StopArgs),
     /// Kill nodes of a local cluster (SIGKILL) to simulate a crash
     Fail(TargetArgs),
     /// Check that every node responds, and how fast

@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use drachma_admin::health::Health;
 use drachma_protocol::ids::NodeId;
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
 use crate::cli::target::TargetArgs;
-use crate::cli::{block_on, data_dir, present, settings, target};
+use crate::cli::{Context, block_on, data_dir, present, rights, settings, startup, target};
 use crate::local::{DirectoryLock, LocalCluster, LocalError, data};
 
 /// The longest time for a node to recover its log and serve requests.
@@ -16,7 +17,21 @@ const READY: Duration = Duration::from_secs(60);
 /// The longest time for its replicas to catch up.
 const CAUGHT_UP: Duration = Duration::from_secs(5);
 
+/// How long `node stop` waits for an election, or for other voters to catch up, and how often it looks.
+const SETTLE: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(100);
+
 const HEADERS: [&str; 2] = ["node", "state"];
+
+/// `drachma node stop`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct StopArgs {
+    #[command(flatten)]
+    pub(crate) nodes: TargetArgs,
+    /// Stop them even if a group loses its majority
+    #[arg(long)]
+    allow_downtime: bool,
+}
 
 fn attach(args: &TargetArgs, globals: &Globals) -> Result<LocalCluster, Failure> {
     let settings = settings(globals)?;
@@ -42,12 +57,37 @@ fn select(cluster: &LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, Fail
 /// do not stop are killed.
 ///
 /// # Errors
-/// Exit status 3 if the cluster was not started by `up`.
-pub(crate) fn stop(args: &TargetArgs, globals: &Globals) -> Outcome {
-    stop_in(&mut attach(args, globals)?, args, globals)
+/// Exit status 1 if a group would lose its majority, 3 if the cluster was not started by `up`.
+pub(crate) fn stop(args: &StopArgs, globals: &Globals) -> Outcome {
+    // Two commands at once would each count on the other's node.
+    let _lock = DirectoryLock::wait(&data_dir(globals, &settings(globals)?))?;
+    let mut cluster = attach(&args.nodes, globals)?;
+    let mut nodes = select(&cluster, &args.nodes)?;
+    let is_whole_cluster = cluster.settings().nodes().iter().all(|node| nodes.contains(&node.id));
+    nodes.retain(|node| cluster.is_running(*node));
+    if !args.allow_downtime && !is_whole_cluster && !nodes.is_empty() {
+        block_on(require_majorities(&nodes, globals)).map_err(|failure| {
+            failure.hint("`drachma cluster health` shows which voters are missing; --allow-downtime skips this check")
+        })?;
+    }
+    stop_in(&mut cluster, &args.nodes, globals)
 }
 
-/// Like [`stop`], in this cluster.
+async fn require_majorities(stopping: &[NodeId], globals: &Globals) -> Result<(), Failure> {
+    // Endpoints in the environment may lead to another cluster than the one whose processes are stopped.
+    let context = Context::connect(&Globals { endpoints: Vec::new(), ..globals.clone() }).await?;
+    rights::require_operator(&context).await?;
+    let began = Instant::now();
+    while let Some(why) = Health::take(&context.admin()).await.majority_lost_without(stopping) {
+        if began.elapsed() >= globals.timeout.unwrap_or(SETTLE) {
+            return Err(Failure::failed(format!("stopping {} would cost a majority: {why}", output::list(stopping))));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Like [`stop`], in this cluster, and whatever that does to its groups.
 pub(crate) fn stop_in(cluster: &mut LocalCluster, args: &TargetArgs, globals: &Globals) -> Outcome {
     end(cluster, args, globals, "stopped", LocalCluster::stop)
 }
@@ -135,6 +175,12 @@ async fn catch_up(cluster: &mut LocalCluster, nodes: &[NodeId], globals: &Global
         // So that `drachma cluster health` passes next. No request needs this group, so it does not count for the result.
         cluster.wait_placement(Some(*node), end.saturating_duration_since(Instant::now())).await;
         rows.push(vec![Cell::text(node), Cell::text(state)]);
+    }
+    if exit == Exit::Unavailable {
+        startup::require_operator(cluster, CAUGHT_UP).await.map_err(|failure| Failure {
+            message: format!("started {}, but cannot watch the progress: {}", output::list(nodes), failure.message),
+            ..failure
+        })?;
     }
     output::print(globals.output, &HEADERS, &rows)?;
     if exit == Exit::Unavailable {

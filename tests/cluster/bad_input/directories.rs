@@ -87,7 +87,7 @@ fn g44_an_edited_configuration_shuts_nobody_out() {
     scratch.file("other.toml", &text(port, "other", 10));
     scratch.refused(&["balance", "1", "--config", "other.toml"], 2, &["belong to cluster `one`, not to `other`"]);
     // A node whose disk was replaced gets the id of the others, and what was decided with it.
-    output(&["node", "stop", "n1"]);
+    output(&["node", "stop", "n1", "--allow-downtime"]);
     std::fs::remove_dir_all(scratch.0.join("data/n1")).unwrap();
     let _n1 = Running(command(&scratch.0, N1).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
     until("n1 has a directory", || scratch.0.join("data/n1/identity").exists());

@@ -1,6 +1,6 @@
 //! Readmits a node that has lost its disk.
 //!
-//! Call [`groups`] before you discard the old disk, start the node from an empty data directory, and then [`admit`] it to each
+//! Call [`groups`] and [`check_dispensable`] before you discard the old disk, start the node from an empty data directory, and then [`admit`] it to each
 //! of these groups, and to its [`placement_group`].
 
 use std::time::Duration;
@@ -11,6 +11,7 @@ use drachma_protocol::message::operator::{
 };
 use tokio::time::{Instant, sleep};
 
+use crate::health::{self, Health};
 use crate::replicas::{self, Group};
 use crate::{Admin, Error, checks};
 
@@ -38,6 +39,30 @@ pub async fn groups(admin: &Admin, node: NodeId) -> Result<Vec<GroupId>, Error> 
         admin.elected(*group).await.ok_or(Error::DiskNeeded { node, group: *group })?;
     }
     Ok(groups)
+}
+
+/// Checks that every group has a working majority without the node's disk. A leader does not prove that, because it
+/// takes a moment to notice that it has lost its majority.
+///
+/// # Errors
+/// If a group still needs the disk after the timeout.
+pub async fn check_dispensable(admin: &Admin, node: NodeId) -> Result<(), Error> {
+    let end = Instant::now() + admin.timeout;
+    loop {
+        let survey = Health::take(admin).await;
+        let needs_disk = |group: &&Group| {
+            // Their problems do not count: discarding this disk may be the cure.
+            let followers = group.leader().into_iter().flat_map(|(_, leader)| &leader.followers);
+            let mut others: Vec<NodeId> = followers.filter(|other| other.votes).map(|other| other.node).collect();
+            others.retain(|other| *other != node && survey.reports.0.contains_key(other));
+            health::voters(group).any(|voter| voter == node) && !health::suffice(group, &others)
+        };
+        match survey.groups.iter().chain(&survey.placement).find(needs_disk) {
+            None => return Ok(()),
+            Some(group) if Instant::now() >= end => return Err(Error::DiskNeeded { node, group: group.id }),
+            Some(_) => sleep(PAUSE).await,
+        }
+    }
 }
 
 /// The placement group, if the node votes in it. Admit the node there last: without a leader it must not hold up the data groups.

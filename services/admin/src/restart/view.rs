@@ -86,6 +86,9 @@ impl View {
 
     /// Why a node may not stop now; `None` if it may. The groups with `downtime` do not count.
     pub(super) fn obstacle(&self, node: NodeId, downtime: &[GroupId]) -> Option<String> {
+        if self.health.reports.all().any(|(at, problem)| at == node && problem.kind == "reload_failed") {
+            return Some("it would not come back with its present certificate or access.toml; see its log".to_owned());
+        }
         self.groups().filter(|group| !downtime.contains(&group.id)).find_map(|group| {
             let own = replica(group, node)?;
             let mut missing = vec![node];
