@@ -103,6 +103,7 @@ fn p11_p14_operators_need_force_to_fill_a_disk_or_a_zone() {
     assert!(said.contains("would be in zone a") && !said.contains("Copying") && !said.contains("cancelled"), "{said}");
     rig.expect(1, "group member replace n3 n4 --direct", "would be in zone a");
     rig.expect(1, "group add g3 n1 n2 n5 --empty", "a majority of g3 would be in zone a");
+    rig.expect(2, "cluster placement set disk_cancel=10", "no effect below disk_limit");
     rig.says(0, "cluster placement set disk_limit=0 disk_cancel=100");
     rig.expect(1, "shard move s0 g2", "disk_limit is 0 %");
     assert_eq!(rig.columns("group list", &["group", "shards"]), "g1 8, g2 1");

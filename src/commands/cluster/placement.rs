@@ -147,6 +147,16 @@ fn group_row(fact: &GroupFact, configuration: &Configuration) -> Vec<Cell> {
 async fn set(context: &Context, values: &[(Setting, u64)]) -> Outcome {
     // The last value of a setting counts.
     let last = |name| values.iter().rfind(|(named, _)| *named == name).copied();
+    if let Some((_, cancel)) = last(Setting::DiskCancel) {
+        let limit = match last(Setting::DiskLimit) {
+            Some((_, limit)) => limit,
+            None => placement::show(&context.admin(), None).await?.policy.get(Setting::DiskLimit),
+        };
+        if cancel < limit {
+            return Err(Failure::usage(format!("disk_cancel={cancel} would have no effect below disk_limit={limit}"))
+                .hint("lower disk_limit, too"));
+        }
+    }
     if !values.is_empty() {
         placement::set(&context.admin(), settings().filter_map(last).collect()).await?;
     }
