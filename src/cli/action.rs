@@ -55,7 +55,7 @@ impl ConnectedAction {
         let command = (self.body)(context, globals);
         match self.needs {
             Needs::Data | Needs::OperatorAndData => context.with_data(command).await,
-            Needs::Nothing | Needs::Operator => command.await,
+            Needs::Nothing | Needs::Operator => context.explaining_refusal(command).await,
         }
     }
 }

@@ -24,6 +24,9 @@ use crate::local::{Variant, data, tls};
 /// How long a command waits to learn whether a restore is unfinished.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How often a running command checks whether the nodes still accept its identity.
+const IDENTITY_CHECK: Duration = Duration::from_secs(1);
+
 /// A connection to a running cluster, and the output format.
 pub struct Context {
     /// The connection.
@@ -106,12 +109,38 @@ impl Context {
             self.require_restored().await?;
             self.is_filled.store(true, Ordering::Relaxed);
         }
-        let outcome = command.await;
+        let outcome = self.explaining_refusal(command).await;
         // Without the cluster's configuration, only a failure justifies the question.
         if !self.verified && matches!(outcome, Ok(Exit::Unavailable) | Err(Failure { exit: Exit::Unavailable, .. })) {
             self.require_restored().await?;
         }
         outcome
+    }
+
+    /// Fails if the nodes have stopped accepting the identity, which a request cannot tell from an outage.
+    pub(crate) fn require_accepted(&self) -> Result<(), Failure> {
+        self.client.refusal().map_or(Ok(()), |why| Err(refused_identity(&why)))
+    }
+
+    /// Runs a command, and names the identity as the cause if it waits or fails because of that. The exit status stays,
+    /// because the outcome of a payment may still be unknown.
+    pub(crate) async fn explaining_refusal(&self, command: impl Future<Output = Outcome>) -> Outcome {
+        let mut command = Box::pin(command);
+        let mut has_explained = false;
+        loop {
+            let ended = tokio::time::timeout(IDENTITY_CHECK, &mut command).await.ok();
+            let exit = ended.as_ref().map(|outcome| outcome.as_ref().map_or_else(|failure| failure.exit, |exit| *exit));
+            if !has_explained
+                && matches!(exit, None | Some(Exit::Unavailable))
+                && let Err(refusal) = self.require_accepted()
+            {
+                Failure { exit: Exit::Unavailable, ..refusal }.report(self.format);
+                has_explained = true;
+            }
+            if let Some(outcome) = ended {
+                return outcome;
+            }
+        }
     }
 
     /// Asks the leaders whether they wait for a restore.
@@ -200,6 +229,12 @@ pub async fn connect(
     Err(ClientError::Protocol(format!("the nodes belong to cluster `{found}`, not to `{expected}`")))
 }
 
+/// The failure for an identity that was accepted when the command began.
+pub(crate) fn refused_identity(why: &str) -> Failure {
+    Failure::usage(format!("the nodes no longer accept your identity: {why}"))
+        .hint("ask an admin to restore your user or renew its certificate, and repeat the command")
+}
+
 /// The failure for a response that does not match the request, as from a node of a different version.
 pub(crate) fn unexpected(answer: &OperatorAnswer) -> Failure {
     Error::unexpected(answer).into()
@@ -235,7 +270,15 @@ pub(crate) fn warn(settings: &Settings) {
 
 /// The settings with the nodes and groups that the data directories on this machine know; unchanged without intact ones.
 pub fn present(globals: &Globals, settings: &Settings) -> Settings {
-    data::joined_by_intact(settings, &data_dir(globals, settings)).unwrap_or_else(|_| settings.clone())
+    // Configurations of different clusters may have the same name and `data_dir`, as they do by default.
+    let is_certain = globals.config.is_none() || globals.data.is_some() || settings.known_id().is_some();
+    let shares_address = |joined: &Settings| {
+        joined.cluster_map().nodes.iter().any(|fact| settings.listed_address(fact.node) == Some(fact.address.as_str()))
+    };
+    match data::joined_by_intact(settings, &data_dir(globals, settings)) {
+        Ok(joined) if is_certain || shares_address(&joined) => joined,
+        _ => settings.clone(),
+    }
 }
 
 /// The directory with one data directory per node.

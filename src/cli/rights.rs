@@ -1,6 +1,8 @@
 //! The messages for a user who lacks a right.
 
-use drachma_client::Status;
+use std::time::Duration;
+
+use drachma_client::{Client, Status};
 use drachma_protocol::model::{Grant, Operation, Subject, UserRole};
 
 use super::Context;
@@ -13,7 +15,12 @@ use super::output::{self, visible_bytes};
 /// # Errors
 /// Exit status 1 without that role. If no node responds, the command reports that itself.
 pub async fn require_operator(context: &Context) -> Result<(), Failure> {
-    match context.client.grant(context.timeout).await {
+    require_operator_of(&context.client, context.timeout).await
+}
+
+/// The same for a bare connection.
+pub(crate) async fn require_operator_of(client: &Client, timeout: Duration) -> Result<(), Failure> {
+    match client.grant(timeout).await {
         Ok(grant) if !grant.has(UserRole::Operator) => {
             Err(Failure::failed(format!("{} may not do this: it needs the role operator", name(&grant))).hint(HINT))
         }
@@ -26,13 +33,8 @@ pub(crate) fn denied(what: impl std::fmt::Display) -> Failure {
     Failure::failed(format!("denied: you may not {what}")).hint(HINT)
 }
 
-/// If these operations were denied, or the identity is no longer accepted, says why on standard error.
+/// If these operations were denied, says why on standard error.
 pub(crate) async fn explain(context: &Context, status: Status, operations: &[Operation]) {
-    if status == Status::Unavailable
-        && let Some(why) = context.client.refusal()
-    {
-        output::remark(why);
-    }
     if status == Status::Denied
         && let Ok(grant) = context.client.grant(context.timeout).await
     {

@@ -6,7 +6,7 @@ use drachma_client::{Client, ClientError};
 use drachma_protocol::ids::GroupId;
 
 use super::exit::Failure;
-use super::output;
+use super::{output, rights};
 use crate::local::LocalCluster;
 
 /// The longest time for the nodes to recover their logs and for the groups to elect leaders.
@@ -20,11 +20,7 @@ pub(crate) async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> 
     for node in cluster.local_nodes() {
         cluster.wait_ready(node, left()).await?;
     }
-    // A refused identity would otherwise look like a group without a leader.
-    if let Err(error @ ClientError::Identity(_)) = Client::connect(cluster.client_options(Some(left()))).await {
-        return Err(Failure::usage(error)
-            .hint("`drachma access cert user owner` renews owner.pem; --identity names another file"));
-    }
+    require_operator(cluster, left()).await?;
     for group in groups {
         if !cluster.wait_leaders(&[group], left()).await {
             let logs = cluster.data().join("*.log");
@@ -37,4 +33,14 @@ pub(crate) async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> 
         );
     }
     Ok(())
+}
+
+/// Fails if the identity may not watch the nodes, which would otherwise look like a group without a leader.
+pub(crate) async fn require_operator(cluster: &LocalCluster, timeout: Duration) -> Result<(), Failure> {
+    match Client::connect(cluster.client_options(Some(timeout))).await {
+        Ok(client) => rights::require_operator_of(&client, timeout).await,
+        Err(error @ ClientError::Identity(_)) => Err(Failure::usage(error)
+            .hint("`drachma access cert user owner` renews owner.pem; --identity names another file")),
+        Err(_) => Ok(()),
+    }
 }

@@ -17,6 +17,14 @@ pub(crate) fn down(globals: &Globals) -> Outcome {
     let data = started_in(globals)?;
     let _lock = DirectoryLock::wait(&data)?;
     let mut cluster = LocalCluster::started_in(data)?;
+    if globals.data.is_none()
+        && let Some(Ok(named)) = globals.config.as_deref().map(|file| Settings::load(Some(file)))
+        && named.name() != cluster.settings().name()
+    {
+        let data = cluster.data().display();
+        let why = format!("{data} has cluster `{}`, not `{}`", cluster.settings().name(), named.name());
+        return Err(Failure::usage(why).hint(format!("`drachma down --data {data}` stops it anyway")));
+    }
     let running = cluster.running();
     cluster.stop_all()?;
     let rows: Vec<Vec<Cell>> = running.iter().map(|node| vec![Cell::text(node), Cell::text("stopped")]).collect();

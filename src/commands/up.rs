@@ -69,14 +69,14 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
     let data = data_dir(globals, &written);
     let lock = DirectoryLock::create(&data)?;
     let variant = variant(&written, &data, &args)?;
-    let settings = variant.apply(written).inspect(warn)?;
+    let settings = variant.apply(written.clone()).inspect(warn)?;
     // With --port the user expects HTTP at that port. Otherwise the cluster can do without.
     let needs_http = variant.port.is_some();
     let mut cluster =
         LocalCluster::create(settings, data, LocalOptions::detached())?.with_identity(globals.identity.clone());
     ports_are_free(cluster.settings(), needs_http)?;
     let old = prepare(&mut cluster, &args)?;
-    variant.save(cluster.settings(), cluster.data())?;
+    variant.save(&written, cluster.data())?;
     if args.port.is_some() {
         cluster.move_joined()?;
     }

@@ -21,12 +21,21 @@ pub struct Variant {
 struct Stored {
     /// The cluster's name. The configuration of a remote cluster may have the same `data_dir`, and must stay as it is.
     cluster: String,
+    /// It may even have the same name, but then it is another file with other addresses.
+    #[serde(default)]
+    origin: String,
+    #[serde(default)]
+    endpoints: Vec<String>,
     #[serde(flatten)]
     variant: Variant,
 }
 
 fn file(data: &Path) -> PathBuf {
     data.join("options.json")
+}
+
+fn origin(settings: &Settings) -> String {
+    std::fs::canonicalize(settings.origin()).map_or(settings.origin().to_owned(), |path| path.display().to_string())
 }
 
 impl Variant {
@@ -41,17 +50,23 @@ impl Variant {
             let advice = "remove it, and repeat the options of `drachma up`";
             LocalError::Data(format!("{} is damaged ({error}); {advice}", file(data).display()))
         })?;
-        Ok(if stored.cluster == settings.name() { stored.variant } else { Variant::default() })
+        let is_same = stored.origin == origin(settings) || stored.endpoints == settings.endpoints();
+        Ok(if stored.cluster == settings.name() && is_same { stored.variant } else { Variant::default() })
     }
 
-    /// Replaces the options that `data` keeps.
+    /// Replaces the options that `data` keeps. `settings` are as written, without any options.
     ///
     /// # Errors
     /// If a file operation fails.
     pub fn save(self, settings: &Settings, data: &Path) -> Result<(), LocalError> {
         let path = file(data);
         if self != Variant::default() {
-            let text = serde_json::to_string(&Stored { cluster: settings.name().to_owned(), variant: self });
+            let text = serde_json::to_string(&Stored {
+                cluster: settings.name().to_owned(),
+                origin: origin(settings),
+                endpoints: settings.endpoints(),
+                variant: self,
+            });
             return state::write(&path, &text.map_err(|error| LocalError::State(error.to_string()))?);
         }
         match std::fs::remove_file(&path) {

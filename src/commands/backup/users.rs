@@ -15,6 +15,7 @@ use drachma_tls::files::{self, Protection};
 use drachma_tls::{AccessText, Directory, Domain};
 use tokio::sync::watch;
 
+use crate::cli::context::refused_identity;
 use crate::cli::exit::Failure;
 use crate::cli::output;
 use crate::cli::users::{warn_of_direct_revocations, without_header};
@@ -72,7 +73,9 @@ impl UserWatch {
     /// # Errors
     /// If the user may not read the list.
     async fn survey(&self) -> Result<bool, Failure> {
-        let Ok(grant) = self.admin.client().grant(self.admin.timeout()).await else { return Ok(false) };
+        let Ok(grant) = self.admin.client().grant(self.admin.timeout()).await else {
+            return self.admin.client().refusal().map_or(Ok(false), |why| Err(refused_identity(&why)));
+        };
         if !grant.reads_access_list() {
             return Err(Failure::failed("denied: a backup contains the access list, so it needs the role backup")
                 .hint("`drachma access cert user NAME --role backup` creates such a user"));

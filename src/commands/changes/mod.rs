@@ -163,7 +163,7 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
         };
         match opened {
             Ok(stream) => break stream,
-            Err(error) => waits.bear(error)?,
+            Err(error) => waits.bear(context, error)?,
         }
     };
     let (mut lacks_end, mut is_time) = (!args.follow, true);
@@ -186,7 +186,7 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
                 if error == ChangesError::Waiting(Vec::new()) {
                     context.require_restored().await?;
                 }
-                waits.bear(error).map(|()| false)?
+                waits.bear(context, error).map(|()| false)?
             }
         };
     }
@@ -240,7 +240,7 @@ impl Waits {
             Place::Cursor(cursor) => loop {
                 match context.client.require_past(cursor, Some(context.timeout)).await {
                     Ok(()) => break Ok(cursor),
-                    Err(error) => self.bear(error)?,
+                    Err(error) => self.bear(context, error)?,
                 }
             },
             Place::Before(timestamp) => Ok(ChangeCursor::before(context.client.cluster(), timestamp)),
@@ -248,7 +248,7 @@ impl Waits {
                 if let Some(cut) = self.cut(context).await? {
                     match context.client.cursor_at(cut, Some(context.timeout)).await {
                         Ok(cursor) => break Ok(cursor),
-                        Err(error) => self.bear(error)?,
+                        Err(error) => self.bear(context, error)?,
                     }
                 }
             },
@@ -267,16 +267,18 @@ impl Waits {
             Ok(cut) => Ok(Some(cut)),
             Err(Status::Denied) => Err(Failure::failed(ChangesError::Denied)),
             Err(_) => {
-                self.say("a group without a leader".to_owned());
+                context.require_accepted()?;
+                self.say("a group that does not respond".to_owned());
                 Ok(None)
             }
         }
     }
 
     /// Returns the errors that waiting does not end.
-    pub(super) fn bear(&mut self, error: ChangesError) -> Result<(), Failure> {
+    pub(super) fn bear(&mut self, context: &Context, error: ChangesError) -> Result<(), Failure> {
         match error {
             ChangesError::Waiting(groups) => {
+                context.require_accepted()?;
                 self.say(if groups.is_empty() { "a move to end".to_owned() } else { output::list(groups) });
                 Ok(())
             }

@@ -9,6 +9,7 @@ mod handshakes;
 mod hearsay;
 mod rights;
 mod tokens;
+mod traps;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};

@@ -124,7 +124,7 @@ impl Sender<'_> {
         let mut events = loop {
             match open(context, from, filter.clone()).await {
                 Ok(events) => break events.only(&self.args.kinds),
-                Err(error) => self.bear(&mut waits, error).await?,
+                Err(error) => self.bear(context, &mut waits, error).await?,
             }
         };
         let source = if self.file.cursor().is_some() { "as the cursor file says" } else { "with a new cursor file" };
@@ -137,7 +137,7 @@ impl Sender<'_> {
                 Ok(Some(page)) => page,
                 Ok(None) => return Ok(Exit::Done),
                 Err(error) => {
-                    self.bear(&mut waits, error).await?;
+                    self.bear(context, &mut waits, error).await?;
                     continue;
                 }
             };
@@ -163,13 +163,13 @@ impl Sender<'_> {
     }
 
     /// Returns the errors that waiting does not end. The cursor file overrides `--from`, so the advice differs from that of `changes`.
-    async fn bear(&self, waits: &mut Waits, error: ChangesError) -> Result<(), Failure> {
+    async fn bear(&self, context: &Context, waits: &mut Waits, error: ChangesError) -> Result<(), Failure> {
         let path = self.args.cursor_file.display();
         let failure = match &error {
             ChangesError::Cursor(_) if self.file.cursor().is_some() => Failure::usage(format!("{path}: {error}")),
             ChangesError::Unreadable { .. } => Failure::failed(error),
             _ => {
-                waits.bear(error)?;
+                waits.bear(context, error)?;
                 // A lookup may fail at once, again and again.
                 tokio::time::sleep(PAUSES.0).await;
                 return Ok(());
@@ -224,8 +224,9 @@ async fn require_reader(context: &Context, ledger: Option<u32>) -> Result<(), Fa
         match context.client.grant(context.timeout).await {
             Ok(grant) if grant.has_in_ledger(UserRole::Reader, ledger) => return Ok(()),
             Ok(_) => return Err(rights::denied(format!("read ledger {ledger}"))),
-            Err(_) => tokio::time::sleep(PAUSES.0).await,
+            Err(_) => context.require_accepted()?,
         }
+        tokio::time::sleep(PAUSES.0).await;
     }
 }
 
