@@ -251,8 +251,7 @@ fn groups_are_added_and_removed_under_load() {
     let said = rig.says(0, "group add g3 n3 n4 --witness n5 --dry-run");
     assert!(!said.contains("fewer voters"), "{said}");
     rig.expect(0, "group add g3 n4 --dry-run", "warning: g3 has fewer voters");
-    for part in ["2 of 6 shards would move", "from the last", "Expected capacity: ", "times for HTTP", "locality_bits"]
-    {
+    for part in ["2 of 6 shards would move", "from the last", "Expected capacity: ", "over HTTP", "locality_bits"] {
         assert!(said.contains(part), "no `{part}` in:\n{said}");
     }
     // As if it had been interrupted after the founding.
