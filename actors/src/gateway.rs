@@ -133,6 +133,8 @@ const SCRAPES: usize = 16;
 enum Question {
     /// Transfer leadership to another node.
     TransferAllLeaders,
+    /// The same for a node that keeps running, and does not need the result.
+    HandOver,
     /// Return the status of a group, for the poll with this number.
     View(GroupId, u64),
 }
@@ -526,7 +528,7 @@ impl GatewayActor {
         match self.questions.remove(&correlation) {
             Some(Question::TransferAllLeaders) => self.left(response),
             Some(Question::View(group, poll_status)) => self.viewed(group, poll_status, response),
-            None => {}
+            Some(Question::HandOver) | None => {}
         }
     }
 
@@ -642,6 +644,7 @@ impl GatewayActor {
     fn end_status_poll(&mut self) {
         let Some(mut poll_status) = self.poll_status.take() else { return };
         self.erase(&poll_status.views);
+        self.about.memory.refresh();
         let (node, map, vitals) = (self.about.node, self.about.view.map(), self.vitals());
         let now = self.about.clock.now();
         self.problems.update(now, (node, &map), &vitals, &poll_status.views);
@@ -657,7 +660,8 @@ impl GatewayActor {
         }
         let problems = self.problems.current();
         let is_cut_off = metrics::is_cut_off(node, &map, &vitals.links, &self.problems.lasting());
-        let is_closed = self.about.security.as_ref().is_some_and(|security| !security.admits_users());
+        let is_closed =
+            self.about.security.as_ref().is_some_and(|security| !security.admits_users()) || self.is_access_outdated();
         self.about.is_cut_off.store(is_cut_off || is_closed && vitals.access_lag.is_some(), Ordering::Relaxed);
         for origin in std::mem::take(&mut self.operators) {
             let page = ProblemsPage { problems: problems.clone() };
@@ -746,6 +750,7 @@ impl Actor for GatewayActor {
     fn started(&mut self, context: &mut Context<Self>) {
         context.run_interval(CHECK_EVERY, |gateway, context| {
             gateway.begin_own_turn();
+            gateway.hand_over_if_outdated();
             gateway.poll_status(context);
         });
         context.run_interval(ORPHAN_SWEEP, |gateway, _| {
@@ -866,10 +871,10 @@ impl Handler<EndOfTurn> for GatewayActor {
 }
 
 impl Handler<Halt> for GatewayActor {
-    type Result = bool;
+    type Result = <Halt as actix::Message>::Result;
 
-    fn handle(&mut self, _: Halt, ctx: &mut Context<Self>) -> bool {
+    fn handle(&mut self, _: Halt, ctx: &mut Context<Self>) -> Self::Result {
         ctx.stop();
-        false
+        None
     }
 }

@@ -14,6 +14,7 @@ use drachma_protocol::model::UserName;
 use drachma_protocol::placement::access::AccessLag;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::quorum::Quorum;
+use drachma_protocol::role::FreeSpace;
 use drachma_protocol::time::{Span, Timestamp};
 
 use super::kinds::{self, Kind};
@@ -131,7 +132,11 @@ fn of_node(vitals: &Vitals, found: &mut Findings) {
     if vitals.stalled >= STALL {
         found.add(&kinds::DISK_STALLED, format!("the disk has not responded for {} s", vitals.stalled.0 / 1_000_000));
     }
-    if let Some(Space { free, total, .. }) = vitals.space.filter(|space| disk::is_low(*space)) {
+    if let Some(Space { free, total, reserve, .. }) = vitals.space.filter(|space| disk::is_low(*space)) {
+        if (FreeSpace { free, reserve }).pressure().is_full() {
+            let text = format!("the disk has {} MiB free, and needs {}", free >> 20, reserve.div_ceil(1 << 20));
+            found.add(&kinds::DISK_FULL, format!("its groups may refuse writes: {text}"));
+        }
         found.add(&kinds::DISK_LOW, format!("disk nearly full: {} of {} MiB free", free >> 20, total >> 20));
     }
     vitals.memory.iter().for_each(|memory| of_memory(memory, found));
@@ -150,6 +155,9 @@ fn of_node(vitals: &Vitals, found: &mut Findings) {
             AccessLag::Missing => "has no access list, and admits no users".to_owned(),
             AccessLag::Behind(peer, version) => {
                 format!("lacks access list {version}, which {peer} has: revoked users may get in")
+            }
+            AccessLag::Outdated(peer, version) => {
+                format!("lacks access list {version}, which {peer} has, and serves no users until it gets it")
             }
             AccessLag::Orphaned(group) => {
                 format!("the placement group {group} has no access list, so users cannot be changed")
@@ -208,7 +216,11 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
     };
     // Learners and retired voters are not expected to vote, or to hear a leader.
     let is_voter = fact.voters.contains(&node);
-    if fact.level > replica.known_level {
+    let sources = replica.claims.stopped_by();
+    if !sources.is_empty() {
+        let text = format!("stopped: the group went back in time, and lacks writes known to {}", list(&sources));
+        found.add(&kinds::WRITES_LOST, text);
+    } else if fact.level > replica.known_level {
         let (level, known) = (fact.level, replica.known_level);
         found.add(
             &kinds::LEVEL_UNKNOWN,
@@ -225,22 +237,11 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
     } else if is_voter || fact.read_only.contains(&node) {
         found.add_if(fact.is_data() && !has_leader(leader), &kinds::NO_LEADER, "no leader");
     }
-    if !leader.forked.is_empty() && leader.phase != LeaderPhase::Serving {
-        // Without a majority on either side, it is open which log the group will continue.
-        found.add(&kinds::LOG_FORKED, format!("writing stopped: the log contradicts that of {}", list(&leader.forked)));
-    } else if !leader.forked.is_empty() {
-        let cause = if leader.old_copies.is_empty() { "a node".to_owned() } else { list(&leader.old_copies) };
-        let text =
-            format!("{cause} started from an old copy, and acknowledged writes are only on {}", list(&leader.forked));
-        found.add(&kinds::LOG_FORKED, format!("writing stopped: {text}"));
-    } else if !leader.differ.is_empty() {
-        found.add(&kinds::WRITING_STOPPED, format!("writing stopped: the state of {} differs", list(&leader.differ)));
+    if !leader.forked.is_empty() {
+        found.add(&kinds::LOG_FORKED, format!("the log contradicts that of {}", list(&leader.forked)));
     }
-    if !replica.went_back.is_empty() {
-        found.add(
-            &kinds::GROUP_WENT_BACK,
-            format!("not trading with {}, which went back in time", list(&replica.went_back)),
-        );
+    if !leader.differ.is_empty() {
+        found.add(&kinds::WRITING_STOPPED, format!("writing stopped: the state of {} differs", list(&leader.differ)));
     }
     if replica.lacks_space > 0 {
         let lacks = replica.lacks_space.div_ceil(1 << 20);

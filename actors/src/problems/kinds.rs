@@ -46,8 +46,8 @@ kinds! {
     REPEATED_ELECTIONS: "repeated_elections", Warning, logged_after(0), "if GROUP has no leader, start all its nodes; if it has one, give them more CPU time or raise `leader_timeout`";
     PLACEMENT_DOWN: "placement_down", Warning, shown_after(10), "start the nodes of the placement group; if they are lost for good, run `drachma cluster placement reset`";
     WRITING_STOPPED: "writing_stopped", Group, logged_after(0), "delete and replace nothing yet; follow `writing_stopped` in docs/guides/runbook.md";
-    LOG_FORKED: "log_forked", Group, logged_after(0), "delete and replace nothing yet; follow `log_forked` in docs/guides/runbook.md";
-    GROUP_WENT_BACK: "group_went_back", Warning, logged_after(0), "stop that group, and follow `group_went_back` in docs/guides/runbook.md";
+    WRITES_LOST: "writes_lost", Group, logged_after(0), "delete nothing; start the nodes of GROUP on their newest disks, or run `drachma backup recover`; see `writes_lost` in docs/guides/runbook.md";
+    LOG_FORKED: "log_forked", Warning, logged_after(0), "delete and replace nothing yet; follow `log_forked` in docs/guides/runbook.md";
     NOT_ADMITTED: "not_admitted", Replica, logged_after(2), "if its disk was replaced or restored, run `drachma group member replace-disk NODE`";
     LOG_TAIL_LOST: "log_tail_lost", Replica, logged_after(5), "start all nodes of GROUP, so that NODE can catch up; then check its disk";
     QUARANTINED: "quarantined", Replica, logged_after(0), "install a corrected build, then run `drachma group resume GROUP`; `drachma log GROUP --offline DIR` shows the entry; without such a build, follow docs/guides/recover.md";
@@ -72,12 +72,13 @@ kinds! {
     DATA_LOST: "data_lost", Warning, logged_after(0), "keep all disks of GROUP as they are, and follow `data_lost` in docs/guides/runbook.md";
     DATA_LOST_STOPS: "data_lost", Group, logged_after(0), "keep all disks of GROUP as they are, and follow `data_lost` in docs/guides/runbook.md";
     DISK_FAILING: "disk_failing", Warning, logged_after(0), "keep NODE running; provide a spare with `drachma node mark NEW --spare`, or run `drachma group member replace NODE NEW`";
-    DISK_LOW: "disk_low", Warning, logged_after(0), "add disk space: NODE stops when its disk is full";
+    DISK_LOW: "disk_low", Warning, logged_after(0), "add disk space to NODE before its groups refuse writes";
+    DISK_FULL: "disk_full", Warning, logged_after(0), "add disk space to NODE, or move shards to groups on other nodes; delete nothing in its data directory";
     CERTIFICATE_DUE: "certificate_due", Warning, logged_after(0), "replace the identity file of NODE, from `drachma access cert renew NODE` or your CA; it needs no restart";
     NO_ROOM_FOR_COPY: "no_room_for_copy", Replica, logged_after(0), "add disk space to NODE, or give its place in GROUP to another node";
     CERTIFICATE_EXPIRED: "certificate_expired", Replica, logged_after(0), "replace the identity file of NODE; it needs no restart";
-    RELOAD_FAILED: "reload_failed", Warning, logged_after(0), "correct the file that the log of NODE names";
-    ACCESS_STALE: "access_stale", Warning, shown_after(2), "let NODE reach the placement group, and revoke with `--direct` meanwhile; if that group has no list, run `drachma access apply`";
+    RELOAD_FAILED: "reload_failed", Warning, logged_after(0), "correct the file that the log of NODE names, before you restart NODE";
+    ACCESS_STALE: "access_stale", Warning, shown_after(2), "let NODE reach the placement group; if that is lost, run `drachma cluster placement reset`; if it has no list, run `drachma access apply`";
     ACCESS_RESCUE: "access_rescue", Warning, logged_after(0), "once an admin of the access list can connect, remove `rescue = true` from the access.toml of NODE";
     LOG_LINES_LOST: "log_lines_lost", Warning, logged_after(0), "check the program or file that takes the standard error of NODE";
     DUPLICATE_ID: "duplicate_id", Warning, logged_after(0), "the log of NODE names the id; follow `duplicate_id` in docs/guides/runbook.md";

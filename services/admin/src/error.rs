@@ -98,7 +98,7 @@ pub enum Error {
     #[error("{0} has not confirmed the order: {1}")]
     MembersUnconfirmed(GroupId, ClientError),
     /// The node's disk must not be replaced, because its group may need it.
-    #[error("{group} has no leader, so {node} may have its only intact copy: nothing was changed")]
+    #[error("{group} has no working majority, so {node} may have its only intact copy: nothing was changed")]
     DiskNeeded { node: NodeId, group: GroupId },
     /// The group has not admitted the node's new disk.
     #[error("{}", disk_refusal(*.node, *.group, *.end))]
@@ -138,12 +138,12 @@ pub enum Error {
     /// These nodes could not be resumed.
     #[error("no response from {}, where {group} may still be quarantined", list(.nodes))]
     ResumeUnconfirmed { group: GroupId, nodes: Vec<NodeId> },
-    /// These nodes have not accepted a group's loss; the others have.
+    /// Without these voters, no majority of a group has responded.
     #[error("no response from {}", list(.0))]
-    LossUnconfirmed(Vec<NodeId>),
-    /// The group whose loss should be accepted is not the one that is `reported`.
-    #[error("no replica reports that {group} went back in time, but {} did", list(.reported))]
-    OtherGroupWentBack { group: GroupId, reported: Vec<GroupId> },
+    VotersSilent(Vec<NodeId>),
+    /// There is no claim to dismiss.
+    #[error("{claimant} has made no claim about {group}")]
+    NoClaim { group: GroupId, claimant: String },
     /// The group has forgotten that these shards came or left.
     #[error("{group} has also lost the moves of {}, which would be in two groups or in none", ranges(.shards))]
     MovesLost { group: GroupId, shards: Vec<ShardId> },
@@ -274,7 +274,7 @@ impl Error {
             | Error::NeverLeads { .. }
             | Error::LeaderNotTransferred { end: LeaderTransferEnd::NotMember, .. } => ErrorKind::Invalid,
             Error::AlreadyMoving { .. }
-            | Error::OtherGroupWentBack { .. }
+            | Error::NoClaim { .. }
             | Error::MovesLost { .. }
             | Error::NotMoving(_)
             | Error::PlacementReplaced(_)
@@ -324,7 +324,7 @@ impl Error {
             | Error::NodeRemovalUnconfirmed(_)
             | Error::GroupStarting(_)
             | Error::ResumeUnconfirmed { .. }
-            | Error::LossUnconfirmed(_)
+            | Error::VotersSilent(_)
             | Error::NotBack { .. }
             | Error::LeaderNotTransferred { .. }
             | Error::LeaderNotServing { .. } => ErrorKind::Unavailable,
