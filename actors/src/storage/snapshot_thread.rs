@@ -335,6 +335,7 @@ impl SnapshotThread {
         if self.states.lock().unwrap_or_else(PoisonError::into_inner).get(&group).is_some_and(|last| last.slot < slot) {
             // One of its files may have its name already, and the log would never delete it.
             self.files.layout.remove_snapshot(group, slot)?;
+            self.volume.insist(|| self.files.layout.sync_snapshots())?;
         }
         self.tidy_at = Some(Instant::now());
         self.note(group, |state| state.writing = false);

@@ -234,7 +234,12 @@ impl<D: Device> Store<D> {
         let starts = self.groups().iter().map(|(group, state)| (*group, state.start()));
         self.snapshots = starts.filter(|(_, start)| *start > Slot(0)).collect();
         let found = self.device.snapshots()?.into_iter().collect::<BTreeSet<_>>();
-        found.difference(&self.snapshots).try_for_each(|(group, slot)| self.device.remove_snapshot(*group, *slot))
+        for (group, slot) in found.difference(&self.snapshots) {
+            self.device.remove_snapshot(*group, *slot)?;
+            // Its history goes next. If a power cut brought it back without that, a later start could adopt it.
+            self.device.sync_names()?;
+        }
+        Ok(())
     }
 
     fn new(device: D, appender: Appender, segment_bytes: u32) -> Store<D> {

@@ -258,6 +258,17 @@ fn d15_a_snapshot_outlives_its_record() {
     }
 }
 
+#[test]
+fn a_snapshot_that_a_start_has_deleted_does_not_come_back() {
+    for seed in 0..30 {
+        let mut log = Log::new(OWNER, true);
+        log.fill(0..9);
+        log.snapshot(G1, Slot(6));
+        let device = Log::open(log.kill()).0.crash(TORN, seed);
+        assert!(device.files().iter().all(|(file, _)| *file != File::Snapshot(G1, Slot(6))), "seed {seed}");
+    }
+}
+
 #[cfg_attr(test, test)]
 fn d23_a_log_older_than_a_promise_puts_every_group_in_doubt() {
     for is_second in [false, true] {
@@ -319,6 +330,7 @@ fn d28_a_replica_keeps_only_the_entries_before_its_hole() {
         node: NodeId(2),
         group: G1,
         founders: vec![NodeId(1), NodeId(2)],
+        has_fixed_founders: false,
         incarnation: Incarnation(1),
         genesis: Genesis {
             group: G1,
@@ -335,7 +347,16 @@ fn d28_a_replica_keeps_only_the_entries_before_its_hole() {
     };
     let mut replica = Replica::new(config, Log::open(device).0.state(G1));
     let (length, chosen, kept, succession, acknowledged) = (Slot(9), Slot(9), Slot(0), Vec::new(), Vec::new());
-    let heartbeat = Heartbeat { ballot: ballot(1), round: 1, length, chosen, succession, acknowledged, kept };
+    let heartbeat = Heartbeat {
+        ballot: ballot(1),
+        round: 1,
+        length,
+        chosen,
+        succession,
+        acknowledged,
+        kept,
+        excuses_exhausted: false,
+    };
     let from = Address { node: NodeId(1), group: G1, role: RoleKind::Leader };
     let mut effects = Effects::new(Address { node: NodeId(2), role: RoleKind::Replica, ..from });
     replica.step(
