@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use drachma::local::data;
+use drachma_actors::storage::LogReader;
 use drachma_config::Settings;
+use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use rustix::process::{Signal, kill_process};
@@ -81,26 +83,26 @@ fn a_group_that_has_lost_acknowledged_transfers_stops_and_names_who_has_them() {
     rig.expect(0, "group claims g1", "resent");
 }
 
-/// Two groups, of which g2 has forgotten this command and two transfers, and has stopped.
+/// Waits until a node has on its disk what another node's group has written so far.
+fn await_remembered(rig: &Rig, node: NodeId, (other, group): (NodeId, GroupId)) {
+    let status = rig.replica(other, group.0);
+    let written = status.lineage.last_write(status.lineage.mark(status.applied).unwrap()).length;
+    let directory = data::directory(rig.cluster.data(), node);
+    until("the node remembers the group's position", || {
+        let Ok(logs) = LogReader::open(&directory, FORMAT) else { return false };
+        let mut rows = logs.groups().values().flat_map(|log| log.recovered().neighbours);
+        rows.any(|row| row.group == group && row.mark.length >= written)
+    });
+}
+
+/// Two groups, of which g2 has forgotten this command, and has stopped.
 fn g2_restored_alone(name: &str, forgotten: &str) -> Rig {
     let mut rig = start(name, &[&["n1"], &["n2"]]);
     rig.cluster.stop(&[N2]).unwrap();
     let copy = back_up(&rig, N2);
     rig.start_all();
     rig.says(0, forgotten);
-    let records = |rig: &Rig| match rig.try_ask(N1, GroupId::NONE, OperatorCall::NodeStatus(NoArguments {}))? {
-        OperatorAnswer::NodeStatus(status) => {
-            status.counters.iter().find(|it| it.name == "log_records").map(|it| it.value)
-        }
-        _ => None,
-    };
-    // The idle n1 only writes how far g2 has come. The first time, that may still be from before the copy. Before that, it may write
-    // the end of a forgotten transfer across groups, and that this entry is chosen.
-    for _ in 0..4 {
-        let before = std::iter::repeat_with(|| records(&rig)).take(30).flatten().next();
-        rig.expect(0, "transfer 51 52 1", "committed");
-        until("n1 has heard of it", || records(&rig) > before);
-    }
+    await_remembered(&rig, N1, (N2, GroupId(2)));
     rig.cluster.stop_all().unwrap();
     put_back(&rig, N2, &copy);
     for node in [N1, N2] {
@@ -156,17 +158,12 @@ fn copied_before(name: &str, commands: &[&str]) -> (Rig, PathBuf) {
 #[test]
 fn a_group_that_was_added_after_the_copy_stops_it() {
     let (mut rig, copy) = copied_before("added_after_the_copy", &["transfer 1 2 1", "group add g2 n2"]);
-    // Once it is idle, n2 only writes how far g1 has come.
-    for _ in 0..3 {
-        let before = rig.count(N2, "log_records");
-        rig.cluster.stop(&[N1]).unwrap();
-        rig.start_all();
-        until("n2 has heard of g1", || rig.count(N2, "log_records") > before);
-    }
+    await_remembered(&rig, N2, (N1, G1));
+    await_remembered(&rig, N2, (N1, GroupId(0)));
     rig.cluster.stop(&[N1]).unwrap();
     put_back(&rig, N1, &copy);
     rig.cluster.start(N1).unwrap();
-    until("g1 stops", || is_stopped(&rig, N1, G1));
+    until("g1 and the placement group stop", || is_stopped(&rig, N1, G1) && is_stopped(&rig, N1, GroupId(0)));
 }
 
 #[test]
@@ -240,11 +237,11 @@ fn a_full_disk_refuses_writes_serves_the_rest_and_needs_no_restart() {
 
 #[test]
 fn a_start_serves_reads_although_its_history_has_no_room() {
-    let settings = configuration(1, &[&[1]])
-        + "[data_set]\naccounts = 2\ninitial_balance = 5000\n[chaos]\nallowed = true\nsmall_tables = true\n";
+    let settings = configuration(1, &[&[1], &[1]]) + "[chaos]\nallowed = true\nsmall_tables = true\n";
     let mut rig = Rig::start("a_start_serves_reads_although_its_history", &settings);
-    let transfers: Vec<_> = (1..=4_000).map(|id| transfer(id, 1, 2, 1)).collect();
+    let transfers: Vec<_> = (0..4_001).map(|number| transfer(number + 1, 1 + number % 2, 2 - number % 2, 1)).collect();
     rig.block_on(rig.client.transfers(&transfers, Some(PATIENCE)));
+    let before = rig.says(0, "balance 2");
     until("n1 has a ballast", || data::directory(rig.cluster.data(), N1).join("ballast").exists());
     rig.cluster.stop_all().unwrap();
     let Some(disk) = move_to_small_disk(&rig, N1, 48) else { return skip("mounting a file system needs root") };
@@ -252,7 +249,7 @@ fn a_start_serves_reads_although_its_history_has_no_room() {
     std::fs::remove_dir_all(disk.0.join("history")).unwrap();
     fill(&disk.0, 0);
     rig.start_all();
-    rig.expect(0, "balance 2", "9000");
+    assert_eq!(rig.says(0, "balance 2"), before);
 }
 
 #[test]

@@ -107,12 +107,16 @@ impl Release {
     }
 
     /// Its data directories. Nodes refuse those of 0.3.0 by their title, because not all of them would work. These do,
-    /// and with today's title they still show that no stored byte has changed its meaning by accident.
+    /// and with today's title and file names they still show that no stored byte has changed its meaning by accident.
     fn unpack_data(&self) -> Scratch {
         let scratch = self.unpack(DATA);
         for (path, bytes) in content(&scratch.0) {
             if path.ends_with("identity") {
                 fs::write(path, text(&bytes).replacen("format 6.", "format 7.", 1)).unwrap();
+            } else if let Some(folder) = path.parent().filter(|folder| folder.ends_with("log")) {
+                let segments = folder.with_file_name("segments");
+                fs::create_dir_all(&segments).unwrap();
+                fs::rename(&path, segments.join(path.file_name().unwrap()).with_extension("segment")).unwrap();
             }
         }
         scratch
