@@ -19,7 +19,7 @@ use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupFact, GroupStage};
 use drachma_protocol::placement::keeper::kept_peers;
-use drachma_protocol::role::Input;
+use drachma_protocol::role::{Input, LastState};
 use drachma_protocol::wal::record::Recovered;
 use tokio::sync::oneshot;
 
@@ -182,13 +182,21 @@ impl Host {
 
     async fn leave(&mut self, group: GroupId, is_closed: bool) -> Result<(), Closed> {
         let Environment { identity, log, counters, tasks, .. } = self.environment.clone();
-        let (node, owns_shards) = (identity.node, self.stop(group).await);
-        let is_confirmed = self.keeper.with(|keeper, _| keeper.take_confirmation(group)) && !(is_closed && owns_shards);
+        let node = identity.node;
+        let LastState { owns_shards, is_forked, .. } = self.stop(group).await;
+        let is_confirmed =
+            self.keeper.with(|keeper, _| keeper.take_confirmation(group)) && !(is_forked || is_closed && owns_shards);
         let kept = blocking(&log, move |log| log.move_aside(group, is_confirmed)).await?;
         blocking(&log, move |log| log.leave(group)).await?;
         self.keeper.hosted.borrow_mut().remove(&group);
         if let Some(path) = kept {
             counters.replicas_kept_aside.bump();
+            if is_forked {
+                let text = "stopped a replica that ran on an old copy of its disk. It may have acknowledged writes that its \
+                            group lacks, so its files are kept";
+                tracing::error!(%node, %group, path = %path.display(), "{text}");
+                return Ok(());
+            }
             tracing::warn!(
                 %node,
                 %group,
@@ -254,11 +262,10 @@ impl Host {
         }
     }
 
-    /// Returns whether the replica may own a shard.
-    async fn stop(&mut self, group: GroupId) -> bool {
-        let Some(Running { halts, thread }) = self.running.remove(&group) else { return true };
+    async fn stop(&mut self, group: GroupId) -> LastState {
+        let Some(Running { halts, thread }) = self.running.remove(&group) else { return UNKNOWN_STATE };
         self.environment.registry.remove(group);
-        let owns_shards = halt(halts).await;
+        let last = halt(halts).await;
         // This arrives after the roles' last responses. It fails if the node stops.
         let _ = self.gateway.send(GroupGone(group)).await;
         match thread {
@@ -270,7 +277,7 @@ impl Host {
             None => drop(self.observer.groups.borrow_mut().remove(&group)),
         }
         self.share_links();
-        owns_shards
+        last
     }
 
     /// Tells the main thread's links how many data groups use them.
@@ -281,14 +288,18 @@ impl Host {
     }
 }
 
-/// Returns whether one of the roles may own a shard.
-async fn halt(roles: Vec<Recipient<Halt>>) -> bool {
-    let mut owns_shards = false;
+/// What is assumed of a role that has already stopped.
+const UNKNOWN_STATE: LastState = LastState { owns_shards: true, is_forked: false, applying: None };
+
+/// Stops the roles of a group, and combines their last states.
+async fn halt(roles: Vec<Recipient<Halt>>) -> LastState {
+    let mut all = LastState::default();
     for role in roles {
-        // An error means that the actor has already stopped.
-        owns_shards |= role.send(Halt).await.unwrap_or(true);
+        let last = role.send(Halt).await.ok().flatten().unwrap_or(UNKNOWN_STATE);
+        all.owns_shards |= last.owns_shards;
+        all.is_forked |= last.is_forked;
     }
-    owns_shards
+    all
 }
 
 async fn start_apart(environment: Environment, init: RoleInit) -> (StartedGroup, Option<Arbiter>) {

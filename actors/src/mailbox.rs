@@ -45,11 +45,11 @@ impl Message for EndOfTurn {
     type Result = ();
 }
 
-/// Stops an actor. The response arrives when it will do nothing more, and says whether its state owns a shard.
+/// Stops an actor. The response arrives when it will do nothing more, and has the last state of a role.
 pub(crate) struct Halt;
 
 impl Message for Halt {
-    type Result = bool;
+    type Result = Option<drachma_protocol::role::LastState>;
 }
 
 /// The responses of one handler run, for the gateway.

@@ -99,7 +99,9 @@ impl Problems {
     fn repeated_elections(&mut self, now: Time, views: &BTreeMap<GroupId, GroupView>) -> Vec<Finding> {
         let check = |(group, view): (&GroupId, &GroupView)| {
             let text = self.elections.entry(*group).or_default().check(now, view.leader.as_ref()?)?;
-            Some(Finding { kind: &kinds::REPEATED_ELECTIONS, group: Some(*group), peer: None, text })
+            // The elections of a stopped group are meant to fail.
+            let is_stopped = view.replica.as_ref().is_some_and(|replica| !replica.claims.stopped_by().is_empty());
+            (!is_stopped).then_some(Finding { kind: &kinds::REPEATED_ELECTIONS, group: Some(*group), peer: None, text })
         };
         views.iter().filter_map(check).collect()
     }

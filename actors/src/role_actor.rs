@@ -162,12 +162,12 @@ impl<R: ActorRole> Handler<EndOfTurn> for RoleActor<R> {
 }
 
 impl<R: ActorRole> Handler<Halt> for RoleActor<R> {
-    type Result = bool;
+    type Result = <Halt as actix::Message>::Result;
 
-    fn handle(&mut self, _: Halt, ctx: &mut Context<Self>) -> bool {
+    fn handle(&mut self, _: Halt, ctx: &mut Context<Self>) -> Self::Result {
         // Nothing is persisted here: a stop only differs from a crash in that recovery is faster.
         ctx.stop();
-        self.shell.owns_shards()
+        Some(self.shell.last_state())
     }
 }
 

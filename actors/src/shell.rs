@@ -125,6 +125,8 @@ pub(crate) trait Log: Send + Sync {
     }
     /// Blocks until the disk has completed a small write.
     fn probe(&self) {}
+    /// See [`LogHandle::inspect`].
+    fn inspect(&self) {}
     /// The damage of the files that belong to no single replica.
     fn damage(&self) -> DamageStatus {
         DamageStatus::default()
@@ -210,6 +212,10 @@ impl Log for LogHandle {
 
     fn space(&self) -> Option<Space> {
         LogHandle::space(self)
+    }
+
+    fn inspect(&self) {
+        LogHandle::inspect(self);
     }
 
     fn probe(&self) {
@@ -355,9 +361,9 @@ impl Shell {
         self.wiring.clock.now()
     }
 
-    /// Whether the role's state owns a shard.
-    pub(crate) fn owns_shards(&self) -> bool {
-        self.role.last_state().owns_shards
+    /// The state of the role when it stops.
+    pub(crate) fn last_state(&self) -> drachma_protocol::role::LastState {
+        self.role.last_state()
     }
 
     /// Passes a batch of inputs to the role.
@@ -554,6 +560,7 @@ fn lead_in(event: Event) -> &'static str {
 // An explanation of the event, if it does not occur in a healthy cluster.
 fn warning(event: Event) -> Option<&'static str> {
     Some(match event {
+        Event::ClaimDismissed => "an operator has dismissed a claim of lost writes",
         Event::CommittedWithoutRecord => "another group has committed a transaction that this one never prepared",
         Event::Diverged => "the replicas' states have diverged, so the group stops writing",
         Event::HistoryDamaged => "a file of the history is damaged",

@@ -80,7 +80,7 @@ class Cluster:
         (directory / "cluster.toml").write_text(
             f'[cluster]\nname = "clients"\nlisten = "{NODE}"\n[tls]\n[http]\naddress = "{NODE}:{self.http_ports[0]}"\n'
             # Heartbeats pass the proxy, which is slow on a busy machine.
-            + '[timers]\nheartbeat = "250ms"\nleader_timeout = "2s"\n'
+            + '[timers]\nheartbeat = "250ms"\nleader_timeout = "2s"\nstart_wait = "0s"\n'
             + "".join(f'[[node]]\nid = "n{node + 1}"\naddress = "{PROXY}:{self.ports[node]}"\n' for node in NODES)
             + "".join(f'[[group]]\nid = "{group}"\nnodes = ["n1", "n2", "n3"]\n' for group in ["g1", "g2"])
         )

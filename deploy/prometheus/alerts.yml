@@ -38,14 +38,14 @@ groups:
         expr: drachma_problem{kind="log_forked"}
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.group }} has lost acknowledged writes, and has stopped"
+          summary: "{{ $labels.group }} has replicas whose logs contradict each other"
           runbook: docs/guides/runbook.md#log_forked
-      - alert: DrachmaGroupWentBack
-        expr: drachma_problem{kind="group_went_back"}
+      - alert: DrachmaWritesLost
+        expr: drachma_problem{kind="writes_lost"}
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.group }} does not trade with a group that has lost acknowledged writes"
-          runbook: docs/guides/runbook.md#group_went_back
+          summary: "{{ $labels.group }} has lost acknowledged writes, and has stopped"
+          runbook: docs/guides/runbook.md#writes_lost
       - alert: DrachmaNotAdmitted
         expr: drachma_problem{kind="not_admitted"}
         labels: { severity: warning }
@@ -220,6 +220,12 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.instance }} is nearly full"
           runbook: docs/guides/runbook.md#disk_low
+      - alert: DrachmaDiskFull
+        expr: drachma_problem{kind="disk_full"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has no disk space left, so its groups may refuse payments"
+          runbook: docs/guides/runbook.md#disk_full
       - alert: DrachmaErasureStalled
         expr: drachma_problem{kind="erasure_stalled"}
         labels: { severity: warning }

@@ -171,8 +171,11 @@ fn hint(error: &Error) -> Option<String> {
         }
         Error::RaiseBusy(_) => "repeat the command when `drachma group member list` shows no change",
         Error::NoSnapshotSinceRaise { .. } => "repeat the command; `drachma status` shows whether that replica lags",
-        Error::MovesLost { .. } => "put its newer data directories back, or restore all groups from one backup",
-        Error::LossUnconfirmed(_) => "the other nodes have accepted the loss; repeat the command when all are up",
+        Error::MovesLost { .. } => {
+            "put its newer data directories back, or run `drachma backup recover`; if the stop has only interrupted \
+             these moves, add --during-move"
+        }
+        Error::VotersSilent(_) => "start a majority of the group's voters, and repeat the command",
         _ => return None,
     };
     Some(hint.to_owned())

@@ -27,6 +27,7 @@ const MOVED: &[(&str, &[&str])] = &[
     ("export", &["ledger export"]),
     ("fail", &["node fail"]),
     ("get", &["kv get"]),
+    ("group accept-loss", &["backup recover", "group claims"]),
     ("health", &["cluster health"]),
     ("in-doubt", &["txn in-doubt"]),
     ("lookup", &["txn show", "txn cancel"]),

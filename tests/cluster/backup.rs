@@ -160,7 +160,7 @@ fn b12_a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
     rig.pay_across(101..151);
     let (last, verified) = (rig.backup_json("b --key key"), rig.backup_json("verify b --key key"));
     assert_eq!((&verified["hash"], &verified["checks"]), (&last["hash"], &2.into()));
-    let sums = verified["ledgers"].as_array().unwrap().iter().find(|it| it["ledger"] == 1).unwrap();
+    let sums = verified["ledgers"].as_array().unwrap().iter().find(|it| it["ledger"] == "1").unwrap();
     assert_eq!((&sums["debits"], &sums["held"]), (&"20150".into(), &"3".into()));
 
     rig.expect(2, "backup verify b", "is encrypted");
@@ -340,12 +340,16 @@ fn b13_a_cluster_on_older_disks_does_not_continue_its_backup() {
     until("the backup waits", || said().matches("waiting for").count() > waits);
     fs::remove_dir_all(&disk).unwrap();
     fs::rename(&copy, &disk).unwrap();
-    rig.start_all();
-    // Now the cluster is beyond the end of the backup.
-    rig.pay_across(21..41);
+    rig.cluster.start(NodeId(1)).unwrap();
 
     until("the continuous backup ends", || follower.0.try_wait().unwrap().is_some());
     assert!(said().contains("old disks"), "{}", said());
+    for group in rig.groups() {
+        until("the backup has stopped the group", || crate::disks::is_stopped(&rig, NodeId(1), group));
+        rig.says(0, &format!("group claims {group} --dismiss backup --reason intended --yes"));
+    }
+    // Now the cluster is beyond the end of the backup.
+    rig.pay_across(21..41);
     rig.expect(2, "backup b", "old disks");
     assert_eq!(rig.backup_json("verify b")["transactions"], 20);
     // This one has nothing that was lost.

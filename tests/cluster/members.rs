@@ -6,7 +6,7 @@ use drachma::local::data;
 use drachma_protocol::ids::{GroupId, NodeId};
 
 use crate::support::load::{Load, Plan, outcomes};
-use crate::support::{Rig, text};
+use crate::support::{Rig, text, until};
 
 pub(crate) fn copy_all(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
@@ -16,11 +16,12 @@ pub(crate) fn copy_all(from: &Path, to: &Path) {
     }
 }
 
-/// Copies the data directory of a node, which is killed first and restarted afterwards.
+/// Copies the data directory of a node, which is stopped meanwhile. A kill could tear its last write, and a torn log
+/// does not count as an old copy.
 fn keep_copy(rig: &mut Rig, node: NodeId) -> PathBuf {
     let directory = data::directory(rig.cluster.data(), node);
     let copy = directory.with_extension("copy");
-    rig.cluster.kill(node).unwrap();
+    rig.cluster.stop(&[node]).unwrap();
     copy_all(&directory, &copy);
     rig.start_node(node);
     copy
@@ -59,8 +60,16 @@ fn an_old_copy_of_a_disk_elects_nobody() {
     };
     let copy = keep_copy(&mut rig, node);
     let load = Load::start(&mut rig, Plan::default());
-    // For longer than a heartbeat, because these tell the third replica what the others have acknowledged.
-    load.wait_committed(1000);
+    // Two replicas can commit without the third, so only these events show that `other` knows what `node` has acknowledged.
+    let copied = rig.replica(node, 1).length;
+    until("the node has acknowledged more than the copy has", || {
+        let chosen = rig.replica(other, 1).chosen;
+        let followers =
+            rig.block_on(rig.client.leader(group, crate::support::PATIENCE)).map(|(_, status)| status.followers);
+        followers.iter().flatten().any(|follower| follower.node == node && chosen.0 > copied.0 + follower.lag)
+    });
+    let length = rig.members(group).into_iter().map(|member| rig.replica(member, 1).length).max();
+    until("a later heartbeat has told the third replica", || rig.replica(other, 1).announced > length);
     rig.cluster.kill(node).unwrap();
     rig.cluster.kill(leader).unwrap();
     put_back(&rig, node, &copy);

@@ -63,6 +63,7 @@ impl Site {
         let mut command = Command::new("sh");
         command.arg("-c").arg(self.fill(script).replace("drachma ", &format!("{BINARY} ")));
         command.env_remove("DRACHMA_CONFIG").env_remove("DRACHMA_ENDPOINTS").env_remove("DRACHMA_IDENTITY");
+        command.env(drachma::local::NODES_VARIABLE, "1");
         command.current_dir(&self.scratch.0).stdin(Stdio::null());
         command
     }

@@ -11,7 +11,7 @@ create_hosts "$1" n1=10.0.1.1 n2=10.0.1.2 n3=10.0.1.3 n4=10.0.1.4 app=10.0.2.1 s
 # The guide's comments call the following functions.
 
 # A debug build on a busy machine needs more time than the defaults allow.
-be_patient() { printf '[timers]\nleader_timeout = "1s"\ndeadline = "20s"\n' >>cluster.toml; }
+be_patient() { printf '[timers]\nleader_timeout = "1s"\ndeadline = "20s"\nstart_wait = "0s"\n' >>cluster.toml; }
 
 reaches() { ssh "$1" "timeout $3 bash -c ': </dev/tcp/n1/$2'"; }
 

@@ -127,6 +127,7 @@ pub(crate) fn command_as(program: &Path, directory: &Path, arguments: &[&str]) -
     let mut command = Command::new(program);
     command.args(arguments).current_dir(directory);
     command.env_remove("DRACHMA_CONFIG").env_remove("DRACHMA_ENDPOINTS").env_remove("DRACHMA_IDENTITY");
+    command.env(drachma::local::NODES_VARIABLE, "1");
     command
 }
 

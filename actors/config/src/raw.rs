@@ -115,6 +115,7 @@ pub(super) struct Range {
 pub(super) struct Timers {
     pub(super) heartbeat: Value<String>,
     pub(super) leader_timeout: Value<String>,
+    pub(super) start_wait: Value<String>,
     pub(super) deadline: Value<String>,
 }
 

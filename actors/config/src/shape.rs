@@ -147,6 +147,9 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
     let timers = &settings.timers;
     writeln!(out, "\n[timers]\nheartbeat = \"{}\"", units::show_span(timers.heartbeat))?;
     writeln!(out, "leader_timeout = \"{}\"", units::show_span(timers.leader_timeout))?;
+    if let Some(wait) = timers.start_wait {
+        writeln!(out, "start_wait = \"{}\"", units::show_span(wait))?;
+    }
     writeln!(out, "deadline = \"{}\"", units::show_span(timers.deadline))?;
     let fsync = match settings.storage.fsync {
         Fsync::Always => "always".to_owned(),

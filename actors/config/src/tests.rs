@@ -353,7 +353,7 @@ fn settings_survive_being_written_and_read_again() {
         "[tls]\n[cluster]\nname = \"x.y\"\nid = \"2a\"\nlisten = \"0.0.0.0\"\ndata_dir = \"a \\\"b\\\"\"\n",
         "[placement]\nmode = \"hash\"\nshards = 7\nlocality_bits = 5\n",
         "[storage]\nfsync = \"interval:10ms\"\n[log]\nlevel = \"debug\"\nformat = \"json\"\n",
-        "[timers]\nheartbeat = \"1500us\"\ndeadline = \"90s\"\n",
+        "[timers]\nheartbeat = \"1500us\"\ndeadline = \"90s\"\nstart_wait = \"0s\"\n",
         "[limits]\naccounts = 7\nkey_bytes = 8\nkey_change_bytes = 9\nkey_change_seconds = 10\n",
     ] {
         let settings = small(more).unwrap();

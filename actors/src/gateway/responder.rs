@@ -59,7 +59,7 @@ impl Responder {
                 | OperatorCall::Event(_)
                 | OperatorCall::Placement(_) => Responder::Role(RoleKind::Placer),
                 OperatorCall::ReplicaStatus(_)
-                | OperatorCall::AcceptLoss(_)
+                | OperatorCall::Claims(_)
                 | OperatorCall::Measure(_)
                 | OperatorCall::Shards(_)
                 | OperatorCall::AccountOrder(_)

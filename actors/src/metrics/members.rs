@@ -98,7 +98,6 @@ mod tests {
             clocks: None,
             differ: Vec::new(),
             forked: Vec::new(),
-            old_copies: Vec::new(),
             followers: vec![FollowerStatus {
                 node: NodeId(10),
                 is_heard: true,

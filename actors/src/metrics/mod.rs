@@ -343,7 +343,7 @@ impl Snapshot {
             ("accounts_limit", "Maximum number of accounts of the group: [limits] accounts", |it| {
                 it.capacity.accounts as f64
             }),
-            ("key_bytes", "Bytes of the group's keys and values", |it| it.used.key_bytes as f64),
+            ("key_bytes", "Memory of the group's keys and values", |it| it.used.key_bytes as f64),
             ("key_bytes_limit", "Maximum size of the group's keys and values: [limits] key_bytes", |it| {
                 it.capacity.key_bytes as f64
             }),

@@ -35,13 +35,20 @@ fn memory(resident: u64, budget: u64, is_full: bool) -> drachma_protocol::messag
     drachma_protocol::message::memory::MemoryStatus { budget, resident, is_full }
 }
 
+fn add_claim(replica: &mut ReplicaStatus, is_confirmed: bool) {
+    use drachma_protocol::wal::claim::{Claim, ClaimSource};
+    replica.claims.add(Claim { is_confirmed, ..Claim::new(ClaimSource::BACKUP, Default::default()) });
+}
+
 #[test]
 fn each_fault_is_one_problem() {
     let found = |change: fn(&mut Vitals, &mut LeaderStatus, &mut ReplicaStatus)| names(after(60, change).lasting());
     assert_eq!(found(|_, _, _| {}), "");
     assert_eq!(found(|vitals, _, _| vitals.stalled = Span(SECOND)), "");
     assert_eq!(found(|vitals, _, _| vitals.stalled = Span(2 * SECOND)), "disk_stalled");
-    assert_eq!(found(|vitals, _, _| vitals.space = Some(Space { log: 1, free: 5, total: 9 })), "disk_low");
+    const LOW: Space = Space { log: 1, free: 6, total: 24, reserve: 8 };
+    assert_eq!(found(|vitals, _, _| vitals.space = Some(LOW)), "disk_low");
+    assert_eq!(found(|vitals, _, _| vitals.space = Some(Space { free: 5, ..LOW })), "disk_full disk_low");
     assert_eq!(found(|vitals, _, _| vitals.links = vec![(NodeId(2), false), (NodeId(3), true)]), "link_down");
     assert_eq!(found(|vitals, _, _| vitals.certificate_expires = Some(0)), "certificate_expired");
     assert_eq!(found(|vitals, _, _| vitals.certificate_due = Some(5)), "certificate_due");
@@ -50,7 +57,8 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|_, leader, _| (leader.leader, leader.no_quorum) = (None, true)), "no_quorum");
     assert_eq!(found(|_, leader, _| leader.differ.push(NodeId(2))), "writing_stopped");
     assert_eq!(found(|_, leader, _| leader.forked.push(NodeId(2))), "log_forked");
-    assert_eq!(found(|_, _, replica| replica.went_back.push(GroupId(2))), "group_went_back");
+    assert_eq!(found(|_, _, replica| add_claim(replica, false)), "");
+    assert_eq!(found(|_, _, replica| add_claim(replica, true)), "writes_lost");
     assert_eq!(found(|_, _, replica| replica.lacks_space = 1), "no_room_for_copy");
     assert_eq!(found(|vitals, _, _| vitals.unverified = vec![(GroupId(2), NodeId(9))]), "map_unverified");
     assert_eq!(found(|vitals, _, _| vitals.has_kept_replica = true), "replica_kept");

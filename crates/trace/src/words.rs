@@ -97,6 +97,7 @@ impl Words {
                 Record::Base(base) => (format!("base at slot {}", base.start), &base.tail[..]),
                 Record::Snapshot(slot) => (format!("snapshot at {slot}"), &[][..]),
                 Record::Skip(other) => (format!("skip to {}", other.start), &[][..]),
+                Record::Claims(claims) => (format!("{} claims", claims.all().len()), &[][..]),
                 Record::Neighbours(_) => ("progress of other groups".to_owned(), &[][..]),
                 Record::Remember(_) => ("progress of the others".to_owned(), &[][..]),
             };
@@ -166,6 +167,7 @@ impl Words {
             PaxosMessage::ReadIndexReply(m) => format!("at {} us, {} chosen", m.question.asked.0, m.chosen),
             PaxosMessage::FetchChosen(m) => format!("from slot {}", m.from),
             PaxosMessage::FetchRows(m) => format!("of log {} from row {}", m.log, m.first),
+            PaxosMessage::Claims(m) => format!("{} open, {} met", m.claims.open().count(), m.met.len()),
             PaxosMessage::HistoryRows(m) => format!("of log {} from row {}, {} pages", m.log, m.first, m.pages.len()),
             PaxosMessage::FetchSnapshot(m) => format!("at {}, byte {}", m.slot, m.offset),
             PaxosMessage::SnapshotPiece(m) => format!("at {}, byte {}", m.slot, m.offset),
@@ -353,6 +355,7 @@ fn of_txn(message: &TxnMessage) -> Words {
             words.titled(String::new())
         }
         TxnMessage::Move(m) => Words::new(moves::message(m)),
+        TxnMessage::Reminder(m) => Words::new(format!("of {} entries", m.mark.unwrap_or_default().length)),
         TxnMessage::LogPosition(m) => Words::new(format!("{} entries applied", m.applied)),
         TxnMessage::Call(m) => Words::new(format!("{:?}", m.call)),
         TxnMessage::Answer(m) => Words::new(format!("{:?}", m.response)),
@@ -396,8 +399,8 @@ fn of_local(message: &LocalMessage) -> Words {
         | LocalMessage::Remembered(_)
         | LocalMessage::Lineage(_)
         | LocalMessage::Room(_)
-        | LocalMessage::MemoryFull(_)
-        | LocalMessage::WentBack(_)
+        | LocalMessage::Pressure(_)
+        | LocalMessage::AwaitsGroups(_)
         | LocalMessage::TailsLost(_)
         | LocalMessage::OpenShards(_) => {}
     }

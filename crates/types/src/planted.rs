@@ -445,6 +445,7 @@ bugs! {
     RecoverAbortsBundles = "recover-aborts-bundles", Safety: "A recovery aborts the bundles that have both votes (hazard B25).";
     RecoverIgnoresRecords = "recover-ignores-records", Safety:
         "A recovery completes transactions only from their postings, not from the records of names (hazard B25).";
+    RecoverKeepsHalf = "recover-keeps-half", Safety: "A recovery keeps a committed transaction although some of its effects are lost.";
     RecoverSkipsEntry = "recover-skips-entry", Safety: "A recovery leaves out all of an entry that panics (hazard B18).";
     RecoverTrustsTail = "recover-trusts-tail", Safety: "A recovery adopts everything that a survivor has accepted.";
     RecoverStaleKeys = "recover-stale-keys", Safety: "A recovery takes the keys of a shard from its oldest copy.";

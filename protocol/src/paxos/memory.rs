@@ -17,7 +17,7 @@
 //! that received them goes down.
 //!
 //! **Who asks.** Each promise contains what its replica remembers. A candidate does not count a replica that any promise
-//! contradicts, not even its own. If its majority includes a replica that has just started, it first waits a moment for the
+//! contradicts, not even its own. If its majority includes a replica that has just started, it first waits for the
 //! other voters, which may know better. If none of these is running, old copies can win: see `leader/past.rs`.
 //!
 //! **A report only counts as far as the own log goes.** A replica never suspects another one that has at least as much

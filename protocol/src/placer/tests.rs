@@ -233,7 +233,6 @@ impl World {
             members: members.cloned().map(Box::new),
             followers: members.into_iter().flat_map(Members::nodes).map(follower).collect(),
             forked: Vec::new(),
-            old_copies: Vec::new(),
         }
     }
 

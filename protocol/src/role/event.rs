@@ -88,6 +88,8 @@ Event {
     Flush = "flush",
     Follow = "follow",
     Fork = "fork",
+    AwaitVoters = "await_voters",
+    ClaimDismissed = "claim_dismissed",
     GivenUp = "given_up",
     HistoryDamaged = "history_damaged",
     HistoryRepaired = "history_repaired",

@@ -112,6 +112,7 @@ fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
         | TxnMessage::BundleEnded(_)
         | TxnMessage::Redirect(_)
         | TxnMessage::LogPosition(_)
+        | TxnMessage::Reminder(_)
         | TxnMessage::Call(_)
         | TxnMessage::Answer(_)
         | TxnMessage::AskGuests(_)

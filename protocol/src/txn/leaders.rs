@@ -19,8 +19,6 @@ pub(super) struct Leaders {
     hosts: BTreeMap<GroupId, Vec<NodeId>>,
     closed: BTreeSet<GroupId>,
     levels: BTreeMap<GroupId, u8>,
-    // Groups that have lost entries: nothing is sent to them or taken from them.
-    pub(super) went_back: Vec<GroupId>,
     contacts: BTreeMap<GroupId, Contact>,
     patience: Span,
     pub(super) paths: Paths,
@@ -60,7 +58,6 @@ impl Leaders {
             hosts,
             closed: BTreeSet::new(),
             levels: BTreeMap::new(),
-            went_back: Vec::new(),
             contacts: BTreeMap::new(),
             patience,
             paths,

@@ -14,6 +14,7 @@ use crate::message::Message;
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Refused, Request, Why};
 use crate::message::local::{Follow, LocalMessage, Serve};
+use crate::message::memory::Pressure;
 use crate::message::moves::Pulled;
 use crate::message::output::TxnOutput;
 use crate::message::txn::VoteKind;
@@ -71,8 +72,8 @@ pub(super) struct Limits {
     pub(super) in_progress: usize,
     pub(super) per_peer: usize,
     pub(super) bundles: usize,
-    /// While the group lacks memory, nothing begins that takes more.
-    pub(super) is_memory_full: bool,
+    /// While the group lacks memory or disk space, nothing begins that takes more.
+    pub(super) pressure: Pressure,
     /// For the hash tables, whose keys clients choose.
     pub(super) seed: u64,
 }
@@ -117,9 +118,6 @@ impl Context<'_> {
             self.effects.trace(Event::StandIn, || format!("{group} {}", message.kind()));
             return self.shared.stand_in.answer(Address { group, role, ..self.shared.me }, message);
         }
-        if self.shared.leaders.went_back.contains(&group) {
-            return;
-        }
         match node.or_else(|| self.shared.leaders.ask(group, self.now)) {
             Some(node) => self.post(Address { node, group, role }, message),
             None => self.effects.trace(Event::NoRoute, || format!("{group}")),
@@ -146,7 +144,7 @@ fn receiver(message: &TxnMessage) -> Option<RoleKind> {
         | TxnMessage::AskGuests(_)
         | TxnMessage::Guests(_) => Some(RoleKind::Coordinator),
         TxnMessage::Move(_) => Some(RoleKind::Mover),
-        TxnMessage::LogPosition(_) => Some(RoleKind::Replica),
+        TxnMessage::LogPosition(_) | TxnMessage::Reminder(_) => Some(RoleKind::Replica),
         TxnMessage::Call(_) | TxnMessage::Answer(_) => Some(RoleKind::Placer),
         TxnMessage::Redirect(_) | TxnMessage::Ping(_) | TxnMessage::Relay(_) => None,
     }
@@ -234,7 +232,7 @@ impl<S: Service> GroupRole<S> {
             answers: ReplyQueue::default(),
             probe_after,
             inquire_after,
-            limits: Limits { in_progress: limit, per_peer: peer_limit, bundles, is_memory_full: false, seed },
+            limits: Limits { in_progress: limit, per_peer: peer_limit, bundles, pressure: Pressure::None, seed },
         };
         GroupRole { shared, phase: Phase::Following(Follow { leader: None, no_quorum: false }) }
     }
@@ -256,10 +254,10 @@ impl<S: Service> GroupRole<S> {
                 *phase = Phase::Serving(Box::new(S::begin(serve, &mut cx)));
             }
             (LocalMessage::Follow(follow), phase) => {
-                cx.shared.limits.is_memory_full = false;
+                cx.shared.limits.pressure = Pressure::None;
                 phase.follow(follow, &mut cx);
             }
-            (LocalMessage::MemoryFull(is_full), _) => cx.shared.limits.is_memory_full = is_full,
+            (LocalMessage::Pressure(pressure), _) => cx.shared.limits.pressure = pressure,
             (LocalMessage::Events(events), Phase::Serving(serving)) => {
                 for mut event in events {
                     if let TxnOutput::Voted { vote, .. } = &mut event {
@@ -273,7 +271,6 @@ impl<S: Service> GroupRole<S> {
             (LocalMessage::Events(_) | LocalMessage::Pulled(_) | LocalMessage::Room(_), Phase::Following(_)) => {}
             (LocalMessage::Owners(owners), _) => learn(owners, &mut cx),
             (LocalMessage::Guests(lists), _) => cx.learn_guests(lists),
-            (LocalMessage::WentBack(groups), _) => cx.shared.leaders.went_back = groups,
             (other, _) => cx.effects.trace(S::IGNORED, || format!("{other:?}")),
         }
     }
@@ -330,9 +327,6 @@ impl<S: Service> GroupRole<S> {
         if self.shared.leaders.is_closed(from.group) {
             return effects
                 .trace(Event::StandIn, || format!("{} is closed: dropped its {}", from.group, message.kind()));
-        }
-        if self.shared.leaders.went_back.contains(&from.group) {
-            return effects.trace(S::IGNORED, || format!("{} has gone back in time", from.group));
         }
         if !self.shared.leaders.may_say(from, &message) {
             return effects.trace(S::IGNORED, || format!("a message of {from:?}, in the name of another group"));

@@ -86,4 +86,4 @@ pub mod writer;
 #[cfg(test)]
 mod properties;
 
-pub use drachma_types::wal::{entry, lineage, record};
+pub use drachma_types::wal::{claim, entry, lineage, record};

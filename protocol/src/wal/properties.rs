@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::claim::{Claim, ClaimSource, Claims};
 use super::index::Position;
 use super::lineage::LogStart;
 use super::record::{AcceptRecord, LearnRecord, LogDamage, Record, Recovered, Remembered, SynchroniseRecord};
@@ -36,6 +37,7 @@ struct Model {
     reached: usize,
     remembered: Vec<Remembered>,
     neighbours: Vec<Neighbour>,
+    claims: Claims,
     skipped: LogStart,
 }
 
@@ -55,6 +57,7 @@ impl Model {
             reached: Slot(self.reached as u64),
             remembered: self.remembered.clone(),
             neighbours: self.neighbours.clone(),
+            claims: self.claims.clone(),
             skipped: self.skipped,
             incarnation: self.incarnation,
         }
@@ -104,6 +107,7 @@ impl Model {
             }
             Record::Remember(rows) => self.remembered = rows,
             Record::Neighbours(rows) => self.neighbours = rows,
+            Record::Claims(claims) => self.claims = claims,
             Record::Skip(other) => self.skipped = other,
             Record::Base(_) => unreachable!("only the log itself writes bases"),
         }
@@ -115,8 +119,10 @@ impl Model {
         let between = |rng: &mut Rng, low: usize, high: usize| low + rng.below((high - low + 1) as u64) as usize;
         let entries = |rng: &mut Rng, count: usize| (0..count).map(|_| entry(rng)).collect::<Vec<_>>();
         match rng.below(14) {
+            13 if ballot.round == 2 => {
+                Record::Claims([Claim::new(ClaimSource::BACKUP, Default::default())].into_iter().collect())
+            }
             13 if ballot.round < 3 => Record::Neighbours(vec![Neighbour {
-                went_back: ballot.round == 2,
                 group: GroupId(1),
                 mark: Default::default(),
                 date: Date(rng.below(9)),

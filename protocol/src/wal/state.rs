@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::claim::Claims;
 use super::index::{Index, Position};
 use super::lineage::{Leadership, LogStart};
 use super::record::{BaseRecord, LearnRecord, LogDamage, Neighbour, Record, Recovered, Remembered, SynchroniseRecord};
@@ -39,6 +40,7 @@ pub struct GroupLog {
     reached: Slot,
     remembered: Vec<Remembered>,
     neighbours: Vec<Neighbour>,
+    claims: Claims,
     skipped: LogStart,
     index: Index,
     // Runs of chosen entries, in ascending order. None is empty.
@@ -74,6 +76,7 @@ impl GroupLog {
             Record::Snapshot(slot) => self.snapshot(*slot)?,
             Record::Remember(rows) => self.remembered.clone_from(rows),
             Record::Neighbours(rows) => self.neighbours.clone_from(rows),
+            Record::Claims(claims) => self.claims.clone_from(claims),
             Record::Skip(other) => self.skipped = *other,
         }
         assert_eq!(self.index.len(), self.len(), "the index covers the log");
@@ -293,6 +296,7 @@ impl GroupLog {
             reached: base.reached,
             remembered: base.remembered.clone(),
             neighbours: base.neighbours.clone(),
+            claims: (*base.claims).clone(),
             skipped: base.skipped,
             index,
             earlier,
@@ -317,6 +321,7 @@ impl GroupLog {
             reached: self.reached,
             remembered: self.remembered.clone(),
             neighbours: self.neighbours.clone(),
+            claims: Box::new(self.claims.clone()),
             skipped: self.skipped,
             lost_tail: self.lost_tail,
         }
@@ -337,6 +342,7 @@ impl GroupLog {
             reached: self.reached,
             remembered: self.remembered.clone(),
             neighbours: self.neighbours.clone(),
+            claims: self.claims.clone(),
             skipped: self.skipped,
             lost_tail: self.lost_tail,
             damage: self.damage(),
@@ -362,6 +368,7 @@ pub fn entries(record: Record) -> Option<(Slot, Vec<Bytes>)> {
         | Record::Snapshot(_)
         | Record::Remember(_)
         | Record::Neighbours(_)
+        | Record::Claims(_)
         | Record::Skip(_) => None,
     }
 }

@@ -32,7 +32,7 @@ use drachma_protocol::message::load::{
     ShardSize,
 };
 use drachma_protocol::message::members::{
-    AcceptLossCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall,
+    ClaimsCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall,
     MembersDone, MembersResult, RaiseCall, RaiseDone, RaiseResult,
 };
 use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus};
@@ -86,6 +86,8 @@ use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout, SHAR
 use drachma_protocol::placement::map::{GuestTally, Ownership, ShardMap};
 use drachma_protocol::placement::policy::{Policy, Setting};
 use drachma_protocol::time::Dated;
+use drachma_protocol::wal::claim::{Claim, ClaimSource, Claims, Dismissal};
+use drachma_protocol::wal::lineage::{Leadership, Lineage, LogMark};
 use drachma_protocol::wire::codec::Nothing;
 use drachma_protocol::wire::frame::{Kind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
@@ -235,10 +237,12 @@ fn every_definition_is_the_codes() {
         MovesPage, MoveStatus,
         MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, GuestsCall, GuestsPage,
         WhereaboutsCall, WhereaboutsPage, Whereabouts, HistoryStatus, FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
-        ErasureStatus, RetentionStatus, HoldsStatus, MemoryStatus, ProblemsPage, Problem, DamageStatus, Hole, AcceptLossCall, RestoreCall, RestoreDone, RaiseCall, RaiseDone,
+        ErasureStatus, RetentionStatus, HoldsStatus, MemoryStatus, ProblemsPage, Problem, DamageStatus, Hole, ClaimsCall, RestoreCall, RestoreDone, RaiseCall, RaiseDone,
     );
     choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult);
     choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, Skip, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact);
+    records!(definitions, checked: Claims, Claim, Dismissal, Lineage, Leadership, LogMark);
+    choices!(definitions, checked, owned, KINDS: ClaimSource);
     records!(definitions, checked: HeldIs, Naming, LedgerDefinition, Decision, Record);
     choices!(definitions, checked, owned, KINDS: Label, Blame, RecordReply);
     records!(definitions, checked: Entry, Terms, Update, Updated, UpdatedAt);

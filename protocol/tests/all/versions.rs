@@ -78,7 +78,6 @@ fn leader_status() -> LeaderStatus {
         clocks: None,
         differ: Vec::new(),
         forked: Vec::new(),
-        old_copies: Vec::new(),
         followers: Vec::new(),
         members: None,
     }

@@ -55,7 +55,7 @@ async fn everything(admin: Admin, place: group::Place, mut reader: replay::Reade
 
     group::relocate(admin, &place).await?;
     group::resume(admin, group, |_| {}).await?;
-    group::LossAcceptance::plan(admin, group).await?.expect("never run").execute(admin).await?;
+    group::dismiss(admin, group, &[], "", false).await?;
     group::Addition::plan(admin, &place, false).await?;
     if let group::Removal::Working { rebalance, .. } = group::Removal::plan(admin, group).await? {
         rebalance.forecast(admin, pace).await?;

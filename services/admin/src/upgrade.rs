@@ -151,6 +151,6 @@ mod tests {
     #[test]
     fn a_replica_without_a_status_is_behind() {
         assert!(!has_snapshot(None, 2));
-        assert!(!has_snapshot(Some(&OperatorAnswer::AcceptLoss(NoArguments {})), 2));
+        assert!(!has_snapshot(Some(&OperatorAnswer::Claims(NoArguments {})), 2));
     }
 }

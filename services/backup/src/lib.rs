@@ -9,6 +9,7 @@ pub mod export;
 mod files;
 mod fork;
 mod location;
+mod marks;
 mod patrol;
 mod read;
 mod recover;

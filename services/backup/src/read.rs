@@ -3,15 +3,17 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use drachma_types::ids::ClusterId;
+use drachma_types::ids::{ClusterId, GroupId};
 use drachma_types::message::changes::StreamOrigin;
 use drachma_types::model::{Change, KeyParts};
 use drachma_types::stream::chain::{BackupFounding, FIRST, Flaw, Link, Part, Stretch, Tip, UsersAt, hash_of};
 use drachma_types::stream::{Replay, Window};
 use drachma_types::time::{Date, Timestamp};
+use drachma_types::wal::lineage::LogMark;
 use tokio::sync::watch;
 
 use crate::Error;
+use crate::marks::Marks;
 use crate::store::{Activity, Store, machine_memory};
 
 /// An estimate of the memory for an account in the books.
@@ -24,6 +26,7 @@ pub(crate) struct After {
     pub(crate) hash: Bytes,
     pub(crate) tip: Tip,
     pub(crate) users_at: Option<UsersAt>,
+    pub(crate) marks: Vec<(GroupId, LogMark)>,
 }
 
 /// A backup, as far as it was written when it was opened.
@@ -32,6 +35,8 @@ pub struct Backup {
     pub(crate) founding: BackupFounding,
     pub(crate) first: After,
     pub(crate) last: After,
+    /// The marks for the next object.
+    pub(crate) next_marks: Marks,
 }
 
 impl Backup {
@@ -77,9 +82,9 @@ impl Backup {
         if !founding.origin.is_possible() {
             return Err(store.flawed(0, Flaw::Invalid("its shards or opening accounts are impossible")));
         }
-        let first = After { number: 0, hash: hash_of(bytes), tip: Tip::EMPTY, users_at: None };
+        let first = After { number: 0, hash: hash_of(bytes), tip: Tip::EMPTY, users_at: None, marks: Vec::new() };
         store.be_patient();
-        Ok(Backup { store, founding, last: first.clone(), first })
+        Ok(Backup { store, founding, last: first.clone(), first, next_marks: Marks::default() })
     }
 
     pub(crate) async fn up_to(mut self, last: Option<&u64>) -> Result<Backup, Error> {
@@ -109,6 +114,11 @@ impl Backup {
         self.last.tip.complete
     }
 
+    /// How far the log of each group had come. Empty unless an operator has written the backup.
+    pub fn marks(&self) -> Vec<(GroupId, LogMark)> {
+        self.last.marks.clone()
+    }
+
     /// The SHA-256 of the last object, which covers all others.
     pub fn hash(&self) -> &[u8] {
         &self.last.hash
@@ -134,7 +144,7 @@ impl Backup {
 
     pub(crate) async fn after(&self, number: u64) -> Result<After, Error> {
         let (link, hash, _) = self.link(number).await?.ok_or_else(|| Error::Missing(self.store.place(number)))?;
-        Ok(After { number, hash, tip: link.tip, users_at: link.users_at })
+        Ok(After { number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks })
     }
 
     /// The place before the object that covers a timestamp, by binary search.
@@ -273,7 +283,8 @@ impl Parts<'_> {
             }
             let done = number as f64 / last.number as f64;
             store.activity.send_modify(|it| (it.bytes, it.done) = (it.bytes + size as u64, done));
-            self.object = After { number: link.number, hash, tip: link.tip, users_at: link.users_at };
+            self.object =
+                After { number: link.number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks };
             self.packed = link.parts.into_iter();
         }
     }

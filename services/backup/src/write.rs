@@ -11,12 +11,13 @@ use drachma_client::{ChangeCursor, ChangeFilter, Changes, ChangesError, Client, 
 use drachma_types::ids::{ClusterId, ShardId};
 use drachma_types::message::changes::{KeysQuestion, StreamOrigin};
 use drachma_types::message::cut::Check;
-use drachma_types::model::Change;
+use drachma_types::model::{Change, UserRole};
 use drachma_types::stream::Window;
 use drachma_types::stream::chain::{BackupFounding, KeyState, Link, Packed, Part, SavedUsers, Tip, UsersAt, hash_of};
 use drachma_types::time::{Date, Timestamp};
 use tokio::sync::watch;
 
+use crate::marks::Marks;
 use crate::patrol::Patrol;
 use crate::read::After;
 use crate::store::{PAUSE, Store, random};
@@ -136,7 +137,36 @@ impl Backup {
         }
     }
 
+    /// Writes, and meanwhile compares the groups' logs with the marks if the user is an operator.
     async fn write(
+        &mut self,
+        client: &Client,
+        users: &watch::Receiver<KnownUsers>,
+        follows: bool,
+        stop: impl Future<Output = ()>,
+    ) -> Result<bool, Error> {
+        let marks = Marks::new(&self.last.marks);
+        self.next_marks = marks.clone();
+        // If no node responds now, the nodes will refuse the comparisons of a user who is no operator.
+        if client.grant(PAUSE).await.is_ok_and(|grant| !grant.has(UserRole::Operator)) {
+            return self.write_changes(client, users, follows, stop).await;
+        }
+        let diverged = Error::Diverged(self.store.url.clone());
+        if marks.compare(client).await {
+            return Err(diverged);
+        }
+        let ended = tokio::select! {
+            ended = self.write_changes(client, users, follows, stop) => ended,
+            () = marks.watch(client) => return Err(diverged),
+        };
+        if ended.is_err() {
+            // The stream may have noticed a loss first, and the group must still hear of it.
+            marks.compare(client).await;
+        }
+        ended
+    }
+
+    async fn write_changes(
         &mut self,
         client: &Client,
         users: &watch::Receiver<KnownUsers>,
@@ -171,7 +201,7 @@ impl Backup {
     /// Moves the end past the objects of other writers.
     async fn pass_others(&mut self) -> Result<(), Error> {
         while let Some((link, hash, _)) = self.link(self.last.number + 1).await? {
-            self.last = After { number: link.number, hash, tip: link.tip, users_at: link.users_at };
+            self.last = After { number: link.number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks };
         }
         self.report(0, 0, None);
         Ok(())
@@ -202,6 +232,7 @@ impl Backup {
             Some(_) => Some(UsersAt { object: number, confirmed }),
             None => self.last.users_at.map(|place| UsersAt { confirmed: place.confirmed.max(confirmed), ..place }),
         };
+        let marks = self.next_marks.to_vec();
         let bytes = self.store.seal(&Link {
             backup: self.founding.id,
             number,
@@ -210,11 +241,12 @@ impl Backup {
             parts,
             users_at,
             users,
+            marks: marks.clone(),
         })?;
         if !self.store.create(number, &bytes).await? {
             return Ok(None);
         }
-        self.last = After { number, hash: hash_of(&bytes), tip: tip.clone(), users_at };
+        self.last = After { number, hash: hash_of(&bytes), tip: tip.clone(), users_at, marks };
         Ok(Some(bytes.len()))
     }
 

@@ -13,6 +13,7 @@ use drachma_actors::signals::StopSignals;
 use drachma_admin::count;
 use drachma_backup::{Activity, Backup, KnownUsers, Verified, moment};
 use drachma_client::ChangeCursor;
+use drachma_client::books::Amount;
 use drachma_formats::bytes::to_hex;
 use drachma_protocol::stream::chain::FIRST;
 use drachma_protocol::time::Timestamp;
@@ -165,16 +166,27 @@ fn metrics(activity: &Activity, has_users: bool, began: SystemTime) -> String {
 }
 
 fn print(backup: &Backup, verified: &Verified, saved: &KnownUsers, format: Format) -> Outcome {
-    let Verified { objects, transactions, checks, checked, ledgers, periods, late } = verified;
+    let Verified { objects, transactions, checks, checked, ledgers, definitions, periods, late } = verified;
     warn_of_late(*late);
     let cursor = |cut: Timestamp| ChangeCursor::before(backup.cluster(), cut).to_string();
     let (hash, end) = (to_hex(backup.hash()), backup.end());
-    let amount = |sum: Option<u128>| sum.map_or_else(|| Cell::text("overflow"), Cell::number);
     let headers = ["ledger", "accounts", "debits", "credits", "held"];
-    let rows = Vec::from_iter(ledgers.iter().map(|(ledger, it)| {
-        let [ledger, accounts] = [u64::from(*ledger), it.accounts].map(Cell::number);
-        vec![ledger, accounts, amount(it.posted), amount(it.posted), amount(it.pending)]
-    }));
+    let mut rows = Vec::new();
+    for (number, sums) in ledgers {
+        let definition = definitions.get(number);
+        let ledger = definition.map_or_else(|| Cell::text(number), |definition| Cell::text(&definition.name));
+        let scale = definition.map_or(0, |definition| definition.scale);
+        let amount = |sum: Option<u128>| {
+            sum.map_or_else(|| Cell::text("overflow"), |units| Cell::wide(Amount::of(units, scale)))
+        };
+        rows.push(vec![
+            ledger,
+            Cell::number(sums.accounts),
+            amount(sums.posted),
+            amount(sums.posted),
+            amount(sums.pending),
+        ]);
+    }
     if format == Format::Json {
         let ledgers = Vec::from_iter(rows.iter().map(|row| output::Object(headers.iter().zip(row).collect())));
         let periods = Vec::from_iter(periods.iter().map(|it| json!({ "from": cursor(it.0), "to": cursor(it.1) })));
@@ -188,7 +200,6 @@ fn print(backup: &Backup, verified: &Verified, saved: &KnownUsers, format: Forma
         return Ok(Exit::Done);
     }
     output::line(format!("The backup of cluster {} is intact, and its books are right.", backup.cluster()))?;
-    output::line("Ledgers are shown by number, and amounts in their smallest unit, such as cents.")?;
     output::print(format, &headers, &rows)?;
     let contents = [count(objects, "object"), count(transactions, "transaction"), count(checks, "check")];
     let mut lines = vec![format!("contents    {}", contents.join(", "))];

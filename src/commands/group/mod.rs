@@ -1,21 +1,22 @@
 //! `drachma group`: lists, adds, removes and relocates groups.
 
+mod claims;
 mod forecast;
 mod member;
 mod replace_disk;
 
 use clap::{Args, Subcommand};
 use drachma_admin::event::{Event, Goal, Stage};
-use drachma_admin::group::{self, Addition, LossAcceptance, Removal, ResumeEvent};
+use drachma_admin::group::{self, Addition, Removal, ResumeEvent};
 use drachma_admin::shard::Survey;
-use drachma_admin::{Error, Role, replicas};
+use drachma_admin::{Role, replicas};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::plan::balance::too_few_shards;
 
 use crate::cli::Context;
 use crate::cli::events::EventOptions;
-use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::exit::{Exit, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::members::{self, ChangeOptions};
 use crate::cli::moves::{self, MoveOptions, Pace};
@@ -76,14 +77,8 @@ pub(crate) enum GroupCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Accept the lost writes of a group that was restored alone, and allow transactions with it again
-    AcceptLoss {
-        /// The restored group
-        group: GroupId,
-        /// Confirm that the writes are lost permanently
-        #[arg(long)]
-        yes: bool,
-    },
+    /// Show who knows of writes that a stopped group lacks, or dismiss a false claim
+    Claims(claims::ClaimsArgs),
 }
 
 /// A group with the voters that it shall have.
@@ -136,32 +131,8 @@ pub(crate) async fn group(context: &Context, command: &GroupCommand, globals: &G
         GroupCommand::Relocate { place, options } => {
             members::execute(context, group::relocate(&context.admin(), &place.into()).await?, options).await
         }
-        GroupCommand::AcceptLoss { group, yes } => accept_loss(context, *group, *yes).await,
+        GroupCommand::Claims(args) => claims::claims(context, args).await,
     }
-}
-
-async fn accept_loss(context: &Context, lost: GroupId, is_confirmed: bool) -> Outcome {
-    let admin = &context.admin();
-    let acceptance = LossAcceptance::plan(admin, lost).await.map_err(|error| match error {
-        Error::NoSuchGroup { .. } | Error::GroupRemoved { .. } => Failure::usage(format!("there is no group {lost}")),
-        error => error.into(),
-    })?;
-    let Some(acceptance) = acceptance else {
-        output::remark("Nothing to do: no replica reports a group that went back in time");
-        return Ok(Exit::Done);
-    };
-    if !is_confirmed {
-        let deed = format!(
-            "transfers that {lost} has forgotten will exist in the other groups only, and stop backups until `drachma backup recover \
-             --went-back {lost}` mends them"
-        );
-        return Err(Failure::usage(deed).hint("see `group_went_back` in docs/guides/runbook.md; add --yes to confirm"));
-    }
-    acceptance.execute(admin).await?;
-    output::remark(format!(
-        "the other groups trade with {lost} again; run `drachma cluster audit`, and check that backups continue"
-    ));
-    Ok(Exit::Done)
 }
 
 /// Exit status 3 if a group has no leader.

@@ -11,7 +11,7 @@ use drachma_actors::signals::Stop;
 use drachma_actors::storage::{self, StorageError};
 use drachma_client::{Identity, Options};
 use drachma_config::address::{address, bindable, listen, on_this_machine};
-use drachma_config::{NodeConfig, OwnAddresses, Settings, StorageConfig};
+use drachma_config::{NodeConfig, OwnAddresses, Settings, StorageConfig, Timers};
 use drachma_http::{Access, Front};
 use drachma_protocol::ids::NodeId;
 use drachma_tls::Certificate;
@@ -99,7 +99,10 @@ pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
     let storage = StorageConfig { known_level: crate::cli::version::known_level(), ..config.storage };
     let sharing = std::env::var(crate::local::NODES_VARIABLE).ok().and_then(|nodes| nodes.parse().ok());
     let memory = config.memory.on_this_machine(sharing.unwrap_or(1));
-    let config = NodeConfig { seeds: applicant.given_seeds(), zone, storage, memory, ..config };
+    // The nodes of a local cluster start together, so one that is missing was stopped on purpose.
+    let start_wait = config.timers.start_wait.or(sharing.map(|_| drachma_protocol::time::Span(0)));
+    let timers = Timers { start_wait, ..config.timers };
+    let config = NodeConfig { seeds: applicant.given_seeds(), timers, zone, storage, memory, ..config };
     if !applicant.is_configured() {
         start_logging(settings.log())?;
     }

@@ -32,8 +32,16 @@ fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
     let forged = entry(Content::Commands(Vec::new()));
     let prepare = Prepare { ballot: last, accepted, length, chosen, incarnation, reached, question: 0 };
     let (higher, succession, acknowledged) = (Ballot { round: 1_000, ..ballot }, Vec::new(), Vec::new());
-    let heartbeat =
-        Heartbeat { ballot: higher, round: 1, length, chosen: slot, succession, acknowledged, kept: Slot(0) };
+    let heartbeat = Heartbeat {
+        ballot: higher,
+        round: 1,
+        length,
+        chosen: slot,
+        succession,
+        acknowledged,
+        kept: Slot(0),
+        excuses_exhausted: false,
+    };
     let paxos = [
         ("the last ballot", PaxosMessage::Prepare(prepare)),
         ("an entry that cannot be applied", learn(entry(Content::LeaderStart(start)))),

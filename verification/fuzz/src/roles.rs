@@ -8,6 +8,7 @@ use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, Origin, ReplicaId, Slot};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request};
+use drachma_protocol::message::memory::Pressure;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::message::paxos::{
     Accept, Accepted, Acknowledged, ChosenEntries, Commit, FetchChosen, FetchSnapshot, Heartbeat, HeartbeatAck,
@@ -224,6 +225,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 stored_level: FORMAT,
                 is_memory_full: round % 4 == 3,
                 has_hole: round % 5 == 4,
+                disk: [Pressure::None, Pressure::Full, Pressure::Exhausted][(round % 7).saturating_sub(4) as usize],
             })
         }
         (true, 5) => PaxosMessage::StartElection(StartElection { ballot }),
@@ -277,6 +279,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 succession,
                 acknowledged,
                 kept: start,
+                excuses_exhausted: round % 2 == 1,
             })
         }
         (false, 5) => PaxosMessage::FetchChosen(FetchChosen { from: slot, mark: None }),

@@ -53,6 +53,7 @@ impl Backup {
             parts: parts.finish()?,
             users_at: None,
             users: None,
+            marks: Vec::new(),
         }));
         Ok(())
     }

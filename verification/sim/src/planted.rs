@@ -339,9 +339,11 @@ fn options_for(bug: Bug) -> &'static str {
         }
         Bug::RecoverPresumesAbort | Bug::RecoverAbortsBundles | Bug::RecoverIgnoresRecords => "disasters=40,names=50",
         // Without moves, the stopped replica is the only witness of its rows.
-        Bug::RecoverSkipsEntry | Bug::RecoverTrustsTail => "disasters=40,shard-moves=0,policies=0,members=0",
-        // A backup or a move leaves a second copy of a shard.
+        Bug::RecoverSkipsEntry => "disasters=40,shard-moves=0,policies=0,members=0",
+        // A backup shows that the tail of a deposed leader was not chosen.
+        Bug::RecoverTrustsTail => "disasters=40,stream=40000,shard-moves=0,policies=0,members=0",
         Bug::RecoverKeepsHalf => "disasters=40",
+        // A backup or a move leaves a second copy of a shard.
         Bug::RecoverStaleKeys => "disasters=20,stream=40000,shard-moves=400000",
         Bug::AccountRepliesStay | Bug::NamesStay | Bug::HomeAtBirthShard => "account-moves=100,shard-moves=400000",
         // The first needs two moves out of one group at once.

@@ -396,7 +396,6 @@ async fn an_operator_call_goes_to_one_node_once() {
         clocks: None,
         differ: Vec::new(),
         forked: Vec::new(),
-        old_copies: Vec::new(),
         followers: Vec::new(),
         members: None,
     };

@@ -334,7 +334,6 @@ async fn a_node_that_hangs_does_not_hold_up_the_command_line() {
                 clocks: None,
                 differ: Vec::new(),
                 forked: Vec::new(),
-                old_copies: Vec::new(),
                 followers: Vec::new(),
                 members: None,
             };

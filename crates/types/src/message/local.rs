@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::command::{BundleEnd, Command};
 use super::cut::CutCall;
-use crate::ids::{AccountId, Ballot, GroupId, MoveId, NodeId, Origin, ReplicaId, ShardId, Slot};
+use crate::ids::{AccountId, Ballot, MoveId, NodeId, Origin, ReplicaId, ShardId, Slot};
+use crate::message::memory::Pressure;
 use crate::message::moves::{Departure, Pull, Pulled};
 use crate::message::output::{ClientOutput, Coordinated, InDoubt, PreparedBundle, TxnOutput};
 use crate::model::{Grant, Members, Operation, Subject};
@@ -50,14 +51,14 @@ pub enum LocalMessage {
     Owners(Vec<Ownership>),
     /// Replica to coordinator: the guests of the group's own shards, before the owners with their terms.
     Guests(Vec<GuestList>),
-    /// Replica to coordinator, participant and mover: all groups that have gone back in time.
-    WentBack(Vec<GroupId>),
+    /// Replica to leader: whether it has just started, and other groups have yet to say what they remember of this one.
+    AwaitsGroups(bool),
     /// Mover to leader: the shards that take every write from now on, sorted.
     OpenShards(Vec<ShardId>),
     /// Replica and leader to mover: the bytes that copies of shards may take on the fullest disk of the group.
     Room(u64),
-    /// Leader to coordinator, participant and mover: whether the group lacks memory. It does not once this node follows.
-    MemoryFull(bool),
+    /// Leader to coordinator, participant and mover: which writes the group refuses. That ends when this node follows.
+    Pressure(Pressure),
     /// Mover to replica: make the next piece of a stream.
     Pull(Pull),
     /// Replica to mover: the piece.
@@ -98,10 +99,10 @@ kinds!(
     Lineage,
     Owners,
     Guests,
-    WentBack,
+    AwaitsGroups,
     OpenShards,
     Room,
-    MemoryFull,
+    Pressure,
     Pull,
     Pulled,
     Release,

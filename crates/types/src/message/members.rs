@@ -5,27 +5,24 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::model::{Members, REPLICAS_LIMIT};
 use crate::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult};
+use crate::wal::claim::Claims;
+use crate::wal::lineage::{Lineage, LogMark};
 use crate::wire::codec::wire_tags;
 use crate::wire::tolerant::{strict, strict_field, tolerant};
 
-strict_field!(MembersResult, CloseResult, RaiseResult, Members);
-tolerant!(
-    AcceptLossCall,
-    MembersCall,
-    MembersDone,
-    ClusterPage,
-    ClusterCall,
-    ClusterDone,
-    CloseDone,
-    RaiseCall,
-    RaiseDone
-);
+strict_field!(MembersResult, CloseResult, RaiseResult, Members, Claims, Lineage);
+tolerant!(ClaimsCall, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone, RaiseCall, RaiseDone);
 
-/// Accepts that a group has gone back in time.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct AcceptLossCall {
-    /// The group that has lost entries.
-    pub group: GroupId,
+/// Changes the claims that a replica has stored. The response comes when they are on its disk.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ClaimsCall {
+    /// Entries of the group that a backup has seen.
+    #[serde(with = "strict")]
+    pub of_backup: Option<LogMark>,
+    /// The claims to dismiss.
+    pub dismiss: Claims,
+    /// The reason for that.
+    pub reason: String,
 }
 
 /// Orders a change of a group's members. The response comes when the order is in the log; from then on every leader

@@ -13,8 +13,8 @@ use crate::message::faults::{FaultsCall, FaultsDone};
 use crate::message::health::ProblemsPage;
 use crate::message::load::{Measurement, NodeReport};
 use crate::message::members::{
-    AcceptLossCall, CloseDone, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
-    RaiseCall, RaiseDone,
+    ClaimsCall, CloseDone, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone, RaiseCall,
+    RaiseDone,
 };
 use crate::message::memory::{HoldsStatus, MemoryStatus};
 use crate::message::moves::{CancelReason, MoveOrder, OrderResult};
@@ -24,6 +24,8 @@ use crate::message::placer::{
 use crate::model::{Account, Action, Key, Members, Outcome, Posted, UserName, Value};
 use crate::placement::cluster::ClusterOrder;
 use crate::time::Date;
+use crate::wal::claim::Claims;
+use crate::wal::lineage::Lineage;
 use crate::wire::codec::{wire_enum, wire_tags};
 use crate::wire::tolerant::{strict, strict_field, tolerant};
 
@@ -87,8 +89,8 @@ pub enum OperatorCall {
     Close(NoArguments),
     /// Everything on the node that needs an operator. To [`GroupId::NONE`].
     Problems(NoArguments),
-    /// Makes this replica forget how far another group had come, so that it trades with that group again.
-    AcceptLoss(AcceptLossCall),
+    /// Claim that the group has chosen some entries, or dismiss such claims. To each of its voters.
+    Claims(ClaimsCall),
     /// End the quarantine of this node's replica.
     Resume(NoArguments),
     /// Submit or control an event, or change settings or marks. Only for the leader of the placement group, like the next three.
@@ -128,7 +130,7 @@ wire_enum!(OperatorCall {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
-    22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
+    22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => Claims, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     40 => Load, 41 => Measure, 42 => Activity,
     50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts, 60 => Restore, 61 => Raise,
@@ -148,7 +150,7 @@ impl OperatorCall {
                 | ChangeMembers(_)
                 | ChangeCluster(_)
                 | Close(_)
-                | OperatorCall::AcceptLoss(_)
+                | OperatorCall::Claims(_)
                 | OperatorCall::Catalog(_)
                 | OperatorCall::MoveAccounts(_)
                 | OperatorCall::Restore(_)
@@ -221,8 +223,8 @@ pub enum OperatorAnswer {
     Close(CloseDone),
     /// To [`OperatorCall::Problems`].
     Problems(ProblemsPage),
-    /// To [`OperatorCall::AcceptLoss`].
-    AcceptLoss(NoArguments),
+    /// To [`OperatorCall::Claims`].
+    Claims(NoArguments),
     /// To [`OperatorCall::Resume`].
     Resume(NoArguments),
     /// To [`OperatorCall::Catalog`].
@@ -260,7 +262,7 @@ wire_enum!(OperatorAnswer {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
-    22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
+    22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => Claims, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     40 => Load, 41 => Measure, 42 => Activity,
     50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts, 60 => Restore, 61 => Raise,
@@ -363,13 +365,9 @@ pub struct LeaderStatus {
     /// On the leader: all replicas of the group, including its own.
     #[serde(default)]
     pub followers: Vec<FollowerStatus>,
-    /// Nodes whose logs have chosen entries that this node's log lacks, and cannot get: acknowledged writes may be lost.
-    /// A leader serves no reads and no writes while there are any.
+    /// Nodes whose logs have chosen entries that this node's log lacks, and cannot get. They do not count.
     #[serde(default)]
     pub forked: Vec<NodeId>,
-    /// On the leader: nodes that had acknowledged these entries, and have lost them.
-    #[serde(default)]
-    pub old_copies: Vec<NodeId>,
     /// How often this node has asked the others whether they have lost the leader, too.
     #[serde(default)]
     pub pre_votes: u64,
@@ -431,9 +429,12 @@ pub struct ReplicaStatus {
     /// The bytes of disk space that it lacks to continue copying its group; 0 if it has enough, or needs no copy.
     #[serde(default)]
     pub lacks_space: u64,
-    /// Other groups that have lost entries, and with which it does not trade.
+    /// The claims about its group that are open or dismissed.
     #[serde(default)]
-    pub went_back: Vec<GroupId>,
+    pub claims: Box<Claims>,
+    /// The last leaders among its applied entries.
+    #[serde(default)]
+    pub lineage: Box<Lineage>,
     /// The slot of an entry that panics, if the replica is quarantined: it accepts entries, but applies none from there on.
     #[serde(default)]
     pub quarantined: Option<Slot>,

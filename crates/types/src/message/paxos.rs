@@ -4,7 +4,9 @@ use bytes::Bytes;
 
 use crate::durable::Durable;
 use crate::ids::{Ballot, Incarnation, ReplicaId, Slot};
+use crate::message::memory::Pressure;
 use crate::time::{Date, Time};
+use crate::wal::claim::Claims;
 use crate::wal::lineage::{Lineage, LogMark, LogStart};
 use crate::wal::record::Remembered;
 use crate::wire::codec::{wire_enum, wire_newtype, wire_struct};
@@ -59,12 +61,14 @@ pub enum PaxosMessage {
     FetchRows(FetchRows),
     /// The response to [`FetchRows`].
     HistoryRows(HistoryRows),
+    /// Between replicas and leader roles: entries that the group is said to have chosen.
+    Claims(ClaimsUpdate),
 }
 wire_enum!(PaxosMessage {
     1 => PreVoteRequest, 2 => PreVoteReply, 3 => Prepare, 4 => Promise, 5 => Synchronise, 6 => Accept, 7 => Accepted,
     8 => Commit, 9 => Heartbeat, 10 => HeartbeatAck, 11 => Refused, 12 => Missing, 13 => FetchChosen,
     14 => ChosenEntries, 15 => StartElection, 16 => FetchSnapshot, 17 => SnapshotPiece, 18 => ReadIndex, 19 => ReadIndexReply,
-    20 => LogStart, 21 => FetchRows, 22 => HistoryRows,
+    20 => LogStart, 21 => FetchRows, 22 => HistoryRows, 23 => Claims,
 });
 
 impl PaxosMessage {
@@ -99,6 +103,7 @@ impl PaxosMessage {
             | PaxosMessage::ChosenEntries(_)
             | PaxosMessage::FetchRows(_)
             | PaxosMessage::HistoryRows(_)
+            | PaxosMessage::Claims(_)
             | PaxosMessage::FetchSnapshot(_)
             | PaxosMessage::SnapshotPiece(_)
             | PaxosMessage::ReadIndex(_)
@@ -222,8 +227,20 @@ pub struct Evidence {
     pub mark: Option<LogMark>,
     /// The last leaders among its applied entries.
     pub lineage: Lineage,
+    /// The claims that it has stored.
+    pub claims: Claims,
 }
-wire_struct!(Evidence { is_unchecked, remembered, mark, lineage });
+wire_struct!(Evidence { is_unchecked, remembered, mark, lineage; claims });
+
+/// The claims about a group that the sender knows.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ClaimsUpdate {
+    /// The open and the dismissed ones.
+    pub claims: Claims,
+    /// From a leader: the marks of the receiver's claims whose entries the group has.
+    pub met: Vec<LogMark>,
+}
+wire_struct!(ClaimsUpdate { claims, met });
 
 /// Replaces the replica's log from its chosen length on. Sent in parts, but takes effect atomically.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -299,8 +316,10 @@ pub struct Heartbeat {
     pub acknowledged: Vec<Acknowledged>,
     /// The length that all full replicas have on their disks as chosen. Witnesses may delete the entries before it.
     pub kept: Slot,
+    /// Whether the group can do without the followers whose disks are exhausted, so that they need not take entries.
+    pub excuses_exhausted: bool,
 }
-wire_struct!(Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept });
+wire_struct!(Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept; excuses_exhausted });
 
 /// See [`Heartbeat::acknowledged`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -339,8 +358,10 @@ pub struct HeartbeatAck {
     pub is_memory_full: bool,
     /// Whether it needs a peer to repair its disk.
     pub has_hole: bool,
+    /// How short its node is of disk space.
+    pub disk: Pressure,
 }
-wire_struct!(HeartbeatAck { ballot, round, chosen, members, life, clock, digest, room, known_level, stored_level; is_memory_full, has_hole });
+wire_struct!(HeartbeatAck { ballot, round, chosen, members, life, clock, digest, room, known_level, stored_level; is_memory_full, has_hole, disk });
 
 /// A digest of a replica's whole state. Equal on all replicas at the same slot.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -13,7 +13,7 @@ use crate::message::placer::{PlacerAnswer, PlacerCall};
 use crate::model::{OperationReply, Outcome, Reason, Rejection};
 use crate::placement::guests::GuestList;
 use crate::time::{Date, Moment, Timestamp};
-use crate::wal::lineage::Lineage;
+use crate::wal::lineage::{Lineage, LogMark};
 use crate::wire::codec::{from_slice, to_vec, wire_enum, wire_struct};
 
 use super::bundle::{TxnBundle, TxnBundleReply};
@@ -54,6 +54,8 @@ pub enum TxnMessage {
     Relay(Relay),
     /// The leader's replica, to the replicas of all other groups: how far its log has come. Sent every second while it grows.
     LogPosition(LogPosition),
+    /// Between any two replicas: how far the receiver's group had come, as the sender remembers it.
+    Reminder(Reminder),
     /// Placer, to a node: an operator's request. Repeated while a step needs it.
     Call(Box<PlacerCall>),
     /// That node, to the placer: the response.
@@ -70,8 +72,8 @@ pub enum TxnMessage {
 wire_enum!(TxnMessage {
     1 => Prepare, 2 => Vote, 3 => Resolve, 4 => Resolved, 5 => Inquire, 6 => Redirect, 7 => Probe, 8 => ProbeReply,
     9 => Bundle, 10 => BundleVote, 11 => BundleEnd, 12 => BundleEnded, 13 => Move, 15 => Ping,
-    16 => Relay, 17 => LogPosition, 24 => Call, 25 => Answer, 30 => AskGuests, 31 => Guests, 32 => TxnBundle,
-    33 => TxnBundleReply,
+    16 => Relay, 17 => LogPosition, 18 => Reminder, 24 => Call, 25 => Answer, 30 => AskGuests, 31 => Guests,
+    32 => TxnBundle, 33 => TxnBundleReply,
 });
 
 impl TxnMessage {
@@ -94,6 +96,7 @@ impl TxnMessage {
             TxnMessage::Ping(message) => message.group,
             TxnMessage::Relay(message) => message.from.group,
             TxnMessage::LogPosition(message) => message.group,
+            TxnMessage::Reminder(message) => message.group,
             TxnMessage::Call(message) => message.group,
             TxnMessage::Answer(message) => message.group,
             TxnMessage::AskGuests(message) => message.group,
@@ -138,8 +141,7 @@ impl Relay {
     }
 }
 
-/// The applied entries of a group, by which others notice if it has gone back in time. From a voter of the receiver's own group,
-/// it is an alarm: `group` had these entries, and has lost some.
+/// The applied entries of a group, by which others notice if it has gone back in time.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct LogPosition {
     /// The group.
@@ -152,8 +154,22 @@ pub struct LogPosition {
     pub date: Date,
     /// Its greatest timestamp. Readers may advance other groups this far, although its clocks are ahead of theirs.
     pub last: Timestamp,
+    /// The marks whose claims an operator has dismissed, and which the receiver may therefore forget.
+    pub dismissed: Vec<LogMark>,
 }
-wire_struct!(LogPosition { group, lineage, applied, date, last });
+wire_struct!(LogPosition { group, lineage, applied, date, last; dismissed });
+
+/// Reminds a replica of entries that its group has chosen.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Reminder {
+    /// The sending group.
+    pub group: GroupId,
+    /// The entries; `None` if the sender knows of none.
+    pub mark: Option<LogMark>,
+    /// Whether the sender asks for a reminder in return.
+    pub is_question: bool,
+}
+wire_struct!(Reminder { group, mark, is_question });
 
 /// Maximum number of shards in an [`AskGuests`].
 pub const ASKED_LISTS_LIMIT: usize = 16;

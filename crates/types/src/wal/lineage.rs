@@ -74,6 +74,11 @@ impl Lineage {
         self.leaderships.drain(..self.leaderships.len().saturating_sub(KEEP));
     }
 
+    /// The leaderships, the oldest first.
+    pub fn all(&self) -> &[Leadership] {
+        &self.leaderships
+    }
+
     /// The newest leadership; `None` for an empty log.
     pub fn last(&self) -> Option<Leadership> {
         self.leaderships.last().copied()
@@ -91,6 +96,21 @@ impl Lineage {
         self.leaderships.contains(&mark.leadership) && !self.contradicts(Slot(0), mark)
     }
 
+    /// Whether this log's first `length` entries include those of `mark`.
+    pub fn has(&self, length: Slot, mark: LogMark) -> bool {
+        mark.length <= length && !self.contradicts(length, mark)
+    }
+
+    /// A mark of this log without the leaderships at its end that have only their first entry. Losing those loses no write.
+    pub fn last_write(&self, mut mark: LogMark) -> LogMark {
+        for pair in self.leaderships.windows(2).rev() {
+            if pair[1] == mark.leadership && mark.length.0 <= pair[1].slot.0.saturating_add(1) {
+                mark = LogMark { leadership: pair[0], length: pair[1].slot };
+            }
+        }
+        mark
+    }
+
     /// Whether no log can contain both the entries of `mark` and this log's first `length` entries. Either may be longer.
     pub fn contradicts(&self, length: Slot, mark: LogMark) -> bool {
         let (all, other) = (&self.leaderships, mark.leadership);
@@ -105,6 +125,11 @@ impl Lineage {
 }
 
 impl LogMark {
+    /// Whether its entries include those of `other`, as far as the marks alone show.
+    pub fn includes(self, other: LogMark) -> bool {
+        self.leadership == other.leadership && self.length >= other.length
+    }
+
     /// Whether no log can contain the entries of both marks, as far as the marks alone show.
     pub fn contradicts(self, other: LogMark) -> bool {
         Lineage { leaderships: vec![self.leadership] }.contradicts(self.length, other)
@@ -129,6 +154,16 @@ mod tests {
         assert!(forks(led(4, 15), 16) && forks(led(9, 29), 99), "a leader that this log never had");
         assert!(forks(led(4, 40), 41) && forks(led(3, 0), 1), "ballots that do not rise");
         assert!(forks(Leadership { date: Date(8), ..led(5, 20) }, 21), "a ballot that was used twice");
+    }
+
+    #[test]
+    fn elections_without_writes_are_not_worth_a_claim() {
+        let own = Lineage { leaderships: vec![led(1, 0), led(2, 10), led(3, 11)] };
+        let mark = |leadership, length| LogMark { leadership, length: Slot(length) };
+        assert_eq!(own.last_write(mark(led(3, 11), 12)), mark(led(1, 0), 10));
+        assert_eq!(own.last_write(mark(led(3, 11), 13)), mark(led(3, 11), 13));
+        assert!(own.has(Slot(12), mark(led(1, 0), 10)));
+        assert!(!own.has(Slot(12), mark(led(1, 0), 11)) && !own.has(Slot(12), mark(led(3, 11), 13)));
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::claim::Claims;
 use super::lineage::{Leadership, LogMark, LogStart};
 use crate::ids::{Ballot, GroupId, Incarnation, ReplicaId, Slot};
 use crate::time::Date;
@@ -39,10 +40,12 @@ pub enum Record {
     /// A witness continues from this log of a full replica, without the entries before it. Precedes that `Snapshot`, and
     /// replaces the previous such record.
     Skip(LogStart),
+    /// The claims about this group that are open or dismissed. Replaces the previous such record.
+    Claims(Claims),
 }
 wire_enum!(Record {
     1 => Promise, 2 => Accept, 3 => Synchronise, 4 => Learn, 5 => Chosen, 6 => Doubt, 7 => Base, 8 => Snapshot,
-    9 => Remember, 10 => Neighbours, 11 => Skip,
+    9 => Remember, 10 => Neighbours, 11 => Skip, 12 => Claims,
 });
 
 impl Record {
@@ -59,6 +62,7 @@ impl Record {
             | Record::Snapshot(_)
             | Record::Remember(_)
             | Record::Neighbours(_)
+            | Record::Claims(_)
             | Record::Skip(_) => &[],
         }
     }
@@ -72,9 +76,12 @@ impl Record {
             | Record::Chosen(chosen)
             | Record::Snapshot(chosen) => *chosen,
             Record::Learn(learn) => learn.start.plus(learn.entries.len()),
-            Record::Promise(_) | Record::Doubt(_) | Record::Remember(_) | Record::Neighbours(_) | Record::Skip(_) => {
-                Slot(0)
-            }
+            Record::Promise(_)
+            | Record::Doubt(_)
+            | Record::Remember(_)
+            | Record::Neighbours(_)
+            | Record::Claims(_)
+            | Record::Skip(_) => Slot(0),
         }
     }
 }
@@ -123,10 +130,8 @@ pub struct Neighbour {
     pub mark: LogMark,
     /// Its date after them.
     pub date: Date,
-    /// Whether it has lost some of these entries since.
-    pub went_back: bool,
 }
-wire_struct!(Neighbour { group, mark, date, went_back });
+wire_struct!(Neighbour { group, mark, date });
 
 /// See [`Record::Accept`].
 #[derive(Clone, Debug, PartialEq)]
@@ -196,6 +201,8 @@ pub struct BaseRecord {
     pub skipped: LogStart,
     /// See [`Recovered::lost_tail`].
     pub lost_tail: bool,
+    /// The last [`Record::Claims`].
+    pub claims: Box<Claims>,
 }
 wire_struct!(BaseRecord {
     incarnation,
@@ -211,7 +218,8 @@ wire_struct!(BaseRecord {
     remembered,
     neighbours;
     skipped,
-    lost_tail
+    lost_tail,
+    claims
 });
 
 /// The recovered state of a group.
@@ -247,6 +255,8 @@ pub struct Recovered {
     pub neighbours: Vec<Neighbour>,
     /// The last [`Record::Skip`]; all zero without one.
     pub skipped: LogStart,
+    /// The last [`Record::Claims`].
+    pub claims: Claims,
 }
 
 /// What damage to a node's log means for one of its groups. The replica's vote is not affected.

@@ -16,8 +16,11 @@ use crate::paxos::memory::{Memory, Reached};
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Timer};
 use crate::time::{Span, Time};
+use crate::wal::claim::Claim;
+use crate::wal::lineage::Leadership;
 use crate::wire::codec::Nothing;
 
+use super::LeaderConfig;
 use super::clocks::Clocks;
 use super::common::{Common, Context, Next};
 
@@ -42,6 +45,10 @@ pub(super) struct Candidate {
     // When the election started, and the clocks of the replicas that have promised.
     since: Time,
     clocks: Clocks,
+    // Whether only the wait after a start keeps it from winning.
+    is_waiting: bool,
+    // The claims that it has last sent to the replicas as unmet.
+    unmet: Vec<Claim>,
     // Only with a planted bug: the word of the previous leader replaces promises.
     appointed: bool,
 }
@@ -56,6 +63,15 @@ struct PartialPromise {
 impl Candidate {
     pub(super) fn next_deadline(&self) -> Time {
         self.again.min(self.until)
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.is_waiting
+    }
+
+    /// Until when it waits for slow voters, if its quorum has just started.
+    fn patient_until(&self, config: &LeaderConfig) -> Time {
+        self.since + config.restart_wait.min(LeaderConfig::restart_wait(config.leader_timeout))
     }
 
     /// The last accepted ballot of this node's log, and the length accepted under it.
@@ -160,6 +176,7 @@ impl Candidate {
             else Ballot { round, replica: me }
         );
         common.membership.expect_nothing();
+        common.past.claims.remove_met(|_| true); // The promises bring those that are still open.
         common.ballots.highest = ballot;
         cx.note_election(Event::Stand, format!("with {ballot}"));
         let common = &*cx.common;
@@ -174,6 +191,8 @@ impl Candidate {
             until: common.now + Span(common.config.leader_timeout.0 * 2),
             since: common.now,
             clocks: Clocks::new(common.config.heartbeat),
+            is_waiting: false,
+            unmet: Vec::new(),
             appointed,
         };
         candidate.send_prepare(common.config.node, cx);
@@ -203,13 +222,17 @@ impl Candidate {
         }
         if now >= self.again {
             cx.effects.timer(Timer::LeaderPrepareRetry);
-            let patient_until = Some(self.since + cx.common.config.restart_wait).filter(|until| now < *until);
+            let patient_until = Some(self.patient_until(&cx.common.config)).filter(|until| now < *until);
             self.again = patient_until.map_or(now + ASK_AGAIN, |until| until.min(now + ASK_AGAIN));
             if let next @ Next::Lead(_) = self.judge(cx) {
                 return next;
             }
             let is_open = |node: &NodeId| !self.promises.get(node).is_some_and(|partial| partial.whole);
             self.asked.iter().copied().filter(is_open).for_each(|node| self.send_prepare(node, cx));
+            if cx.common.start_wait.awaits_groups {
+                // The own replica then asks the silent groups again.
+                self.send_prepare(cx.common.config.node, cx);
+            }
         }
         Next::Stay
     }
@@ -227,11 +250,17 @@ impl Candidate {
         assert_eq!(promise.ballot, self.ballot, "a promise only counts for its own ballot");
         let Some(voter) = cx.common.membership.counted(node, promise.incarnation) else {
             cx.note_election(Event::IgnoreNotMember, format!("{node} promises with a replica that was not admitted"));
+            // Its admission may be among the entries that this log has lost.
+            cx.claim_writes_of(node, &promise, self.applied);
             return Next::Stay;
         };
         let (own, now) = (cx.common.config.node, cx.common.now);
         if node == own {
             self.chosen = self.chosen.max(promise.chosen);
+        }
+        cx.merge_claims(node, &promise.evidence.claims);
+        if promise.evidence.is_unchecked {
+            cx.common.start_wait.on_unchecked(node, promise.life, self.since);
         }
         let clock = promise.clock;
         if !self.add(node, own, promise) {
@@ -284,14 +313,13 @@ impl Candidate {
     }
 
     /// Checks whether the promises suffice, and the own replica has all entries known to be chosen.
-    fn judge(&mut self, cx: &mut Context<'_>) -> Next {
+    pub(super) fn judge(&mut self, cx: &mut Context<'_>) -> Next {
+        let was_waiting = std::mem::take(&mut self.is_waiting);
         if !self.whole().any(|(node, _)| *node == cx.common.config.node) {
             return Next::Stay;
         }
         let (own, applied) = (cx.common.config.node, self.applied);
-        self.promises.retain(|node, partial| {
-            *node == own || cx.common.past.compare(*node, &partial.promise.evidence, applied, cx.effects)
-        });
+        self.promises.retain(|node, partial| *node == own || cx.compare_logs(*node, &partial.promise, applied));
         self.drop_unserved(cx.common);
         if planted!(Bug::ProposedBelowChosen => false, else self.chosen < self.target()) {
             return Next::Stay; // The own replica is fetching the missing entries.
@@ -314,7 +342,69 @@ impl Candidate {
             cx.effects.send_local(RoleKind::Replica, LocalMessage::TailsLost(Nothing {}));
             return Next::Stay;
         }
-        self.count(cx.common)
+        let Some(result) = self.count(cx.common) else { return Next::Stay };
+        if self.lacks_claimed_entries(&result, cx) {
+            return Next::Stay;
+        }
+        self.is_waiting = self.must_wait(cx.common, |since| cx.common.now < since + cx.common.config.restart_wait);
+        if !self.is_waiting {
+            return Next::Lead(Box::new(result));
+        }
+        if !was_waiting {
+            let detail = "waiting up to `start_wait` for the other voters and groups, which may know of newer writes";
+            cx.effects.note(Event::AwaitVoters, detail.to_owned());
+        }
+        self.until = self.until.max(cx.common.now + cx.common.config.leader_timeout + ASK_AGAIN);
+        cx.common.backoff.reset();
+        Next::Stay
+    }
+
+    /// Whether the adopted log lacks the entries of an open claim. If so, tells the replicas.
+    fn lacks_claimed_entries(&mut self, result: &ElectionResult, cx: &mut Context<'_>) -> bool {
+        let past = &mut cx.common.past;
+        let mut lineage = past.lineage.clone();
+        for leadership in Leadership::among(result.start, &result.entries) {
+            // The replica reports its lineage before its applied length.
+            if lineage.last().is_none_or(|last| last.slot < leadership.slot) {
+                lineage.push(leadership);
+            }
+        }
+        let length = result.start.plus(result.entries.len());
+        // Only the claims in the own promise are older than all promises. The next election confirms the others.
+        let earlier = self.promises[&cx.common.config.node].promise.evidence.claims.open();
+        for claim in earlier.filter(|claim| !lineage.has(length, claim.mark)) {
+            past.claims.add(Claim { is_confirmed: true, ..claim.clone() });
+        }
+        let unmet = past.unmet(&lineage, length);
+        if unmet.is_empty() {
+            return false;
+        }
+        if unmet != self.unmet {
+            self.unmet = unmet;
+            cx.spread_claims();
+        }
+        true
+    }
+
+    /// Whether a voter or a group is silent, and every quorum needs a replica that has just started. `is_recent` judges the
+    /// time since which such a replica takes part in elections.
+    fn must_wait(&self, common: &Common, is_recent: impl Fn(Time) -> bool) -> bool {
+        let old_copies = self.old_copies(common);
+        let mut heard = BTreeSet::new();
+        let mut settled = BTreeSet::new();
+        let mut is_any_recent = false;
+        for (node, promise) in self.whole() {
+            let replica = common.membership.counted(*node, promise.incarnation);
+            heard.extend(replica);
+            if promise.evidence.is_unchecked && common.start_wait.since(*node).is_some_and(&is_recent) {
+                is_any_recent = true;
+            } else if !promise.maybe_truncated && !old_copies.contains(node) {
+                settled.extend(replica);
+            }
+        }
+        let are_all_heard =
+            common.membership.is_everybody(|replica| heard.contains(&replica)) && !common.start_wait.awaits_groups;
+        is_any_recent && !are_all_heard && !common.membership.is_quorum(|replica| settled.contains(&replica))
     }
 
     /// Whether the replicas that have provably lost the end of their logs are a majority of any set of voters. They may have chosen
@@ -349,8 +439,8 @@ impl Candidate {
         }
     }
 
-    /// Wins the election if a quorum has promised.
-    fn count(&self, common: &Common) -> Next {
+    /// The result of the election, if a quorum has promised.
+    fn count(&self, common: &Common) -> Option<ElectionResult> {
         let replica = |(node, promise): (&NodeId, &Promise)| common.membership.counted(*node, promise.incarnation);
         let old_copies = self.old_copies(common);
         let sure = |node: &NodeId, promise: &Promise| {
@@ -363,20 +453,16 @@ impl Candidate {
         // copies of disks: a group that was restored as a whole has no others.
         let all = common.membership.is_everybody(|replica| heard.contains(&replica));
         let enough = common.membership.is_quorum(|replica| certain.contains(&replica));
-        let checked = self.whole().filter(|(_, promise)| !promise.evidence.is_unchecked).filter_map(replica);
-        let checked: BTreeSet<ReplicaId> = checked.filter(|replica| certain.contains(replica)).collect();
-        let is_patient = common.now < self.since + common.config.restart_wait;
-        let waits = is_patient && !all && !common.membership.is_quorum(|replica| checked.contains(&replica));
+        let waits = common.now < self.patient_until(&common.config) && self.must_wait(common, |_| true);
         // Only this node can have led with its ballot before, so it has forgotten that.
         let is_reused = self.whole().any(|(_, promise)| promise.accepted >= self.ballot);
         let is_reused = planted!(Bug::BallotContinued => false, Bug::OldCopyVotes => false, else is_reused);
         let is_old = is_reused || enough && old_copies.contains(&common.config.node);
         if !((all || enough) && !waits && !is_old || self.appointed) {
-            return Next::Stay;
+            return None;
         }
         let old_copies = if enough { old_copies } else { BTreeSet::new() };
-        let result = self.adopt(&common.membership, common.config.node, all, old_copies);
-        result.map_or(Next::Stay, |result| Next::Lead(Box::new(result)))
+        self.adopt(&common.membership, common.config.node, all, old_copies)
     }
 
     /// The log with the highest (accepted ballot, length) among the promises, from the chosen length on.
@@ -429,9 +515,12 @@ impl Candidate {
         let start = self.chosen;
         assert_eq!(self.applied, start, "a leader knows the members, so it has applied all chosen entries");
         let first = start == Slot(0) && entries.is_empty();
-        assert!(!first || all, "the first leader of a group has promises from all replicas");
         let replica = |node: &NodeId, promise: &Promise| membership.counted(*node, promise.incarnation);
         let members = first.then(|| {
+            if let Some(fixed) = membership.first() {
+                return fixed.to_vec();
+            }
+            assert!(all, "a leader that names the first members has promises from all of them");
             let member = |(node, promise): (&NodeId, &Promise)| {
                 Some(Member { replica: replica(node, promise)?, node: *node, incarnation: promise.incarnation })
             };

@@ -19,6 +19,7 @@ use super::backoff::Backoff;
 use super::candidate::ElectionResult;
 use super::failure_detector::FailureDetector;
 use super::past::Past;
+use super::start_wait::StartWait;
 
 /// State that a leader role has in every phase.
 #[derive(Clone, Debug)]
@@ -26,6 +27,7 @@ pub(super) struct Common {
     pub(super) config: LeaderConfig,
     pub(super) membership: Membership,
     pub(super) past: Past,
+    pub(super) start_wait: StartWait,
     pub(super) rng: Rng,
     pub(super) now: Time,
     pub(super) ballots: Ballots,

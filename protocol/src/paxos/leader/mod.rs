@@ -2,7 +2,8 @@
 //!
 //! It is always in one [`LeaderState`]. [`failure_detector`] suspects failed leaders, [`election`] decides when to
 //! stand for election, [`backoff`] spaces out failed ones, [`candidate`] runs phase 1, [`leading`] leads, and
-//! [`clocks`] determines the date. [`past`] detects forks, and [`watchers`] tells clients about the next leader.
+//! [`clocks`] determines the date. [`start_wait`] and [`past`] guard against lost writes, and
+//! [`watchers`] tells clients about the next leader.
 //! Each handler returns the [`Next`] state, and only [`Leader::enter`] changes it.
 
 mod backoff;
@@ -15,6 +16,7 @@ mod leading;
 mod past;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
+mod start_wait;
 mod summary;
 mod watchers;
 
@@ -26,7 +28,7 @@ use crate::message::local::{HeartbeatSeen, MembersApplied};
 use crate::message::operator::{OperatorAnswer, OperatorCall};
 use crate::message::paxos::{Promise, Refused};
 use crate::message::{LocalMessage, Message, PaxosMessage};
-use crate::model::Grant;
+use crate::model::{Grant, Member};
 use crate::paxos::can_apply;
 use crate::paxos::horizon::Horizon;
 use crate::paxos::membership::Membership;
@@ -51,14 +53,17 @@ pub struct LeaderConfig {
     pub group: GroupId,
     /// The nodes of the group's first members, in the order of their replica ids.
     pub founders: Vec<NodeId>,
+    /// [Those members](crate::bootstrap::first_members), if the group was created with the cluster. A majority of them
+    /// can then elect the first leader.
+    pub first_members: Option<Vec<Member>>,
     /// The id of the group's replica on this node.
     pub incarnation: Incarnation,
     /// Interval between heartbeats.
     pub heartbeat: Span,
     /// Silence after which a leader is suspected. Increases with measured delays.
     pub leader_timeout: Span,
-    /// How long a candidate waits for all voters if its majority includes a replica that has just started, and so may run on
-    /// an old copy of its disk. Should be less than `leader_timeout`, after which another replica may stand.
+    /// How long a majority waits for the other voters and groups if it includes a replica that has just started, and so may
+    /// run on an old copy of its disk.
     pub restart_wait: Span,
     /// The recovered promise of this node's replica.
     pub promise: Ballot,
@@ -73,7 +78,8 @@ pub struct LeaderConfig {
 }
 
 impl LeaderConfig {
-    /// The usual value of [`restart_wait`](field@Self::restart_wait).
+    /// The part of [`restart_wait`](field@Self::restart_wait) that every election waits anew. It ends before another
+    /// replica may stand.
     pub fn restart_wait(leader_timeout: Span) -> Span {
         Span(leader_timeout.0 - leader_timeout.0 / 8)
     }
@@ -110,8 +116,9 @@ impl Leader {
         let patience = config.leader_timeout.0 / 4 * place + rng.below(config.leader_timeout.0 / 8 + 1);
         let until = Time(0) + config.heartbeat + Span(patience);
         let common = Common {
-            membership: Membership::new(config.node, config.founders.clone()),
+            membership: Membership::new(config.node, config.founders.clone()).with_first(config.first_members.clone()),
             past: past::Past::default(),
+            start_wait: start_wait::StartWait::default(),
             rng,
             now: Time(0),
             ballots: Ballots { highest: config.promise, promised: config.promise },
@@ -230,7 +237,9 @@ impl Leader {
         let (state, mut cx) = self.parts(effects);
         match message {
             PaxosMessage::PreVoteRequest(check) => {
-                cx.on_pre_vote(node, &check, matches!(state, LeaderState::Leading(_)));
+                // A rival would only have to wait, too.
+                let waits = matches!(state, LeaderState::Candidate(candidate) if candidate.is_waiting());
+                cx.on_pre_vote(node, &check, waits || matches!(state, LeaderState::Leading(_)));
                 Next::Stay
             }
             PaxosMessage::PreVoteReply(reply) => {
@@ -244,6 +253,11 @@ impl Leader {
             }
             PaxosMessage::Promise(promise) => self.on_promise(node, promise.into_inner(), effects),
             PaxosMessage::Refused(refused) => self.on_refused(node, &refused, effects),
+            PaxosMessage::Claims(update) => {
+                cx.merge_claims(node, &update.claims);
+                let LeaderState::Leading(leading) = state else { return Next::Stay };
+                leading.on_claims(node, &update.claims, &mut cx)
+            }
             PaxosMessage::Accepted(_)
             | PaxosMessage::HeartbeatAck(_)
             | PaxosMessage::Missing(_)
@@ -303,6 +317,12 @@ impl Leader {
             LocalMessage::Promised(ballot) => return self.on_promised(ballot, effects),
             LocalMessage::Members(members) => return self.on_members(members, effects),
             LocalMessage::Remembered(rows) => self.common.past.memory = rows.into(),
+            LocalMessage::AwaitsGroups(awaits) => {
+                self.common.start_wait.awaits_groups = awaits;
+                if let (LeaderState::Candidate(candidate), mut cx) = self.parts(effects) {
+                    return candidate.judge(&mut cx);
+                }
+            }
             LocalMessage::Lineage(lineage) => self.common.past.lineage = lineage,
             LocalMessage::Applied(_)
             | LocalMessage::Serve(_)

@@ -1,22 +1,29 @@
-//! Detects forks: replicas of one group with different chosen entries.
+//! Stops a group that has lost acknowledged writes, for example because a majority runs on old copies of its disks.
 //!
-//! An old copy of a disk and a replica that was down can elect a leader while all replicas that know better are away. That
-//! leader lacks acknowledged entries, and chooses others in their place. No protocol can prevent this, but it shows when such
-//! a replica returns: the marks and lineages in promises and requests for entries contradict each other
-//! ([`crate::wal::lineage`]). Then neither side gets entries from the other, the returning replica does not count, and the
-//! leader serves no reads and no writes until an operator has replaced or removed that replica.
+//! Replicas of any group and backups make [claims](crate::wal::claim) about the entries that this group has chosen. One rule
+//! applies to all of them: **no log that lacks the entries of an open claim is led.** A candidate with such a log does not win,
+//! and a leader steps down. So a stopped group writes nothing and changes no members, and the next election ends the stop once a
+//! voter has the entries again, or the claim is dismissed.
 //!
-//! Only chosen entries are compared, so a deposed leader or a lagging replica raises no alarm.
+//! A leader that lacks a claim's entries may merely be deposed. But if a claim was known before an election began, its entries
+//! were chosen before all promises, and Paxos puts them into the adopted log. If they are missing there, the claim is
+//! *confirmed*. So a healthy group confirms no true claim, whatever its clocks and delays.
+//!
+//! If old copies have led before any claim arrived, the log has forked: the marks and lineages of the replicas contradict each
+//! other ([`crate::wal::lineage`]). Then neither side counts the other or gets entries from it, and each claims its own writes.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use crate::ids::{NodeId, ReplicaId, Slot};
-use crate::message::paxos::Evidence;
+use crate::ids::{NodeId, Slot};
+use crate::message::PaxosMessage;
+use crate::message::paxos::{ClaimsUpdate, Promise};
 use crate::paxos::memory::Memory;
 use crate::planted::{Bug, planted};
-use crate::role::{Effects, Event};
+use crate::role::Event;
+use crate::wal::claim::{Claim, ClaimSource, Claims};
 use crate::wal::lineage::{Lineage, LogMark};
-use crate::wal::record::Remembered;
+
+use super::common::Context;
 
 /// What a leader role knows about its group's past.
 #[derive(Clone, Debug, Default)]
@@ -25,53 +32,91 @@ pub(super) struct Past {
     pub(super) memory: Memory,
     // The last leaders among the own replica's applied entries.
     pub(super) lineage: Lineage,
-    // The nodes with other chosen entries, each with the replicas that had acknowledged these.
-    forks: BTreeMap<NodeId, Vec<ReplicaId>>,
+    // The dismissed claims, and the open ones that have arrived since the last own election began.
+    pub(super) claims: Claims,
+    // The nodes with other chosen entries.
+    forks: BTreeSet<NodeId>,
 }
 
 impl Past {
-    /// Compares the chosen entries in a node's promise with the own ones, and returns whether they fit. `applied` must not
-    /// exceed the own applied length, unless no leadership begins in between.
-    pub(super) fn compare(&mut self, node: NodeId, evidence: &Evidence, applied: Slot, effects: &mut Effects) -> bool {
-        let lacks = |mark: LogMark| self.lineage.contradicts(applied, mark);
-        let is_lacked = |own: LogMark| evidence.lineage.contradicts(Slot(0), own);
-        let forks = evidence.mark.is_some_and(lacks) || self.lineage.mark(applied).is_some_and(is_lacked);
-        if planted!(Bug::OldCopyVotes => true, else !forks) {
-            self.forks.remove(&node);
-            return true;
-        }
-        let has_lost = |row: &&Remembered| {
-            let mark = evidence.mark.filter(|mark| mark.leadership.ballot == row.ballot);
-            mark.is_some_and(|mark| !self.lineage.contains(LogMark { length: row.length.min(mark.length), ..mark }))
-        };
-        let losers = evidence.remembered.iter().filter(has_lost).map(|row| row.replica).collect();
-        if self.forks.insert(node, losers).is_none() {
-            let detail = format!(
-                "the logs of {node} and of this node have diverged, because a node started from an old copy of its disk: keep \
-                 all data directories of the group"
-            );
-            effects.note(Event::Fork, detail);
-        }
-        false
-    }
-
     /// The nodes with other chosen entries.
     pub(super) fn forked(&self) -> impl Iterator<Item = NodeId> {
-        self.forks.keys().copied()
-    }
-
-    /// Whether there are any.
-    pub(super) fn is_forked(&self) -> bool {
-        !self.forks.is_empty()
-    }
-
-    /// Whether a replica had acknowledged entries that only those nodes have.
-    pub(super) fn had_more(&self, replica: ReplicaId) -> bool {
-        self.forks.values().any(|losers| losers.contains(&replica))
+        self.forks.iter().copied()
     }
 
     /// Forgets the forks of all other nodes.
     pub(super) fn keep(&mut self, is_kept: impl Fn(NodeId) -> bool) {
-        self.forks.retain(|node, _| is_kept(*node));
+        self.forks.retain(|node| is_kept(*node));
+    }
+
+    /// The open claims whose entries a log lacks.
+    pub(super) fn unmet(&self, lineage: &Lineage, length: Slot) -> Vec<Claim> {
+        let lacks = |claim: &&Claim| planted!(Bug::OldCopyVotes => false, else !lineage.has(length, claim.mark));
+        self.claims.open().filter(lacks).cloned().collect()
+    }
+}
+
+impl Context<'_> {
+    /// Compares the chosen entries in a node's promise with the own ones, and returns whether they fit. `applied` must not
+    /// exceed the own applied length, unless no leadership begins in between.
+    pub(super) fn compare_logs(&mut self, node: NodeId, promise: &Promise, applied: Slot) -> bool {
+        let evidence = &promise.evidence;
+        let past = &mut self.common.past;
+        let lacks = |mark: LogMark| past.lineage.contradicts(applied, mark);
+        let is_lacked = |own: LogMark| evidence.lineage.contradicts(Slot(0), own);
+        let forks = evidence.mark.is_some_and(lacks) || past.lineage.mark(applied).is_some_and(is_lacked);
+        if planted!(Bug::OldCopyVotes => true, else !forks) {
+            past.forks.remove(&node);
+            return true;
+        }
+        if past.forks.insert(node) {
+            let detail = format!(
+                "the logs of {node} and of this node have diverged, because a node started from an old copy of its disk: keep \
+                 all data directories of the group"
+            );
+            self.effects.note(Event::Fork, detail);
+        }
+        self.claim_writes_of(node, promise, applied);
+        false
+    }
+
+    /// Takes the chosen entries in a promise that does not count as a claim of its node, if that has a voter's place.
+    pub(super) fn claim_writes_of(&mut self, node: NodeId, promise: &Promise, applied: Slot) {
+        let Some(mark) = promise.evidence.mark else { return };
+        // Further entries may be acknowledged writes, although this replica has not heard that they are chosen.
+        let mark = if promise.length > mark.length { mark } else { promise.evidence.lineage.last_write(mark) };
+        if self.common.membership.electorate().contains(&node)
+            && !self.common.past.lineage.has(applied, mark)
+            && self.common.past.claims.add(Claim::new(ClaimSource::Node(node), mark))
+        {
+            self.spread_claims();
+        }
+    }
+
+    /// Merges the claims that a voter has stored.
+    pub(super) fn merge_claims(&mut self, node: NodeId, claims: &Claims) {
+        if claims.all().is_empty() || !self.common.membership.electorate().contains(&node) {
+            return;
+        }
+        let dismissed = self.common.past.claims.dismissed_marks();
+        self.common.past.claims.merge(claims);
+        if self.common.past.claims.dismissed_marks() != dismissed {
+            self.common.backoff.reset();
+        }
+    }
+
+    /// Gives the claims to all replicas, which store them.
+    pub(super) fn spread_claims(&mut self) {
+        for node in self.common.membership.nodes() {
+            self.send_claims(node, Vec::new());
+        }
+    }
+
+    /// Gives the claims to one replica, with the marks of its own claims that the group has.
+    pub(super) fn send_claims(&mut self, node: NodeId, met: Vec<LogMark>) {
+        let claims = self.common.past.claims.clone();
+        if !claims.all().is_empty() || !met.is_empty() {
+            self.send(node, PaxosMessage::Claims(ClaimsUpdate { claims, met }));
+        }
     }
 }

@@ -54,7 +54,6 @@ impl Leader {
             clocks: None,
             differ: Vec::new(),
             forked: common.past.forked().collect(),
-            old_copies: Vec::new(),
             members: common.membership.known().cloned().map(Box::new),
             followers: Vec::new(),
         };

@@ -123,6 +123,11 @@ impl Acceptor {
         self.disk.length()
     }
 
+    /// The token of the last records, unless they are on disk.
+    pub(super) fn last_unwritten(&self) -> Option<crate::durable::PersistToken> {
+        self.disk.last_unwritten()
+    }
+
     /// The chosen length on disk.
     pub(super) fn written_chosen(&self) -> Slot {
         self.disk.chosen()

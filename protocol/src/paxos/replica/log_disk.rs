@@ -37,6 +37,11 @@ impl LogDisk {
         self.length
     }
 
+    /// The token of the last records, unless they are on disk.
+    pub(super) fn last_unwritten(&self) -> Option<PersistToken> {
+        self.lengths.back().map(|(token, ..)| *token)
+    }
+
     /// Writes records; `length` is the log's length including them.
     pub(super) fn persist(&mut self, records: Vec<Record>, length: Slot, effects: &mut Effects) {
         assert!(!records.is_empty(), "a token is only issued for records");

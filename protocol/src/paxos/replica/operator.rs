@@ -8,7 +8,7 @@ use crate::message::damage::DamageStatus;
 use crate::message::erasure::RetentionStatus;
 use crate::message::load::Measurement;
 use crate::message::moves::MOVED_ACCOUNTS_LIMIT;
-use crate::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
+use crate::message::operator::{OperatorAnswer, OperatorCall, ReplicaStatus};
 use crate::model::BATCH_LIMIT;
 use crate::role::Effects;
 use crate::time::Time;
@@ -45,10 +45,6 @@ impl Replica {
             OperatorCall::ReplicaStatus(_) => OperatorAnswer::ReplicaStatus(self.status()),
             OperatorCall::Log(call) => {
                 return self.learner.show(origin, call, self.snapshots.start(), self.acceptor.log(), effects);
-            }
-            OperatorCall::AcceptLoss(call) => {
-                self.memory.neighbours.accept_loss(call.group, &mut self.acceptor, &mut self.common.with(effects));
-                OperatorAnswer::AcceptLoss(NoArguments {})
             }
             _ if self.is_restoring() || self.common.is_witness() => {
                 return effects.reply(origin, Response::refused(Why::Lagging));
@@ -126,7 +122,8 @@ impl Replica {
             used: ledger.view().used().into(),
             holds: crate::ledger::holds_status(ledger.view()).into(),
             announced: self.common.announced,
-            went_back: self.memory.neighbours.went_back(),
+            claims: self.memory.claims.get().clone().into(),
+            lineage: ledger.lineage().clone().into(),
             lacks_space: self.common.lacks_space(),
             quarantined: self.executor.quarantine,
             known_level: self.common.config.known_level,

@@ -1,4 +1,5 @@
-//! Stores the other replicas' acknowledged lengths (see [`crate::paxos::memory`]), and the positions of other groups.
+//! Stores the other replicas' acknowledged lengths (see [`crate::paxos::memory`]), the positions of other groups, and
+//! the claims about this one.
 
 use crate::ids::Ballot;
 use crate::message::LocalMessage;
@@ -11,8 +12,10 @@ use crate::time::{Span, Time};
 use crate::wal::record::{Record, Recovered, Remembered};
 
 use super::acceptor::Acceptor;
+use super::claims::StoredClaims;
 use super::common::Context;
 use super::neighbours::Neighbours;
+use super::reminders::Reminders;
 
 /// Minimum interval between writes to the log.
 const WRITE_AGAIN: Span = Span::from_millis(1_000);
@@ -26,13 +29,22 @@ pub(super) struct PeerMemory {
     // The lengths last written to the log, and when.
     written: Option<(Memory, Time)>,
     pub(super) neighbours: Neighbours,
+    pub(super) reminders: Reminders,
+    pub(super) claims: StoredClaims,
 }
 
 impl PeerMemory {
     /// From the recovered records.
     pub(super) fn new(recovered: &mut Recovered) -> PeerMemory {
         let neighbours = Neighbours::new(std::mem::take(&mut recovered.neighbours));
-        PeerMemory { memory: std::mem::take(&mut recovered.remembered).into(), told: false, written: None, neighbours }
+        PeerMemory {
+            memory: std::mem::take(&mut recovered.remembered).into(),
+            told: false,
+            written: None,
+            neighbours,
+            reminders: Reminders::default(),
+            claims: StoredClaims::new(std::mem::take(&mut recovered.claims)),
+        }
     }
 
     /// The lengths, for a promise.

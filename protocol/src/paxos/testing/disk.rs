@@ -32,6 +32,8 @@ pub(super) struct Disk {
     // Tasks that read pages, while these reads hang.
     pub(super) unread: Option<Vec<StorageTask>>,
     pub(super) starts: u64,
+    // Its configured wait after a start, in milliseconds.
+    pub(super) start_wait: u64,
     // The durable snapshots, each as its pieces, and the one being written.
     pub(super) snapshots: BTreeMap<Slot, Vec<Bytes>>,
     pub(super) snapshot: Option<Snapshot>,
@@ -58,6 +60,7 @@ impl Disk {
                 Record::Promise(ballot) => found.promise = found.promise.max(*ballot),
                 Record::Remember(rows) => found.remembered.clone_from(rows),
                 Record::Neighbours(rows) => found.neighbours.clone_from(rows),
+                Record::Claims(claims) => found.claims.clone_from(claims),
                 Record::Skip(other) => found.skipped = *other,
                 Record::Accept(accept) => {
                     assert_eq!(accept.slot, Slot(log.len() as u64), "accepts are contiguous");

@@ -5,6 +5,7 @@
 //! | command | meaning |
 //! |---|---|
 //! | `group N [witness]` | a new group on n1 to nN, the last one perhaps a witness; first line |
+//! | `bound` | the group is created with its cluster, so its first members are fixed; second line |
 //! | `create NODE [witness]` | the node starts an empty replica |
 //! | `members NODE WORD NODE..` | an operator orders a change at the first node: `add`, `witness`, `read-only`, `remove`, each with nodes; `even`, `cancel` |
 //! | `version NODE new`, `version NODE old` | the node restarts with a program that knows the test level, or does not |
@@ -12,7 +13,10 @@
 //! | `level NODE LEVEL` | the node's applied state must have this format level |
 //! | `map NODE VERSION [LEVEL]` | the node tells its replica which members its cluster map has; until then the map limits nothing |
 //! | `voters NODE` | shows the members that the node has applied |
-//! | `forks` | shows the nodes that report a fork |
+//! | `forks` | shows the nodes that report a fork or a stop |
+//! | `claim NODE NODE MORE` | a backup claims, at the first node, the entries that the second has last applied, and so many more |
+//! | `dismiss NODE` | an operator dismisses the claims that the node has stored |
+//! | `wait NODE MS` | sets how long it waits for missing voters after its next start |
 //! | `space NODE FREE RESERVE`, `lacks NODE` | sets the free bytes of its disk; shows how many its replica lacks |
 //! | `memory NODE STATE` | its memory is `free`, `low` or `full` |
 //! | `time MS` | time advances in steps of 5 ms; timers fire, but no messages are delivered |
@@ -64,7 +68,7 @@ use crate::message::address::RoleKind;
 use crate::message::client::{Call, ReadCall, Response};
 use crate::message::command::{ClientCommand, Command, CommandKind, Prepare, Resolve, Verdict};
 use crate::message::level::{PositionCall, ReplicaReadCall, WriteCall};
-use crate::message::members::{MembersCall, RaiseCall};
+use crate::message::members::{ClaimsCall, MembersCall, RaiseCall};
 use crate::message::operator::{LeaderTransferCall, OperatorAnswer, OperatorCall, ReplaceDiskCall};
 use crate::model::{Action, Grant, Members, Operation, Transfer};
 use crate::placement::cluster::GroupFact;
@@ -185,6 +189,9 @@ impl Group {
             "memory" => self.set_memory(words.node(1), words.0[2]),
             "lacks" => self.say(&format!("  {} bytes", self.nodes[&words.node(1)].replica.status().lacks_space)),
             "forks" => self.forks(),
+            "claim" => self.claim(words.node(1), words.node(2), words.get(3)),
+            "dismiss" => self.dismiss(words.node(1)),
+            "wait" => self.node(words.node(1)).disk.start_wait = words.get(2),
             "damage" => self.damage = true,
             "quiet" => self.quiet = true,
             "loud" => self.quiet = false,
@@ -222,10 +229,29 @@ impl Group {
     }
 
     fn forks(&mut self) {
-        let all: Vec<_> = self.nodes.iter().map(|(id, node)| (*id, node.leader.status())).collect();
-        for (node, status) in all.into_iter().filter(|(_, status)| !status.forked.is_empty()) {
-            self.say(&format!("  {node}: other entries on {:?}, lost by {:?}", status.forked, status.old_copies));
+        let running = self.nodes.iter().filter(|(_, node)| node.up);
+        let all: Vec<_> =
+            running.map(|(id, node)| (*id, node.leader.status().forked, node.replica.status().claims)).collect();
+        for (node, forked, claims) in all {
+            if !forked.is_empty() {
+                self.say(&format!("  {node}: other entries on {forked:?}"));
+            }
+            for source in claims.stopped_by() {
+                self.say(&format!("  {node}: stopped by {source}"));
+            }
         }
+    }
+
+    fn claim(&mut self, node: NodeId, seen: NodeId, more: usize) {
+        let ledger = self.nodes[&seen].replica.ledger();
+        let call =
+            ClaimsCall { of_backup: ledger.lineage().mark(ledger.applied().plus(more)), ..ClaimsCall::default() };
+        self.hand_in(node, RoleKind::Replica, Call::Operator(OperatorCall::Claims(call)));
+    }
+
+    fn dismiss(&mut self, node: NodeId) {
+        let call = ClaimsCall { dismiss: *self.nodes[&node].replica.status().claims, ..ClaimsCall::default() };
+        self.hand_in(node, RoleKind::Replica, Call::Operator(OperatorCall::Claims(call)));
     }
 
     fn members(&self, node: NodeId) -> Members {
@@ -329,6 +355,8 @@ fn play(name: &str) {
         let words = Words::new(line);
         if words.is(0, "group") {
             group = Group::with_witnesses(words.get(1), words.is(2, "witness").into());
+        } else if words.is(0, "bound") {
+            group.bind();
         } else {
             group.command(line);
         }

@@ -56,6 +56,7 @@ pub(super) fn message(message: &PaxosMessage) -> String {
         PaxosMessage::FetchChosen(m) => format!("from {}", m.from),
         PaxosMessage::ChosenEntries(m) => format!("from {} {} of {}", m.start, m.entries.len(), m.chosen),
         PaxosMessage::FetchRows(m) => format!("log {} from {}", m.log, m.first),
+        PaxosMessage::Claims(m) => format!("{} open, {} met", m.claims.open().count(), m.met.len()),
         PaxosMessage::HistoryRows(m) => format!("log {} from {} {}", m.log, m.first, m.pages.len()),
         PaxosMessage::FetchSnapshot(m) => format!("{} at {}", m.slot, m.offset),
         PaxosMessage::SnapshotPiece(m) if m.piece.is_empty() => format!("{} is there", m.slot),

@@ -692,6 +692,7 @@ impl Service for Serving {
             | TxnMessage::TxnBundle(_)
             | TxnMessage::Move(_)
             | TxnMessage::LogPosition(_)
+            | TxnMessage::Reminder(_)
             | TxnMessage::Call(_)
             | TxnMessage::Answer(_)
             | TxnMessage::AskGuests(_)

@@ -130,6 +130,7 @@ fn txn_message(message: &TxnMessage) -> String {
         }
         TxnMessage::Move(_)
         | TxnMessage::LogPosition(_)
+        | TxnMessage::Reminder(_)
         | TxnMessage::Call(_)
         | TxnMessage::Answer(_)
         | TxnMessage::Ping(_)

@@ -306,7 +306,7 @@ prop_compose! {
         waiting in u64s(), in_flight in u64s(), elections in u64s(), clocks in option::of(clocks()),
         differ in vec(node(), 0..7), (members, followers) in (option::of(members::members()), vec(members::follower(), 0..4)),
     ) -> LeaderStatus {
-        LeaderStatus { phase, ballot, leader, no_quorum, waiting, in_flight, elections, pre_votes: waiting ^ elections, clocks: clocks.map(Box::new), forked: differ.clone(), old_copies: leader.into_iter().collect(), differ, followers, members: members.map(Box::new) }
+        LeaderStatus { phase, ballot, leader, no_quorum, waiting, in_flight, elections, pre_votes: waiting ^ elections, clocks: clocks.map(Box::new), forked: differ.clone(), differ, followers, members: members.map(Box::new) }
     }
 }
 
@@ -324,10 +324,10 @@ prop_compose! {
     fn replica_status()(
         promise in ballot(), accepted in ballot(), length in slot(), chosen in slot(), applied in slot(),
         maybe_truncated in any::<bool>(), foreign in any::<bool>(), capacity in capacity(), used in capacity(),
-        quarantined in option::of(slot()),
+        (quarantined, claims, lineage) in (option::of(slot()), group::claims(), group::lineage()),
         (announced, read_only, start, witness) in (option::of(slot()), any::<bool>(), slot(), any::<bool>()),
     ) -> ReplicaStatus {
-        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity: capacity.into(), used: used.into(), holds: Box::new(drachma_protocol::message::memory::HoldsStatus { open: used.holds, limit: capacity.holds, ledger: foreign.then_some(7) }), announced, read_only, start, witness, quarantined, lacks_space: start.0, went_back: vec![GroupId(2)], history: drachma_protocol::message::operator::HistoryStatus { disk_bytes: length.0, rows_read: chosen.0, is_cleaning: foreign }.into(), known_level: start.0 as u8, stored_level: chosen.0 as u8, damage: damage(start.0, foreign).into(), is_restoring: witness, retention: Box::new(drachma_protocol::message::erasure::RetentionStatus { period: foreign.then_some(Span(start.0)), date: Date(length.0), since: witness.then_some(Date(chosen.0)), cause: start.0.to_string() }) }
+        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity: capacity.into(), used: used.into(), holds: Box::new(drachma_protocol::message::memory::HoldsStatus { open: used.holds, limit: capacity.holds, ledger: foreign.then_some(7) }), announced, read_only, start, witness, quarantined, lacks_space: start.0, claims: claims.into(), lineage: lineage.into(), history: drachma_protocol::message::operator::HistoryStatus { disk_bytes: length.0, rows_read: chosen.0, is_cleaning: foreign }.into(), known_level: start.0 as u8, stored_level: chosen.0 as u8, damage: damage(start.0, foreign).into(), is_restoring: witness, retention: Box::new(drachma_protocol::message::erasure::RetentionStatus { period: foreign.then_some(Span(start.0)), date: Date(length.0), since: witness.then_some(Date(chosen.0)), cause: start.0.to_string() }) }
     }
 }
 

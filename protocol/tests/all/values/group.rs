@@ -8,6 +8,7 @@ use drachma_protocol::message::command::{
     Begin, Bundle, BundleEnd, Cancel, ClientCommand, Command, CommandKind, Content, Decide, Entry, Forget, LeaderStart,
     Prepare, ReadCommand, Resolve, Verdict,
 };
+use drachma_protocol::message::memory::Pressure;
 use drachma_protocol::message::paxos::{self, PaxosMessage};
 use drachma_protocol::message::txn::{
     BundleEnded, BundleVote, Inquire, Ping, Probe, ProbeReply, Redirect, Refusal, Relay, Resolved, TxnMessage, Vote,
@@ -16,6 +17,7 @@ use drachma_protocol::message::txn::{
 use drachma_protocol::model::{Grant, Member, Outcome};
 use drachma_protocol::placement::Participant;
 use drachma_protocol::time::Time;
+use drachma_protocol::wal::claim::{Claim, ClaimSource, Claims, Dismissal};
 use drachma_protocol::wal::lineage::{Leadership, Lineage, LogMark};
 use drachma_protocol::wal::record::Remembered;
 use drachma_protocol::wire::codec::{Encode, from_slice, to_vec};
@@ -293,9 +295,20 @@ prop_compose! {
 }
 
 prop_compose! {
-    fn mark()(ballot in ballot(), slot in slot(), date in date(), length in slot()) -> LogMark {
+    pub(super) fn mark()(ballot in ballot(), slot in slot(), date in date(), length in slot()) -> LogMark {
         LogMark { leadership: Leadership { ballot, slot, date }, length }
     }
+}
+
+pub(super) fn claims() -> impl Strategy<Value = Claims> {
+    let claim = (option::of(node()), mark(), any::<bool>(), option::of(date()));
+    let claim = claim.prop_map(|(node, mark, is_confirmed, dismissed)| Claim {
+        source: node.map_or(ClaimSource::BACKUP, ClaimSource::Node),
+        mark,
+        is_confirmed,
+        dismissal: dismissed.map(|date| Dismissal { user: "ann".parse().ok(), date, reason: "forged".to_owned() }),
+    });
+    vec(claim, 0..3).prop_map(|claims| claims.into_iter().collect())
 }
 
 pub(super) fn lineage() -> impl Strategy<Value = Lineage> {
@@ -309,10 +322,10 @@ pub(super) fn lineage() -> impl Strategy<Value = Lineage> {
 prop_compose! {
     fn evidence()(
         is_unchecked in any::<bool>(), rows in vec((replica(), ballot(), slot()), 0..4), mark in option::of(mark()),
-        lineage in lineage(),
+        lineage in lineage(), claims in claims(),
     ) -> paxos::Evidence {
         let remembered = rows.into_iter().map(|(replica, ballot, length)| Remembered { replica, ballot, length }).collect();
-        paxos::Evidence { is_unchecked, remembered, mark, lineage }
+        paxos::Evidence { is_unchecked, remembered, mark, lineage, claims }
     }
 }
 
@@ -329,6 +342,8 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
             .prop_map(|(ballot, slot, chosen, entry)| { PaxosMessage::Accept(Accept { ballot, slot, chosen, entry }) }),
         (ballot(), slot(), u64s())
             .prop_map(|(ballot, length, life)| { PaxosMessage::Accepted(durable(&Accepted { ballot, length, life })) }),
+        (claims(), vec(mark(), 0..3))
+            .prop_map(|(claims, met)| PaxosMessage::Claims(paxos::ClaimsUpdate { claims, met })),
         (ballot(), slot()).prop_map(|(ballot, chosen)| PaxosMessage::Commit(Commit { ballot, chosen })),
         (ballot(), u64s(), slot(), slot(), vec(replica(), 0..7), vec((replica(), slot()), 0..7)).prop_map(
             |(ballot, round, length, chosen, succession, acknowledged)| {
@@ -342,6 +357,7 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
                     succession,
                     acknowledged,
                     kept: Slot(0),
+                    excuses_exhausted: round % 2 == 1,
                 })
             }
         ),
@@ -361,6 +377,7 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
                     stored_level: life as u8,
                     is_memory_full: life % 2 == 1,
                     has_hole: life % 3 == 1,
+                    disk: [Pressure::None, Pressure::Full, Pressure::Exhausted][(round % 3) as usize],
                 })
             }
         ),

@@ -3,7 +3,7 @@
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::health::{Impact, Problem, ProblemsPage};
 use drachma_protocol::message::members::{
-    AcceptLossCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall,
+    ClaimsCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall,
     MembersDone, MembersResult, RaiseCall, RaiseDone, RaiseResult,
 };
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
@@ -111,7 +111,9 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         Just(OperatorCall::Close(NoArguments {})),
         any::<u8>().prop_map(|level| OperatorCall::Raise(RaiseCall { level })),
         Just(OperatorCall::Problems(NoArguments {})),
-        group_id().prop_map(|group| OperatorCall::AcceptLoss(AcceptLossCall { group })),
+        (option::of(super::group::mark()), super::group::claims()).prop_map(|(of_backup, dismiss)| {
+            OperatorCall::Claims(ClaimsCall { of_backup, dismiss, reason: "forged".to_owned() })
+        }),
         Just(OperatorCall::Resume(NoArguments {})),
     ]
     .boxed()
@@ -140,7 +142,7 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
         },
     );
     prop_oneof![
-        Just(OperatorAnswer::AcceptLoss(NoArguments {})),
+        Just(OperatorAnswer::Claims(NoArguments {})),
         vec(problem, 0..3).prop_map(|problems| OperatorAnswer::Problems(ProblemsPage { problems })),
         done.prop_map(OperatorAnswer::ChangeMembers),
         map().prop_map(|map| OperatorAnswer::Cluster(ClusterPage { map })),

@@ -12,7 +12,7 @@ use drachma_protocol::message::operator::{
     MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovesPage, NoArguments, OperatorAnswer, OperatorCall,
     RestoreCall, RestoreDone, ShardStatus, ShardsPage, Whereabouts, WhereaboutsCall, WhereaboutsPage,
 };
-use drachma_protocol::message::txn::{AskGuests, LogPosition};
+use drachma_protocol::message::txn::{AskGuests, LogPosition, Reminder};
 use drachma_protocol::placement::guests::{GuestList, Location};
 use drachma_protocol::placement::map::{GuestTally, Ownership, ShardMap};
 use drachma_protocol::wire::codec::Nothing;
@@ -163,9 +163,13 @@ pub(super) fn message() -> BoxedStrategy<TxnMessage> {
     let ask = (group_id(), vec((shard(), term()), 0..4))
         .prop_map(|(group, shards)| TxnMessage::AskGuests(AskGuests { group, shards }));
     let position = (group_id(), super::group::lineage(), slot(), date()).prop_map(|(group, lineage, applied, date)| {
-        TxnMessage::LogPosition(LogPosition { group, lineage, applied, date, last: date.into() })
+        let dismissed = lineage.mark(applied).into_iter().collect();
+        TxnMessage::LogPosition(LogPosition { group, lineage, applied, date, last: date.into(), dismissed })
     });
-    prop_oneof![of_move.prop_map(TxnMessage::Move), position, ask, guests().prop_map(TxnMessage::Guests)].boxed()
+    let reminder = (group_id(), option::of(super::group::mark()), any::<bool>())
+        .prop_map(|(group, mark, is_question)| TxnMessage::Reminder(Reminder { group, mark, is_question }));
+    prop_oneof![of_move.prop_map(TxnMessage::Move), position, reminder, ask, guests().prop_map(TxnMessage::Guests)]
+        .boxed()
 }
 
 pub(super) fn call() -> BoxedStrategy<OperatorCall> {

@@ -3,6 +3,7 @@
 //! An [`Addition`] creates a group, and then moves shards to it. A [`Removal`] moves its shards away, and then closes it. Each
 //! plan contains only what is not done yet, so all of it can be repeated.
 
+mod claims;
 mod forecast;
 mod life;
 mod resume;
@@ -11,13 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::balancer::check_zones;
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
-use drachma_protocol::message::members::AcceptLossCall;
-use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupStage};
 use drachma_protocol::placement::event::MembersGoal;
 use drachma_protocol::placer::{GoalRefusal, judge_members};
 
+pub use claims::{claims, dismiss};
 pub use forecast::{Forecast, Route};
 pub use resume::{ResumeEvent, resume};
 
@@ -231,51 +231,4 @@ pub async fn relocate(admin: &Admin, place: &Place) -> Result<member::Plan, Erro
     let witnesses = place.witnesses.iter().map(|node| format!(", {node} (witness)"));
     let subject = format!("{} to {}{}", place.group, member::sorted(&place.nodes), String::from_iter(witnesses));
     member::Plan::new(admin, &map, (EventKind::Relocate, subject), vec![(led, goal)]).await
-}
-
-/// The plan for accepting that a group has lost writes, because it alone was restored from a backup.
-#[derive(Debug)]
-pub struct LossAcceptance {
-    lost: GroupId,
-    /// The replicas of all other groups.
-    others: Vec<(NodeId, GroupId)>,
-}
-
-impl LossAcceptance {
-    /// Plans to accept the loss of this group; `None` if all other replicas respond, and none reports a loss.
-    ///
-    /// # Errors
-    /// If it does not exist or respond, if only another group is reported, or if it has lost moves of shards.
-    pub async fn plan(admin: &Admin, lost: GroupId) -> Result<Option<LossAcceptance>, Error> {
-        let map = admin.cluster_map().await?;
-        checks::data_group(&map, lost)?;
-        let groups = replicas::of_all_groups(admin).await;
-        let statuses = || groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.status.as_ref());
-        let reported: BTreeSet<GroupId> = statuses().flatten().flat_map(|it| &it.went_back).copied().collect();
-        if reported.is_empty() && statuses().all(|status| status.is_some()) {
-            return Ok(None);
-        }
-        if !reported.is_empty() && !reported.contains(&lost) {
-            return Err(Error::OtherGroupWentBack { group: lost, reported: Vec::from_iter(reported) });
-        }
-        let shards = Survey::take(admin).await.misplaced_by(lost).ok_or(Error::NoLeader(lost))?;
-        if !shards.is_empty() {
-            return Err(Error::MovesLost { group: lost, shards });
-        }
-        let others = map.data_groups().filter(|fact| fact.group != lost);
-        let others = others.flat_map(|it| it.nodes().map(|node| (node, it.group))).collect();
-        Ok(Some(LossAcceptance { lost, others }))
-    }
-
-    /// Makes the other groups trade with it again. Transfers that it has forgotten stay one-sided permanently.
-    ///
-    /// # Errors
-    /// If a replica does not respond.
-    pub async fn execute(&self, admin: &Admin) -> Result<(), Error> {
-        let call = OperatorCall::AcceptLoss(AcceptLossCall { group: self.lost });
-        let answers = admin.ask_replicas(&self.others, call).await;
-        let silent = self.others.iter().zip(answers).filter(|(_, it)| !matches!(it, Ok(OperatorAnswer::AcceptLoss(_))));
-        let silent: BTreeSet<NodeId> = silent.map(|((node, _), _)| *node).collect();
-        if silent.is_empty() { Ok(()) } else { Err(Error::LossUnconfirmed(Vec::from_iter(silent))) }
-    }
 }

@@ -41,7 +41,8 @@ fn status(standing: Standing) -> ReplicaStatus {
         stored_level: 1,
         read_only: standing == READER,
         lacks_space: 0,
-        went_back: Vec::new(),
+        claims: Box::default(),
+        lineage: Box::default(),
         quarantined: None,
         history: Box::default(),
         damage: Box::default(),
@@ -65,7 +66,6 @@ fn serving(followers: Vec<FollowerStatus>) -> LeaderStatus {
         members: None,
         followers,
         forked: Vec::new(),
-        old_copies: Vec::new(),
     }
 }
 

@@ -67,6 +67,7 @@ impl Pair {
             | Record::Snapshot(_)
             | Record::Remember(_)
             | Record::Neighbours(_)
+            | Record::Claims(_)
             | Record::Skip(_) => {}
         }
         Ok(())

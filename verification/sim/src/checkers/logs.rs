@@ -128,6 +128,7 @@ impl Logs {
                 | Record::Base(_)
                 | Record::Remember(_)
                 | Record::Neighbours(_)
+                | Record::Claims(_)
                 | Record::Skip(_) => {}
             }
         }

@@ -53,6 +53,7 @@ impl Log {
             | Record::Base(_)
             | Record::Remember(_)
             | Record::Neighbours(_)
+            | Record::Claims(_)
             | Record::Skip(_) => {
                 return;
             }

@@ -40,6 +40,7 @@
 //! | 13 | a recovery after a lost majority keeps its promises | [`cut::recovery`] |
 //! | 14 | dates are right, and the same in all groups | [`dates`] |
 //! | 15 | once faults are healed, everything completes | [`liveness`] |
+//! | 15 | a group that has lost nothing never stops for lost writes | [`stops`] |
 //! | 16 | memory, log and messages are bounded | [`bounds`] |
 //! | 17 | the history replays to the state; names have their records; lists and statements agree with both | [`rows`] |
 //! | 18 | a payment has one receipt, which the ledger bears out; reversals are capped; a hold has one end | [`payments`] |
@@ -92,6 +93,7 @@ pub mod replicas;
 pub mod rows;
 pub mod serializable;
 pub mod sessions;
+pub mod stops;
 #[cfg(test)]
 mod tests;
 pub mod versions;
@@ -559,6 +561,7 @@ impl Checkers {
         checkers.checkers = vec![
             Box::new(ballots::Ballots::default()),
             Box::new(elections::Elections::default()),
+            Box::new(stops::Stops),
             Box::new(agreement::Agreement::default()),
             Box::new(members::Members::default()),
             Box::new(prefix::Prefix::default()),

@@ -39,7 +39,7 @@ impl Image {
             Record::Synchronise(record) => self.synchronise(record)?,
             Record::Learn(record) => self.learn(record)?,
             Record::Chosen(chosen) => self.raise_chosen(*chosen)?,
-            Record::Doubt(_) | Record::Remember(_) | Record::Neighbours(_) | Record::Skip(_) => {}
+            Record::Doubt(_) | Record::Remember(_) | Record::Neighbours(_) | Record::Claims(_) | Record::Skip(_) => {}
             Record::Base(_) => return Err("writes a base, which is the log's own".to_owned()),
             Record::Snapshot(slot) => {
                 if *slot < self.start || *slot > self.length() {

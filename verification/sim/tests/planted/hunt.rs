@@ -104,7 +104,7 @@ fn the_bugs_of_updates_and_closings_are_found() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn b17_b18_b25_the_bugs_of_a_recovery_are_found() {
-    for bug in [Bug::RecoverPresumesAbort, Bug::RecoverAbortsBundles, Bug::RecoverSkipsEntry] {
+    for bug in [Bug::RecoverPresumesAbort, Bug::RecoverAbortsBundles, Bug::RecoverSkipsEntry, Bug::RecoverKeepsHalf] {
         assert!(look(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
     }
 }

@@ -24,7 +24,7 @@ use drachma_sim::world::World;
 use drachma_sim::world::past::Past;
 
 /// Entries chosen before the change stay chosen.
-struct Kept(Rc<BTreeMap<GroupId, Vec<Bytes>>>);
+pub(super) struct Kept(pub(super) Rc<BTreeMap<GroupId, Vec<Bytes>>>);
 
 impl Checker for Kept {
     fn name(&self) -> &'static str {
@@ -64,7 +64,7 @@ const LAGGING: NodeId = NodeId(2);
 const ABSENT: NodeId = NodeId(3);
 
 /// Three nodes with a replica of every group on each, no faults, and clients that are busy for a moment.
-fn swarm(groups: u16, operations: u64) -> Swarm {
+pub(super) fn swarm(groups: u16, operations: u64) -> Swarm {
     let mut rng = Rng::new(u64::from(groups));
     let mut swarm = Swarm::draw(&mut rng);
     let members = [VICTIM, LAGGING, ABSENT].to_vec();

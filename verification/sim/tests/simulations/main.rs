@@ -3,5 +3,6 @@
 mod endings;
 mod flips;
 mod model;
+mod rollbacks;
 mod scale;
 mod seeds;

@@ -43,6 +43,7 @@ use crate::paxos::window::Window;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Event, Summary, Timer};
 use crate::time::{Date, Time};
+use crate::wal::claim::Claims;
 use crate::wal::lineage::{Leadership, Lineage, LogMark};
 use open_shards::OpenShards;
 
@@ -76,8 +77,6 @@ pub(super) struct Leading {
     digests: Digests,
     // The last leaders in its log, up to itself.
     lineage: Lineage,
-    // Whether a replica has chosen entries that this log lacks.
-    is_forked: bool,
     // The free disk space that the mover was last told.
     room: Option<u64>,
 }
@@ -118,9 +117,10 @@ impl Leading {
             digests: Digests::default(),
             lineage,
             room: None,
-            is_forked: cx.common.past.is_forked(),
         };
         result.old_copies.into_iter().for_each(|node| leading.distrust(node, cx));
+        cx.common.past.claims.remove_met(|_| true);
+        cx.spread_claims();
         leading.rounds.beat(&mut leading.replication, cx);
         leading
     }
@@ -203,11 +203,6 @@ impl Leading {
                 self.go_on_changing_members(cx);
             }
             ClientCall::Raise(call) => self.members.on_raise(origin, call, self.rounds.last(), &self.replication, cx),
-            ClientCall::Command(_) | ClientCall::Position(..) | ClientCall::Read(_) | ClientCall::Cut(..)
-                if self.is_forked =>
-            {
-                cx.effects.reply(origin, Response::refused(Why::NoQuorum));
-            }
             ClientCall::Command(_) if !self.differ().is_empty() => {
                 cx.effects.reply(origin, Response::refused(Why::NoQuorum));
             }
@@ -261,6 +256,9 @@ impl Leading {
                 return Next::Follow { until, tell: false };
             }
             self.replication.clock.clocks.report(cx);
+            if self.is_serving() && !self.members.is_exclusive() {
+                self.transfers.leave_full_disk(&self.replication, cx);
+            }
         }
         self.rounds.on_timer(&mut self.replication, cx);
         Next::Stay
@@ -271,7 +269,7 @@ impl Leading {
         // The successor must have all entries, and nothing may follow a member change. If the states of the replicas
         // differ, it is unknown which one is right.
         let is_stopped = self.transfers.is_open() || self.members.is_exclusive() || !self.differ().is_empty();
-        !is_stopped && !self.is_forked && !self.health.lags() && self.replication.has_room()
+        !is_stopped && !self.health.lags() && self.replication.has_room()
     }
 
     /// Fills the pipeline. A batch is closed when there is room for it, so an idle group adds no delay, and a busy one
@@ -331,8 +329,8 @@ impl Leading {
         let voter = self.replication.followers.on_heartbeat_ack(node, ack, now);
         self.go_on_changing_members(cx);
         let Some(voter) = voter else { return };
-        let is_full = self.replication.followers.lack_memory(self.commands.is_memory_low, cx.common);
-        self.commands.set_memory_full(is_full, cx.effects);
+        let pressure = self.replication.followers.pressure(self.commands.is_memory_low, cx.common);
+        self.commands.set_pressure(pressure, cx.effects);
         if let Some(room) = self.replication.followers.room(cx.common).filter(|_| self.is_serving())
             && self.room.replace(room) != Some(room)
         {
@@ -380,9 +378,7 @@ impl Leading {
         }
         let chosen = self.replication.log().chosen();
         let is_led = cx.common.past.lineage.last() == self.lineage.last();
-        let fits = cx.common.past.compare(node, &promise.evidence, if is_led { chosen } else { Slot(0) }, cx.effects);
-        self.follow_forks(cx);
-        if !fits {
+        if !cx.compare_logs(node, promise, if is_led { chosen } else { Slot(0) }) {
             self.replication.followers.forget(node, cx.common.now);
         } else if !is_led && promise.evidence.mark.is_some_and(|mark| self.is_outdated_by(mark)) {
             // Nothing may be chosen yet in place of these entries. The next election includes this replica.
@@ -391,7 +387,8 @@ impl Leading {
         } else {
             self.add_follower(node, promise, cx);
         }
-        Next::Stay
+        cx.merge_claims(node, &promise.evidence.claims);
+        self.on_claims(node, &promise.evidence.claims, cx)
     }
 
     /// Whether the adopted log lacks chosen entries of an earlier leader.
@@ -400,17 +397,19 @@ impl Leading {
         planted!(Bug::OldCopyVotes => false, Bug::LatePromiseChooses => false, else lacks)
     }
 
-    /// Stops or resumes serving, after a fork was found or has gone.
-    fn follow_forks(&mut self, cx: &mut Context<'_>) {
-        match (std::mem::replace(&mut self.is_forked, cx.common.past.is_forked()), self.is_forked) {
-            (false, true) => self.commands.refuse(cx),
-            (true, false) => {
-                cx.effects
-                    .note(Event::Agreed, "no replica has another log any more: the group serves again".to_owned());
-                self.propose(cx);
-            }
-            _ => {}
+    /// Steps down if its log lacks the entries of a known claim. Otherwise tells a replica which of its `stored` claims are
+    /// met or dismissed.
+    pub(super) fn on_claims(&self, node: NodeId, stored: &Claims, cx: &mut Context<'_>) -> Next {
+        let log = self.replication.log();
+        if let Some(claim) = cx.common.past.unmet(&self.lineage, log.length()).first() {
+            cx.effects.note(Event::StepDown, format!("{} knows of chosen entries that this log lacks", claim.source));
+            cx.spread_claims();
+            return Next::Follow { until: cx.common.back_off(), tell: false };
         }
+        cx.common.past.claims.remove_met(|_| true);
+        let met = stored.open().map(|claim| claim.mark).filter(|mark| self.lineage.has(log.chosen(), *mark));
+        cx.send_claims(node, met.collect());
+        Next::Stay
     }
 
     /// Synchronises a replica that has promised, unless it runs on an old copy of its disk.
@@ -514,7 +513,6 @@ impl Leading {
             self.digests.forget(node, cx.common.majority());
         }
         self.members.on_applied(cx);
-        self.follow_forks(cx);
         // Some may have waited for a voter that is gone.
         self.acknowledge(cx);
         self.propose(cx);
@@ -552,9 +550,7 @@ impl Leading {
 
     /// Adds the leader's data to `status`.
     pub(super) fn status(&self, common: &Common, status: LeaderStatus) -> LeaderStatus {
-        let voters = self.replication.followers.iter().filter_map(|(node, follower)| Some((node, follower.voter?)));
         LeaderStatus {
-            old_copies: voters.filter(|(_, voter)| common.past.had_more(*voter)).map(|(node, _)| node).collect(),
             phase: if self.is_serving() { LeaderPhase::Serving } else { LeaderPhase::Leading },
             waiting: self.commands.len() as u64,
             in_flight: self.replication.in_flight() as u64,

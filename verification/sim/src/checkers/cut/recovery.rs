@@ -579,7 +579,13 @@ impl Recovered {
                 Changed::Outcome(own) => own.outcome != Outcome::Committed && own.record.is_none(),
                 _ => false,
             };
-            self.traces.contains(&place) || rows.iter().all(is_of_bundle)
+            // Below the cut, only the tail of a healthy group may differ from the run.
+            let is_of_healthy_tail = self.healthy.tails.iter().any(|row| (row.at.timestamp, row.txn) == place);
+            if self.traces.contains(&place) {
+                is_of_healthy_tail || !self.is_exact(place.0)
+            } else {
+                rows.iter().all(is_of_bundle)
+            }
         };
         if is_right { Ok(()) } else { Err(format!("it has {rows:?} of {place:?}, but the run {real:?}")) }
     }

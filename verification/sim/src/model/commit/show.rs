@@ -150,6 +150,7 @@ fn show(message: &TxnMessage) -> String {
         TxnMessage::AskGuests(_)
         | TxnMessage::Guests(_)
         | TxnMessage::LogPosition(_)
+        | TxnMessage::Reminder(_)
         | TxnMessage::Ping(_)
         | TxnMessage::Relay(_) => message.kind().to_owned(),
         TxnMessage::ProbeReply(m) => format!("ProbeReply {}", labels(&m.missing)),

@@ -1,0 +1,143 @@
+//! Stores the [claims](crate::wal::claim) about this replica's group, so that no restart forgets a loss.
+//!
+//! An open claim is in every promise, and goes to every leader, until a leader says that its log has the entries, or an operator
+//! dismisses it. `leader/past.rs` decides whether the group stops.
+
+use std::collections::VecDeque;
+
+use crate::durable::PersistToken;
+use crate::ids::{NodeId, Origin};
+use crate::ledger::Ledger;
+use crate::message::PaxosMessage;
+use crate::message::client::{Response, Why};
+use crate::message::members::ClaimsCall;
+use crate::message::operator::{NoArguments, OperatorAnswer};
+use crate::message::paxos::ClaimsUpdate;
+use crate::model::{Grant, UserRole};
+use crate::role::{Effects, Event};
+use crate::wal::claim::{Claim, ClaimSource, Claims, Dismissal, REASON_LIMIT};
+use crate::wal::lineage::LogMark;
+use crate::wal::record::Record;
+
+use super::acceptor::Acceptor;
+use super::common::Context;
+
+/// Maximum number of operators' calls that wait for the disk.
+const WAITING_LIMIT: usize = 64;
+
+/// The claims on a replica's disk.
+#[derive(Clone, Debug)]
+pub(super) struct StoredClaims {
+    claims: Claims,
+    waiting: VecDeque<(PersistToken, Origin)>,
+}
+
+impl StoredClaims {
+    pub(super) fn new(claims: Claims) -> StoredClaims {
+        StoredClaims { claims, waiting: VecDeque::new() }
+    }
+
+    pub(super) fn get(&self) -> &Claims {
+        &self.claims
+    }
+
+    /// Whether the group is known to have lost writes, so that this replica's state would give false answers.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.claims.open().any(|claim| claim.is_confirmed)
+    }
+
+    /// Handles a claim of a source that is believed.
+    pub(super) fn add(&mut self, claim: Claim, ledger: &Ledger, acceptor: &mut Acceptor, cx: &mut Context<'_>) {
+        let mut next = self.claims.clone();
+        next.add(claim);
+        if self.store(next, ledger, acceptor, cx) {
+            self.send(cx.common.config.node, cx);
+        }
+    }
+
+    /// Handles the findings of a candidate or leader.
+    pub(super) fn on_update(
+        &mut self,
+        update: &ClaimsUpdate,
+        ledger: &Ledger,
+        acceptor: &mut Acceptor,
+        cx: &mut Context<'_>,
+    ) {
+        let mut next = self.claims.clone();
+        next.merge(&update.claims);
+        next.remove_met(|mark| update.met.contains(&mark));
+        self.store(next, ledger, acceptor, cx);
+    }
+
+    /// Shows the open claims to a leader, which may have been elected without this replica.
+    pub(super) fn on_heartbeat(&self, leader: NodeId, cx: &mut Context<'_>) {
+        if self.claims.open().next().is_some() {
+            self.send(leader, cx);
+        }
+    }
+
+    /// Handles the claim of a backup, or an operator's dismissal. The response waits for the disk.
+    pub(super) fn on_call(
+        &mut self,
+        (origin, by): (Origin, &Grant),
+        call: ClaimsCall,
+        ledger: &Ledger,
+        acceptor: &mut Acceptor,
+        cx: &mut Context<'_>,
+    ) {
+        if !by.has(UserRole::Operator) {
+            return cx.effects.reply(origin, Response::refused(Why::Denied));
+        }
+        if call.reason.len() > REASON_LIMIT {
+            return cx.effects.reply(origin, Response::refused(Why::Malformed));
+        }
+        if self.waiting.len() >= WAITING_LIMIT {
+            return cx.effects.reply(origin, Response::refused(Why::Overloaded));
+        }
+        let dismissal =
+            Dismissal { user: by.user().map(ToString::to_string), date: cx.common.clock(), reason: call.reason };
+        let mut next = self.claims.clone();
+        if let Some(mark) = call.of_backup {
+            next.add(Claim::new(ClaimSource::BACKUP, mark));
+        }
+        for claim in call.dismiss.open() {
+            if next.add(Claim { dismissal: Some(dismissal.clone()), ..claim.clone() }) {
+                let detail = format!("of {} about {} entries: {:?}", claim.source, claim.mark.length, dismissal.reason);
+                cx.effects.note(Event::ClaimDismissed, detail);
+            }
+        }
+        if self.store(next, ledger, acceptor, cx) {
+            self.send(cx.common.config.node, cx);
+        }
+        match acceptor.last_unwritten() {
+            Some(token) => self.waiting.push_back((token, origin)),
+            None => confirm(origin, cx.effects),
+        }
+    }
+
+    pub(super) fn on_persisted(&mut self, token: PersistToken, effects: &mut Effects) {
+        while let Some((_, origin)) = self.waiting.pop_front_if(|(awaited, _)| *awaited <= token) {
+            confirm(origin, effects);
+        }
+    }
+
+    fn send(&self, node: NodeId, cx: &mut Context<'_>) {
+        cx.send_leader(node, PaxosMessage::Claims(ClaimsUpdate { claims: self.claims.clone(), met: Vec::new() }));
+    }
+
+    /// Keeps `next` without the claims whose entries this replica has itself. Returns whether that is a change.
+    fn store(&mut self, mut next: Claims, ledger: &Ledger, acceptor: &mut Acceptor, cx: &mut Context<'_>) -> bool {
+        let is_chosen = |mark: LogMark| cx.common.mark.is_some_and(|own| own.includes(mark));
+        next.remove_met(|mark| is_chosen(mark) || ledger.lineage().has(ledger.applied(), mark));
+        if next == self.claims {
+            return false;
+        }
+        acceptor.persist(vec![Record::Claims(next.clone())], cx.effects);
+        self.claims = next;
+        true
+    }
+}
+
+fn confirm(origin: Origin, effects: &mut Effects) {
+    effects.reply(origin, Response::Operator(OperatorAnswer::Claims(NoArguments {})));
+}

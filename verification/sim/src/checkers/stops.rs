@@ -1,0 +1,25 @@
+//! A group that has lost nothing never confirms a loss, however late, often or out of order the claims about it arrive.
+//!
+//! The faults of a run stay within what a group tolerates, so every stop is a false one. `tests/simulations/rollbacks.rs` goes
+//! beyond that, and demands the stop.
+
+use drachma_protocol::message::{Message, PaxosMessage};
+
+use super::{Checker, Sent, Verdict};
+
+/// See the module.
+pub struct Stops;
+
+impl Checker for Stops {
+    fn name(&self) -> &'static str {
+        "stops"
+    }
+
+    fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
+        let Message::Paxos(PaxosMessage::Claims(update)) = sent.message else { return Ok(()) };
+        match update.claims.open().find(|claim| claim.is_confirmed) {
+            Some(claim) => Err(format!("{} stops {} for {claim:?}", sent.from.node, sent.from.group)),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! A majority of one group is set back to old copies of its disks, and the other group knows better. The first must stop before it
+//! chooses an entry, stay stopped without the second, and lose nothing once newer disks return. The second must never stop.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::rng::Rng;
+use drachma_sim::checkers::Checkers;
+use drachma_sim::roles::RealRoles;
+use drachma_sim::world::World;
+use drachma_sim::world::past::Past;
+
+use crate::flips::{Kept, swarm};
+
+const HEALTHY: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+const SET_BACK: [NodeId; 3] = [NodeId(4), NodeId(5), NodeId(6)];
+const SEEDS: u64 = if cfg!(debug_assertions) { 4 } else { 24 };
+
+/// Continues from `past`, and demands that no entry of `truth` is replaced.
+fn run(past: Past, truth: &Past, absent: &[NodeId], operations: u64, seed: u64) -> Past {
+    let mut swarm = swarm(2, operations);
+    swarm.shape.groups = vec![(GroupId(1), HEALTHY.to_vec()), (GroupId(2), SET_BACK.to_vec())];
+    swarm.shape.has_placement = false;
+    let mut checkers = Checkers::none();
+    checkers.add(Box::new(Kept(Rc::new(truth.applied.clone()))));
+    let roles = RealRoles::new(swarm.shape.clone());
+    let absent = absent.iter().copied().collect();
+    // The clients draw their ids, so no two runs of one history may have the same seed.
+    let mut rng = Rng::new((past.now << 8) + seed);
+    let (outcome, past) = World::from_past((&swarm, past), &roles, checkers, &mut rng, (&absent, None)).run_and_keep();
+    assert!(!outcome.ending.has_failed(), "seed {seed}: {}", outcome.ending);
+    past
+}
+
+fn with_disks(mut past: Past, nodes: &[NodeId], from: &Past) -> Past {
+    past.disks.extend(nodes.iter().map(|node| (*node, from.disks[node].copy())));
+    past
+}
+
+/// The nodes that have a stop on their disks.
+fn stopped(past: &Past) -> BTreeSet<NodeId> {
+    let is_stopped = |node: &&NodeId| {
+        let mut replicas =
+            [GroupId(1), GroupId(2)].into_iter().filter_map(|group| past.disks[*node].acknowledged(group));
+        replicas.any(|replica| !replica.claims.stopped_by().is_empty())
+    };
+    past.disks.keys().filter(is_stopped).copied().collect()
+}
+
+#[test]
+fn a_group_that_went_back_stops_until_newer_disks_return() {
+    let old = run(Past::default(), &Past::default(), &[], 10, 1);
+    let newest = run(old.copy(), &old, &[], 80, 2);
+    for seed in 0..SEEDS {
+        let mut nodes = SET_BACK;
+        nodes.rotate_left(seed as usize % 3);
+        let (copies, down) = nodes.split_at(2 + seed as usize % 2);
+        let mut past = with_disks(newest.copy(), copies, &old);
+        for absent in [down.to_vec(), [down, &HEALTHY].concat()] {
+            past = run(past, &newest, &absent, 80, seed);
+            assert_eq!(stopped(&past), copies.iter().copied().collect(), "seed {seed}");
+        }
+        let returned = if seed % 4 < 2 { &nodes[2..] } else { &nodes[..] };
+        let past = run(with_disks(past, returned, &newest), &newest, &[], 10, seed);
+        assert!(past.rested && stopped(&past).is_empty(), "seed {seed}");
+    }
+}
