@@ -24,7 +24,7 @@ use drachma_protocol::message::operator::{MovePhase, NoArguments, OperatorAnswer
 use serde_json::Value;
 
 use crate::http::api::Api;
-use crate::support::{Rig, Scratch, configuration, content, text, until};
+use crate::support::{Rig, Scratch, configuration, until};
 use step::Step;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -106,20 +106,13 @@ impl Release {
         scratch
     }
 
-    /// Its data directories. Nodes refuse those of 0.3.0 by their title, because not all of them would work. These do,
-    /// and with today's title and file names they still show that no stored byte has changed its meaning by accident.
-    fn unpack_data(&self) -> Scratch {
-        let scratch = self.unpack(DATA);
-        for (path, bytes) in content(&scratch.0) {
-            if path.ends_with("identity") {
-                fs::write(path, text(&bytes).replacen("format 6.", "format 7.", 1)).unwrap();
-            } else if let Some(folder) = path.parent().filter(|folder| folder.ends_with("log")) {
-                let segments = folder.with_file_name("segments");
-                fs::create_dir_all(&segments).unwrap();
-                fs::rename(&path, segments.join(path.file_name().unwrap()).with_extension("segment")).unwrap();
+    /// As [`each`](Self::each), without 0.3.0, whose data directories are [refused](refusals).
+    fn each_with_data(check: impl Fn(&Release) + Sync) {
+        Release::each(|release| {
+            if !release.0.ends_with("0.3.0") {
+                check(release);
             }
-        }
-        scratch
+        });
     }
 
     fn replay(&self, file: &str, rig: &Rig, api: &Api) {
@@ -142,7 +135,7 @@ impl Release {
 
     /// The nodes get new ports and new certificates; everything else is as the release left it.
     fn check_data(&self) {
-        let mut rig = Rig::resume("release", self.unpack_data());
+        let mut rig = Rig::resume("release", self.unpack(DATA));
         let api = Api::new(&rig).as_user(&fs::read_to_string(rig.scratch.path(TOKEN)).unwrap());
         for node in rig.nodes() {
             // A node that cannot read a snapshot would get the state from the others.
@@ -250,7 +243,7 @@ fn every_release_is_recorded() {
 
 #[test]
 fn the_data_directories_of_every_release_give_the_same_answers() {
-    Release::each(Release::check_data);
+    Release::each_with_data(Release::check_data);
 }
 
 #[test]

@@ -8,13 +8,13 @@ use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::recover::ReplicaLog;
 
-use super::{Release, SETTINGS, STATES};
+use super::{DATA, Release, SETTINGS, STATES};
 
 /// A line for each stored replica: its node, its group, and its position and digest after its snapshot and its whole log.
 ///
 /// No node runs, because a new leader would add entries, and with them change the digest.
 pub(super) fn replayed(release: &Release) -> String {
-    let (scratch, mut lines) = (release.unpack_data(), Vec::new());
+    let (scratch, mut lines) = (release.unpack(DATA), Vec::new());
     for entry in fs::read_dir(scratch.0.join("data")).unwrap().map(Result::unwrap) {
         let Ok(node) = entry.file_name().to_string_lossy().parse::<NodeId>() else { continue };
         let mut survivor = Survivor::open(&entry.path(), FORMAT).unwrap();
@@ -34,7 +34,9 @@ pub(super) fn replayed(release: &Release) -> String {
 
 #[test]
 fn g48_the_logs_of_every_release_give_the_same_digests() {
-    Release::each(|release| assert_eq!(replayed(release), fs::read_to_string(release.0.join(STATES)).unwrap()));
+    Release::each_with_data(|release| {
+        assert_eq!(replayed(release), fs::read_to_string(release.0.join(STATES)).unwrap())
+    });
 }
 
 /// A node that joins stores this text, and must still start after going back. Releases refuse keys that they do not know.
