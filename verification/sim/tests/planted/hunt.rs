@@ -121,14 +121,14 @@ fn the_bugs_of_bundles_of_transactions_are_found() {
 fn retries_of_a_report_do_not_extend_the_time_to_recover() {
     let with = "books=10000,clients=1,operations=20,safety=3s,damage=0,pages=1,controls=0,members=0,shard-moves=0,\
                 policies=0,stream=0,audits=0,payments=0,upgrade=0";
-    let plan = Plan { seed: 1, with: with.parse().expect("it is allowed") };
-    let outcome = {
-        let _planting = Planting::new(Some(Bug::NeverResolved));
-        REAL.run_plan(&plan, Keep::NOTHING, u64::MAX)
-    };
-    let violation = outcome.ending.violation().expect("the cluster is stuck");
-    assert_eq!(violation.checker, "liveness");
-    assert!(violation.text.contains("waits for its report"), "{}", violation.text);
+    let _planting = Planting::new(Some(Bug::NeverResolved));
+    // In other seeds nothing is stuck, or a client is reported first.
+    let outcome = (0..40)
+        .map(|seed| Plan { seed, with: with.parse().expect("it is allowed") })
+        .map(|plan| REAL.run_plan(&plan, Keep::NOTHING, u64::MAX))
+        .find(|outcome| outcome.ending.violation().is_some_and(|found| found.text.contains("waits for its report")))
+        .expect("some seed leaves a report waiting");
+    assert_eq!(outcome.ending.violation().map(|found| found.checker), Some("liveness"));
     assert!(outcome.rest < 5 * outcome.bound, "{} us, with a bound of {}", outcome.rest, outcome.bound);
 }
 
