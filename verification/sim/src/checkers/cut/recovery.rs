@@ -575,7 +575,7 @@ impl Recovered {
                 && real.iter().filter(is_state).all(|row| is_kept(row) || !self.is_exact(place.0) && has_state(row))
         } else {
             let is_of_bundle = |row: &Changed| match row {
-                Changed::Posted(posting) => posting.kind == PostingKind::Alone,
+                Changed::Posted(posting) => posting.kind != PostingKind::Within,
                 Changed::Outcome(own) => own.outcome != Outcome::Committed && own.record.is_none(),
                 _ => false,
             };
