@@ -67,6 +67,11 @@ impl Release {
         Release(Path::new(ROOT).join("tests/releases").join(version))
     }
 
+    /// What a build between releases has recorded. It promises nothing, but reveals a format that changes by accident.
+    fn development() -> Release {
+        Release(Path::new(ROOT).join("tests/unreleased"))
+    }
+
     /// A folder of `tests/old-backups`, which has only some of a release's files.
     fn old_backup(name: &str) -> Release {
         Release(Path::new(ROOT).join("tests/old-backups").join(name))
@@ -106,13 +111,10 @@ impl Release {
         scratch
     }
 
-    /// As [`each`](Self::each), without 0.3.0, whose data directories are [refused](refusals).
+    /// As [`each`](Self::each), with the development recording instead of 0.3.0, whose data directories are refused.
     fn each_with_data(check: impl Fn(&Release) + Sync) {
-        Release::each(|release| {
-            if !release.0.ends_with("0.3.0") {
-                check(release);
-            }
-        });
+        let development = Release::development();
+        Release::each(|release| check(if release.0.ends_with("0.3.0") { &development } else { release }));
     }
 
     fn replay(&self, file: &str, rig: &Rig, api: &Api) {

@@ -224,11 +224,11 @@ fn record_cluster(release: &Release) {
 }
 
 #[test]
-#[ignore = "run once for each release; see CONTRIBUTING.md"]
+#[ignore = "run for each release, and after a change of formats; see tests/releases/README.md"]
 fn record() {
-    let target = Release::of(VERSION);
-    assert!(!VERSION.contains('-'), "{VERSION} is no release; set the version in Cargo.toml first");
-    assert!(!target.0.exists(), "{} exists, and a release is never recorded again", target.0.display());
+    let is_release = !VERSION.contains('-');
+    let target = if is_release { Release::of(VERSION) } else { Release::development() };
+    assert!(!is_release || !target.0.exists(), "{} exists, and a release is never recorded again", target.0.display());
     assert!(
         std::env::var_os("DRACHMA_NEXT_LEVEL").is_none(),
         "no release has the test level; unset DRACHMA_NEXT_LEVEL"
@@ -252,7 +252,7 @@ fn record() {
     let files = content(&draft.0);
     let bytes: usize = files.values().map(Vec::len).sum();
     assert!(bytes <= MOST_BYTES, "{bytes} bytes are too many for the repository");
-    fs::create_dir(&target.0).unwrap();
+    fs::create_dir_all(&target.0).unwrap();
     for (path, bytes) in files {
         fs::write(target.0.join(path.file_name().unwrap()), bytes).unwrap();
     }
