@@ -38,7 +38,8 @@ impl MemoryWatch {
     /// What roles are told.
     pub(crate) fn state(&self) -> MemoryState {
         let resident = anonymous();
-        let (is_low, is_full) = (is_near(resident, self.settings().bytes()), self.judge(resident));
+        let is_low = is_near(resident, self.settings().bytes());
+        let is_full = self.judge(resident);
         MemoryState { is_low, is_full, backlog: self.settings().backlog(self.groups) }
     }
 

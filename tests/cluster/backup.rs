@@ -160,7 +160,7 @@ fn b12_a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
     rig.pay_across(101..151);
     let (last, verified) = (rig.backup_json("b --key key"), rig.backup_json("verify b --key key"));
     assert_eq!((&verified["hash"], &verified["checks"]), (&last["hash"], &2.into()));
-    let sums = verified["ledgers"].as_array().unwrap().iter().find(|it| it["ledger"] == "1").unwrap();
+    let sums = verified["ledgers"].as_array().unwrap().iter().find(|sums| sums["ledger"] == "1").unwrap();
     assert_eq!((&sums["debits"], &sums["held"]), (&"20150".into(), &"3".into()));
 
     rig.expect(2, "backup verify b", "is encrypted");

@@ -14,7 +14,8 @@ use super::{DATA, Release, SETTINGS, STATES};
 ///
 /// No node runs, because a new leader would add entries, and with them change the digest.
 pub(super) fn replayed(release: &Release) -> String {
-    let (scratch, mut lines) = (release.unpack(DATA), Vec::new());
+    let scratch = release.unpack(DATA);
+    let mut lines = Vec::new();
     for entry in fs::read_dir(scratch.0.join("data")).unwrap().map(Result::unwrap) {
         let Ok(node) = entry.file_name().to_string_lossy().parse::<NodeId>() else { continue };
         let mut survivor = Survivor::open(&entry.path(), FORMAT).unwrap();

@@ -211,7 +211,9 @@ fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
         if is_synced {
             disks.syncs(1);
         }
-        let (accepted, slot, incarnation) = (Ballot::default(), Slot(0), Incarnation(0xd1_0001));
+        let accepted = Ballot::default();
+        let slot = Slot(0);
+        let incarnation = Incarnation(0xd1_0001);
         let (ballot, reached, question) = (ballot(3, 1), Some(slot), 0);
         let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, question };
         disks.sends(1, RoleKind::Leader, PaxosMessage::Prepare(prepare));
@@ -266,7 +268,9 @@ fn an_old_copy_may_stand_under_a_ballot_that_it_has_led_but_not_lead() {
         disks.sends(1, RoleKind::Leader, commit.clone());
         disks.recovers(1, if is_old_copy { recovered(0, 0, 0, "") } else { recovered(3, 0, 0, "") }, is_old_copy);
         disks.stores(1, Record::Promise(ballot(3, 1)));
-        let (accepted, slot, incarnation) = (Ballot::default(), Slot(0), Incarnation(0xd1_0001));
+        let accepted = Ballot::default();
+        let slot = Slot(0);
+        let incarnation = Incarnation(0xd1_0001);
         let (ballot, reached, question) = (ballot(3, 1), Some(slot), 0);
         let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, question };
         disks.sends(1, RoleKind::Leader, if leads { commit } else { PaxosMessage::Prepare(prepare) });

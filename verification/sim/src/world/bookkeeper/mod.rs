@@ -146,7 +146,8 @@ fn lister(world: &World<'_>, rng: &mut Rng, filter: &TransactionFilter, paging: 
 
 /// The events of a window. The lookups of names are left out, so accounts without a record appear as numbers.
 fn events(cluster: ClusterId, window: &Window, user: u32) -> Reading {
-    let (mut batch, mut before) = (EventBatch::new(rights(user).grant()), ChangeCursor::before(cluster, window.since));
+    let mut batch = EventBatch::new(rights(user).grant());
+    let mut before = ChangeCursor::before(cluster, window.since);
     for rows in window.transactions() {
         batch.push(before, rows);
         before = ChangeCursor::after(cluster, &rows[0]);
