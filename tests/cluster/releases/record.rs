@@ -253,7 +253,10 @@ fn record() {
     let bytes: usize = files.values().map(Vec::len).sum();
     assert!(bytes <= MOST_BYTES, "{bytes} bytes are too many for the repository");
     fs::create_dir_all(&target.0).unwrap();
+    let only_for_releases = [OPENAPI, NAMED_VECTORS, PEER_VECTORS, SETTINGS].map(|file| draft.copy_of(file));
     for (path, bytes) in files {
-        fs::write(target.0.join(path.file_name().unwrap()), bytes).unwrap();
+        if is_release || !only_for_releases.contains(&path) {
+            fs::write(target.0.join(path.file_name().unwrap()), bytes).unwrap();
+        }
     }
 }
