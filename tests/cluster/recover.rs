@@ -195,7 +195,7 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
     history.iter().for_each(|path| flip(path, std::fs::metadata(path).unwrap().len() - 12));
 
     let marker = |path: &PathBuf| std::fs::read(path).unwrap().windows(12).position(|it| it == b"amid-the-log");
-    let segments = files("segments");
+    let segments = files("segment");
     let (segment, offset) = segments.iter().find_map(|path| Some((path, marker(path)?))).unwrap();
     flip(segment, offset as u64);
     let (out, said) = collect();
