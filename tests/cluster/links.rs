@@ -41,6 +41,11 @@ fn transfers_and_moves_go_around_a_broken_link_between_leaders() {
         inject(&rig, second, is_back_broken.then(|| silent(first)));
         rig.assert_serves(round);
     }
+    // The placer's calls take no relay, so it must be at neither end of the broken link.
+    let voters = rig.cluster.settings().cluster_map().placement_group().unwrap().voters.clone();
+    let ends = [rig.leader(1), rig.leader(2)];
+    let placer = voters.iter().find(|node| !ends.contains(node)).unwrap().to_string();
+    until("the placer has moved", || rig.cli(&["leader", "move", "g0", &placer]).status.success());
     let moved = rig.cli(&["shard", "move", "s0", "g2", "--timeout", "30s"]);
     assert!(moved.status.success(), "{moved:?}");
     rig.nodes().into_iter().for_each(|node| inject(&rig, node, []));
