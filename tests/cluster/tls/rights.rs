@@ -131,7 +131,7 @@ fn a_restore_needs_an_operator_who_manages_everything(rig: &Rig) {
     }
     drachma_tls::files::write(&rig.cluster.tls().access(), &file).unwrap();
     rig.says(0, "access cert renew ledgers keys names");
-    rig.until("the node has read its file", || rig.count(N1, "tls_reloads") > 0);
+    crate::support::until("the node has read its file", || rig.count(N1, "tls_reloads") > 0);
     let offer = Restore::offer(ShardId(0));
     let piece =
         Piece { stream: offer.stream, number: 0, rows: Default::default(), history: Default::default(), seal: None };
