@@ -1,7 +1,7 @@
 //! Shares a replica's time among readers. Taking turns is not enough, because one reader could still keep the group's
 //! thread busy, and every step of a payment would wait for a page.
 //!
-//! Each kind of read is charged here by its [effort](crate::lsm::effort), and a user in debt waits. The price rises
+//! Each kind of read is charged here by its effort, and a user in debt waits. The price rises
 //! with the number of users in debt: one gets an eighth of the time, and any number together less than a quarter.
 //! Readers of everything pay a quarter of the price, because they must keep up with the writes of all users. Backups,
 //! operators and callers without a user pay nothing.
