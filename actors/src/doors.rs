@@ -51,10 +51,15 @@ impl Doors {
     /// If the sockets cannot be moved there.
     pub(crate) fn open_tls(mut self, reloader: Reloader) -> io::Result<Arbiter> {
         let metrics = self.metrics_server().map(|(socket, metrics)| socket.into_std().map(|it| (it, metrics)));
-        let (main, server, metrics) = (self.main.into_std()?, self.server, metrics.transpose()?);
-        let (security, counters, tasks) = (reloader.security.clone(), server.counters.clone(), server.tasks.clone());
+        let main = self.main.into_std()?;
+        let server = self.server;
+        let metrics = metrics.transpose()?;
+        let security = reloader.security.clone();
+        let counters = server.counters.clone();
+        let tasks = server.tasks.clone();
         let (arrivals, arrived) = mpsc::channel(listener::AT_ONCE);
-        let (cluster, limits) = (server.identity.cluster, server.limits);
+        let cluster = server.identity.cluster;
+        let limits = server.limits;
         let handshakes =
             Handshakes { cluster, security: security.clone(), limits, counters: counters.clone(), arrivals };
         tasks.spawn(admission::judge_again(server.clone(), security));
@@ -71,11 +76,14 @@ impl Doors {
     }
 
     fn metrics_server(&mut self) -> Option<(TcpListener, Server)> {
-        let (socket, ServerState { security, counters, tasks, .. }) = (self.metrics.take()?, &*self.server);
+        let socket = self.metrics.take()?;
+        let ServerState { security, counters, tasks, .. } = &*self.server;
         let is_local = socket.local_addr().is_ok_and(|address| address.ip().is_loopback());
         let is_public = is_local || security.as_ref().is_none_or(|it| it.allows_plain);
         let service = service_of(http::router(&self.scrape, is_public));
-        let (security, counters, tasks) = (security.clone(), counters.clone(), tasks.clone());
+        let security = security.clone();
+        let counters = counters.clone();
+        let tasks = tasks.clone();
         Some((socket, Server { kind: Kind::Metrics, service, limit: http::CONNECTIONS, security, counters, tasks }))
     }
 }
@@ -93,13 +101,16 @@ pub(crate) fn open_api(
     security: Arc<Security>,
     is_cut_off: Arc<AtomicBool>,
 ) -> io::Result<Arbiter> {
-    let (socket, limit, counters, tasks) =
-        (socket.into_std()?, node.limits.http_connections, node.counters.clone(), node.tasks.clone());
+    let socket = socket.into_std()?;
+    let limit = node.limits.http_connections;
+    let counters = node.counters.clone();
+    let tasks = node.tasks.clone();
     let runtime = move || match threads {
         1 => Builder::new_current_thread().enable_all().build(),
         _ => Builder::new_multi_thread().worker_threads(threads).thread_name("http").enable_all().build(),
     };
-    let (thread, users) = (Arbiter::try_with_tokio_rt(runtime)?, security.clone());
+    let thread = Arbiter::try_with_tokio_rt(runtime)?;
+    let users = security.clone();
     thread.spawn_fn(move || {
         let service = api(Arc::new(move |hash| users.bearer(hash)), is_cut_off, tasks.stopping.clone());
         let server =

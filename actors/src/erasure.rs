@@ -86,19 +86,24 @@ mod tests {
         assert_eq!(found(log(98), &idle), (91, true, true, "the log has old entries".to_owned()));
         assert_eq!(found(LogAge { has_aside: true, ..log(100) }, &idle).0, 0);
         let stale = views(|_, replica| {
-            (replica.retention.since, replica.retention.cause) = (Some(Date(50 * DAY)), "its snapshot".to_owned());
+            replica.retention.since = Some(Date(50 * DAY));
+            replica.retention.cause = "its snapshot".to_owned();
         });
         assert_eq!(found(log(100), &stale), (50, true, true, "g1 keeps its snapshot".to_owned()));
         let cut_off = views(|leader, _| leader.leader = None);
         assert_eq!(found(log(100), &cut_off), (80, true, true, "g1 is not up to date".to_owned()));
-        let behind = views(|_, replica| (replica.applied.0, replica.retention.date) = (1, Date(85 * DAY)));
+        let behind = views(|_, replica| {
+            replica.applied.0 = 1;
+            replica.retention.date = Date(85 * DAY);
+        });
         assert_eq!(found(log(100), &behind).0, 85);
         assert_eq!(found(log(100), &[(GroupId(1), GroupView::default())].into()).0, 80);
     }
 
     #[test]
     fn a_node_without_the_setting_follows_its_leaders() {
-        let (with, without) = (views(|_, replica| replica.retention.period = Some(WEEK)), views(|_, _| {}));
+        let with = views(|_, replica| replica.retention.period = Some(WEEK));
+        let without = views(|_, _| {});
         assert_eq!([period(None, &with), period(None, &without)], [Some(WEEK), None]);
         assert_eq!(period(Some(Span(DAY)), &with), Some(Span(DAY)));
     }

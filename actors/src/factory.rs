@@ -50,7 +50,8 @@ pub(crate) fn seed() -> u64 {
 impl RoleFactory for RealRoles {
     fn build(&self, birth: RoleInit) -> Roles {
         let RoleInit { group, map, recovered, ledger } = birth;
-        let (config, node) = (&self.0, self.0.node);
+        let config = &self.0;
+        let node = self.0.node;
         let genesis = Genesis { group, ..config.genesis.clone() };
         let fact = map.group(group).expect("a group starts only if the map has it");
         let nodes = fact.founders.clone();
@@ -77,7 +78,8 @@ impl RoleFactory for RealRoles {
             seed: seed(),
         });
         let snapshot_every = config.storage.snapshot_every_bytes;
-        let (parts, seed) = (config.table_parts, seed());
+        let parts = config.table_parts;
+        let seed = seed();
         let replica = ReplicaConfig {
             node,
             group,

@@ -78,7 +78,8 @@ impl Clients {
 
     /// The unanswered requests for a group, including those of ended connections.
     fn waiting_for(&self, group: GroupId) -> Vec<Origin> {
-        let (connected, orphans) = (self.connected.borrow(), self.orphans.borrow());
+        let connected = self.connected.borrow();
+        let orphans = self.orphans.borrow();
         connected
             .values()
             .map(Rc::as_ref)
@@ -399,7 +400,8 @@ impl GatewayActor {
         if !self.registry.has(group) {
             return self.answer(origin, &Response::refused(Why::WrongNode));
         }
-        let (log, registry) = (self.log.clone(), self.registry.clone());
+        let log = self.log.clone();
+        let registry = self.registry.clone();
         actix_rt::spawn(async move {
             if blocking(&log, move |log| log.end_quarantine(group)).await.is_ok() {
                 registry.quarantine(group, None);
@@ -592,7 +594,8 @@ impl GatewayActor {
             Response::Operator(OperatorAnswer::InDoubt(page)) => view.pending = Some(page.clone()),
             Response::Operator(OperatorAnswer::Shards(page)) => view.shards.clone_from(&page.shards),
             Response::Operator(OperatorAnswer::Moves(page)) => {
-                (view.moves, view.orders) = (page.moves.clone(), page.accounts.clone())
+                view.moves = page.moves.clone();
+                view.orders = page.accounts.clone();
             }
             Response::Operator(OperatorAnswer::Measure(load)) => view.load = Some(load.clone()),
             Response::Operator(OperatorAnswer::Placement(page)) => view.placement = Some(page.clone()),
@@ -634,7 +637,8 @@ impl GatewayActor {
 
     /// Lets the log take its next step of erasure, and notes how far the node is.
     fn erase(&mut self, views: &BTreeMap<GroupId, GroupView>) {
-        let (now, last) = (self.about.clock.date(), self.erasure.take());
+        let now = self.about.clock.date();
+        let last = self.erasure.take();
         let own = self.about.memory.settings().retention();
         let Some(period) = erasure::period(own, views) else { return };
         let age = self.log.erase(now, period, last.as_ref().is_some_and(|last| erasure::hurries(last, now, period)));
@@ -645,7 +649,9 @@ impl GatewayActor {
         let Some(mut poll_status) = self.poll_status.take() else { return };
         self.erase(&poll_status.views);
         self.about.memory.refresh();
-        let (node, map, vitals) = (self.about.node, self.about.view.map(), self.vitals());
+        let node = self.about.node;
+        let map = self.about.view.map();
+        let vitals = self.vitals();
         let now = self.about.clock.now();
         self.problems.update(now, (node, &map), &vitals, &poll_status.views);
         if self.problems.take_new_damage() {

@@ -92,11 +92,14 @@ impl LinkObserver for GroupObserver {
 /// Without `shared` links it gets its own, which end with the thread.
 pub(crate) fn start(environment: &Environment, init: RoleInit, shared: Option<Rc<Links>>) -> StartedGroup {
     let Environment { identity, clock, registry, log, counters, tasks, memory, .. } = environment.clone();
-    let (node, group, has_own_links) = (identity.node, init.group, shared.is_none());
+    let node = identity.node;
+    let group = init.group;
+    let has_own_links = shared.is_none();
     let links = shared.unwrap_or_else(|| environment.links(group));
     let wiring = Wiring { clock, registry: registry.clone(), links: links.clone(), log, counters, memory };
     let shell = |role, pure| Shell::new(Address { node, group, role }, pure, wiring.clone());
-    let (mut mailboxes, mut halts) = (GroupMailboxes::default(), Vec::new());
+    let mut mailboxes = GroupMailboxes::default();
+    let mut halts = Vec::new();
     for (kind, role) in environment.factory.build(init) {
         let (mailbox, halt) = match kind {
             RoleKind::Replica => start_role::<Replica>(role, &shell, environment.mailbox_bytes),
@@ -112,7 +115,8 @@ pub(crate) fn start(environment: &Environment, init: RoleInit, shared: Option<Rc
     // The replica, which comes first, stops last.
     halts.rotate_left(1);
     let (begin, begun) = oneshot::channel();
-    let (seed, idle) = (environment.seed(group), environment.link_idle);
+    let seed = environment.seed(group);
+    let idle = environment.link_idle;
     actix_rt::spawn(async move {
         if begun.await.is_err() {
             return; // The node failed to start.

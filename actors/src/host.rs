@@ -134,7 +134,8 @@ impl Host {
         self.start(replicas.into_iter().map(init).collect()).await;
         // Loading needs only one intact copy of each chunk (hazard D29).
         loaded.into_iter().for_each(|(group, slot)| self.environment.log.compare_snapshot(group, slot));
-        let (seed, idle) = (self.environment.seed(GroupId::NONE), self.environment.link_idle);
+        let seed = self.environment.seed(GroupId::NONE);
+        let idle = self.environment.link_idle;
         self.links.start(&identity, (seed, idle), self.observer.clone(), &tasks);
         // The log is only closed after the host has stopped.
         let _ = self.follow_map().await;
@@ -142,7 +143,8 @@ impl Host {
 
     /// Follows the map until the node stops, and then stops all groups. Returns their threads.
     pub(crate) async fn run(mut self) -> Vec<Arbiter> {
-        let (mut view, stopping) = (self.environment.identity.view.clone(), self.environment.tasks.stopping.clone());
+        let mut view = self.environment.identity.view.clone();
+        let stopping = self.environment.tasks.stopping.clone();
         while stopping.run_until_cancelled(view.changed()).await.is_some() && self.follow_map().await.is_ok() {}
         let mut threads = Vec::new();
         for running in self.running.into_values() {
@@ -153,7 +155,8 @@ impl Host {
     }
 
     async fn follow_map(&mut self) -> Result<(), Closed> {
-        let (node, map) = (self.environment.identity.node, self.environment.identity.view.map());
+        let node = self.environment.identity.node;
+        let map = self.environment.identity.view.map();
         if map.groups != self.announced {
             self.announced.clone_from(&map.groups);
             self.running.keys().for_each(|group| self.announce(*group));
@@ -229,7 +232,8 @@ impl Host {
         let map = self.environment.identity.view.map();
         let all = self.running.keys().copied().chain(groups.iter().map(|init| init.group));
         let alone = all.filter(|group| !map.is_placement(*group)).count() == 1;
-        let (mut started, mut quarantines) = (Vec::new(), Vec::new());
+        let mut started = Vec::new();
+        let mut quarantines = Vec::new();
         for init in groups {
             let group = init.group;
             let (parts, thread) = match alone || !self.has_thread_per_group || map.is_placement(group) {

@@ -246,7 +246,8 @@ impl MapKeeper {
         loop {
             self.unstored.1.notified().await;
             let Some(list) = self.unstored.0.take() else { continue };
-            let (written, security) = (list.clone(), security.clone());
+            let written = list.clone();
+            let security = security.clone();
             // In force first, so that a slow disk delays no revocation.
             let store = move |log: &dyn Log| match security.is_none_or(|security| put_in_force(&security, &written)) {
                 true => log.save_access(written).map(|()| true),

@@ -129,7 +129,8 @@ impl Queue {
         let waited = self.filled.wait_while(self.state(), |state| state.lines.is_empty());
         let mut state = waited.unwrap_or_else(PoisonError::into_inner);
         let line = state.lines.pop_front().unwrap_or_default();
-        (state.bytes, state.is_writing) = (state.bytes - line.len(), true);
+        state.bytes = state.bytes - line.len();
+        state.is_writing = true;
         drop(state);
         let is_written = write(&line);
         let mut state = self.state();

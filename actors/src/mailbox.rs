@@ -181,7 +181,8 @@ impl GatewayMailbox {
     where
         A: Actor<Context = Context<A>> + Handler<Replies> + Handler<Learned> + Handler<PlacerCalls>,
     {
-        let (learned, calls) = (address.clone().recipient(), address.clone().recipient());
+        let learned = address.clone().recipient();
+        let calls = address.clone().recipient();
         GatewayMailbox { recipient: address.recipient(), learned, calls, gauge }
     }
 

@@ -294,7 +294,8 @@ async fn assemble(
     clock: Clock,
     security: Option<Arc<Security>>,
 ) -> Node {
-    let (context, gauge) = (Context::<GatewayActor>::new(), Arc::new(Gauge::new(limits.mailbox_bytes)));
+    let context = Context::<GatewayActor>::new();
+    let gauge = Arc::new(Gauge::new(limits.mailbox_bytes));
     let gateway = context.address();
     let registry = MailboxRegistry::new(GatewayMailbox::new(gateway.clone(), gauge.clone()));
     let seeds = seeds::of(config, &disk.map);
@@ -337,7 +338,8 @@ async fn assemble(
     }
     keeper.load_access(log.access(), security.as_deref());
     tasks.spawn(keeper.clone().store_access(log.clone(), security.clone()));
-    let (about, clients) = (about(config, &environment, keeper.clone(), links.clone()), Clients::default());
+    let about = about(config, &environment, keeper.clone(), links.clone());
+    let clients = Clients::default();
     let is_cut_off = about.is_cut_off.clone();
     tasks.spawn(disk::watch(log.clone(), clock, about.disk.clone()));
     context.run(GatewayActor::new(
@@ -378,7 +380,8 @@ async fn assemble(
 
 fn about(config: &NodeConfig, environment: &Environment, keeper: Rc<MapKeeper>, links: Rc<Links>) -> About {
     let Environment { identity, clock, counters, faults, security, .. } = environment.clone();
-    let (configuration, settings) = (config.founding.clone(), config.settings.clone());
+    let configuration = config.founding.clone();
+    let settings = config.settings.clone();
     let mut shards = config.genesis.map.clone();
     shards.learn(keeper.draft().owners.iter().copied());
     About {
@@ -485,7 +488,8 @@ pub fn abort_on_panic() {
     std::panic::set_hook(Box::new(move |info| {
         if logging::is_started() {
             // The default hook would wait forever for a reader that has stopped.
-            let (thread, trace) = (std::thread::current(), Backtrace::capture());
+            let thread = std::thread::current();
+            let trace = Backtrace::capture();
             let trace = if trace.status() == BacktraceStatus::Captured { trace.to_string() } else { String::new() };
             let words = format!("thread '{}' {info}\n{trace}", thread.name().unwrap_or("<unnamed>"));
             let _ = logging::Stderr.write_all(words.as_bytes());

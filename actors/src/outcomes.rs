@@ -19,7 +19,8 @@ pub(crate) struct Outcomes {
 impl Outcomes {
     /// Counts a response to a request with `count` transfers or transactions. Returns how many committed, and how many were rejected.
     pub(crate) fn record(&mut self, count: u32, response: &Response) -> (u64, u64) {
-        let (committed, rejections) = (self.committed, self.rejections);
+        let committed = self.committed;
+        let rejections = self.rejections;
         match response {
             Response::Transfers(done) | Response::Written(WriteDone { result: WriteResult::Transfers(done), .. }) => {
                 self.batch(count, done.items.iter().map(|item| (item.result, item.replayed)));
@@ -89,7 +90,8 @@ mod tests {
 
     #[test]
     fn every_transfer_of_a_batch_counts_once() {
-        let (committed, poor) = (Outcome::Committed, Outcome::Rejected(Reason::ExceedsCredits));
+        let committed = Outcome::Committed;
+        let poor = Outcome::Rejected(Reason::ExceedsCredits);
         let results = [
             (TransferResult::Done(poor), false),
             (TransferResult::Done(committed), true),

@@ -171,7 +171,8 @@ impl Recorder {
         };
         let kinds = KINDS.into_iter().enumerate().filter_map(row).collect();
         let window = now.since(self.since).0;
-        (self.since, self.told) = (now, self.kinds.clone());
+        self.since = now;
+        self.told = self.kinds.clone();
         Performance { window, kinds }
     }
 

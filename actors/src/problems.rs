@@ -68,7 +68,8 @@ impl Problems {
         findings.extend(self.repeated_elections(now, views));
         findings.extend(self.damage.check(now, &vitals.damage, views));
         for finding in findings {
-            let (kind, key) = (finding.kind, (finding.group, finding.kind.name, finding.peer));
+            let kind = finding.kind;
+            let key = (finding.group, finding.kind.name, finding.peer);
             // A problem is logged again when its impact changes.
             let is_same = |open: &Open| (open.problem.impact, open.problem.is_past) == (kind.impact, kind.is_past);
             let before = ended.remove(&key).filter(is_same);
@@ -81,7 +82,8 @@ impl Problems {
             self.open.insert(key, Open { problem, is_routine: kind.is_routine, since, logged });
         }
         for Open { problem, since, .. } in ended.into_values().filter(|open| open.logged.is_some()) {
-            let (group, seconds) = (problem.group.map(display), now.since(since).0 / 1_000_000);
+            let group = problem.group.map(display);
+            let seconds = now.since(since).0 / 1_000_000;
             tracing::info!(%node, group, problem = problem.kind, seconds, "resolved: {}", problem.text);
         }
     }

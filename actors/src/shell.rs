@@ -531,7 +531,8 @@ impl Shell {
         if let Trace::Event { event, detail, notable: true } = trace
             && let Some(omitted) = self.quota.admit(*event, self.now())
         {
-            let (name, omitted) = (event.name(), (omitted > 0).then_some(omitted));
+            let name = event.name();
+            let omitted = (omitted > 0).then_some(omitted);
             return match warning(*event) {
                 Some(text) => tracing::warn!(%node, %group, role, event = name, omitted, "{text}: {detail}"),
                 None => tracing::info!(%node, %group, role, event = name, omitted, "{}{detail}", lead_in(*event)),

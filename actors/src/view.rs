@@ -74,6 +74,7 @@ pub(crate) fn places_of(map: &ClusterMap, node: NodeId) -> usize {
 
 /// Maximum number of connections of `own` to and from other nodes.
 pub(crate) fn peer_connections(map: &ClusterMap, own: NodeId) -> usize {
-    let (others, links) = (map.present_nodes().filter(|fact| fact.node != own), links_of(map, own));
+    let others = map.present_nodes().filter(|fact| fact.node != own);
+    let links = links_of(map, own);
     others.map(|fact| places_of(map, fact.node) + links).sum()
 }

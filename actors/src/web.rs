@@ -100,7 +100,8 @@ impl Server {
         let callers = Arc::new(Mutex::new(Callers::default()));
         // Other threads may serve the connections, so accepting must not run ahead of them: a new one would be displaced before
         // it is read, and displaced ones would use up the node's files.
-        let (files, unread) = (Arc::new(Semaphore::new(server.limit + AT_ONCE)), Arc::new(Semaphore::new(AT_ONCE)));
+        let files = Arc::new(Semaphore::new(server.limit + AT_ONCE));
+        let unread = Arc::new(Semaphore::new(AT_ONCE));
         // The node's own counters are about its main port.
         let uncounted = Counters::default();
         while let (Ok(file), Ok(turn)) = (files.clone().acquire_owned().await, unread.clone().acquire_owned().await) {
@@ -314,7 +315,9 @@ impl Caller {
             place.displaced.cancel();
         }
         all.last += 1;
-        let (number, displaced, deadline) = (all.last, CancellationToken::new(), Some(Instant::now() + FIRST_REQUEST));
+        let number = all.last;
+        let displaced = CancellationToken::new();
+        let deadline = Some(Instant::now() + FIRST_REQUEST);
         all.places.insert(number, Place { progress: Progress::Silent, deadline, displaced: displaced.clone() });
         (is_full, Caller { callers: callers.clone(), number, from, displaced })
     }
@@ -350,7 +353,8 @@ impl Caller {
     /// Waits until the deadline has passed. Requests move it without touching the timer.
     async fn silence(&self) {
         loop {
-            let (deadline, now) = (self.with(|place| place.deadline).flatten(), Instant::now());
+            let deadline = self.with(|place| place.deadline).flatten();
+            let now = Instant::now();
             if deadline.is_some_and(|deadline| deadline <= now) {
                 return;
             }

@@ -99,7 +99,8 @@ impl Streams {
     }
 
     fn next(&mut self) -> Player {
-        let (client, seed) = (self.next, self.rng.next_u64());
+        let client = self.next;
+        let seed = self.rng.next_u64();
         self.next += 1;
         match (self.stage.play(), &self.transfers) {
             (_, Some(common)) => {
@@ -151,7 +152,8 @@ impl Clients {
     /// Starts the clients one after the other within the ramp-up. They use the `connections` in turn.
     pub(crate) fn start(options: &Options, seed: u64, stage: &Arc<Stage>, connections: &[Client]) -> Clients {
         let keeps_transfers = options.workload == Name::Ledger;
-        let (stats, stop) = (Mutex::new(Stats::new(keeps_transfers)), AtomicBool::new(false));
+        let stats = Mutex::new(Stats::new(keeps_transfers));
+        let stop = AtomicBool::new(false);
         let shared = Arc::new(Shared { stage: stage.clone(), stats, stop });
         let mut streams = Streams::new(stage.clone(), seed);
         // A client with several requests in flight is simulated by several clients with one each.

@@ -202,8 +202,10 @@ impl Cluster {
     /// # Errors
     /// If the cluster has no TLS.
     pub(crate) async fn add_poster(&mut self, name: &str) -> Result<Reach, Failure> {
-        let (name, local) = (name.parse().map_err(Failure::usage)?, self.local()?);
-        let (roles, max_amount) = (vec![UserRole::Poster], None);
+        let name = name.parse().map_err(Failure::usage)?;
+        let local = self.local()?;
+        let roles = vec![UserRole::Poster];
+        let max_amount = None;
         let user = NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount };
         let file = cli::users::change_local(local, |users| local.tls().add_user(users, &user, USER_DAYS)).await?;
         Ok(local.client_options(Some(DEADLINE)).with_identity(file))
@@ -251,7 +253,8 @@ impl Cluster {
     /// # Errors
     /// If it cannot be started.
     pub(crate) fn spawn_as(&mut self, program: &Path, words: &str, paths: &[&Path]) -> Result<Child, Failure> {
-        let (endpoints, data) = (self.endpoints.join(","), self.local()?.data());
+        let endpoints = self.endpoints.join(",");
+        let data = self.local()?.data();
         let mut command = Command::new(program);
         command.args(words.split(' ')).args(paths).args(["--endpoints", &endpoints]);
         command.arg("--config").arg(data.join("cluster.toml")).arg("--data").arg(data);

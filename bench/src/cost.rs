@@ -122,7 +122,9 @@ impl Spent {
     /// The resources used since `before`, per operation. `calls` are the system calls, if they were counted.
     pub(crate) fn since(&self, before: &Spent, calls: Option<u64>, operations: u64) -> Cost {
         let per = |count: u64| (count as f64 / operations.max(1) as f64 * 1e6).round() / 1e6;
-        let (mut all, mut syncs, mut slots) = (self.own.since(&before.own), 0, 0);
+        let mut all = self.own.since(&before.own);
+        let mut syncs = 0;
+        let mut slots = 0;
         let mut processes = BTreeMap::from([(CLIENT.to_owned(), all.per(&per))]);
         for (id, node) in &self.nodes {
             let Some(earlier) = before.nodes.get(id) else { continue };

@@ -111,7 +111,9 @@ impl Connection {
         }
         write!(out, "\r\n{body}")?;
         self.stream.get_mut().write_all(&out).await?;
-        let (mut line, mut status, mut length) = (String::new(), None, None);
+        let mut line = String::new();
+        let mut status = None;
+        let mut length = None;
         while line != "\r\n" {
             line.clear();
             if self.stream.read_line(&mut line).await? == 0 {

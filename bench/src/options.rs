@@ -291,7 +291,8 @@ impl Options {
             return Ok(vec![(self.workload.word().to_owned(), self.clone())]);
         };
         let with = |value: &u64| {
-            let (mut options, value) = (self.clone(), *value);
+            let mut options = self.clone();
+            let value = *value;
             match sweep.option.as_str() {
                 "clients" => options.clients = value,
                 "batch" => options.batch = Some(value),

@@ -159,7 +159,8 @@ enum Scale {
 fn diagram(text: &mut String, title: &str, curves: &[Curve], scale: Scale) -> Result<(), String> {
     let points = || curves.iter().flat_map(|curve| &curve.points);
     let most = |of: fn(&(f64, f64)) -> f64| points().map(of).fold(0.0, f64::max);
-    let (right, top) = (most(|point| point.0), most(|point| point.1));
+    let right = most(|point| point.0);
+    let top = most(|point| point.1);
     if right <= 0.0 || top <= 0.0 {
         return Ok(()); // There is nothing to draw.
     }

@@ -170,7 +170,8 @@ impl Measured {
 
     /// The result for other programs.
     pub(crate) fn result(&self) -> RunResult {
-        let (counts, wall) = (&self.stats.counts, self.stats.wall().as_secs_f64());
+        let counts = &self.stats.counts;
+        let wall = self.stats.wall().as_secs_f64();
         let per_second = |count: u64| rounded(if wall > 0.0 { count as f64 / wall } else { 0.0 }, 10.0);
         let points = self.stats.points.iter().map(|point| {
             let per_second = |count: u64| rounded(count as f64 / point.length.as_secs_f64(), 10.0);
@@ -235,7 +236,9 @@ impl Measured {
 
     /// The report as text.
     pub(crate) fn text(&self) -> String {
-        let (result, options, counts) = (self.result(), &self.options, &self.stats.counts);
+        let result = self.result();
+        let options = &self.options;
+        let counts = &self.stats.counts;
         let mut text = format!(
             "{}: {} accounts, {} stored before, {} on {} with {} in flight, batches of {}, seed {}\n",
             self.name,

@@ -109,7 +109,8 @@ pub(crate) async fn preload(client: &Client, options: &Options, seed: u64) -> Re
     let settings = Settings { accounts: options.accounts, ..Settings::default() };
     // A different stream than that of any client.
     let mut transfers = Transfers::new(settings, client.map().map, !seed);
-    let (begun, mut done) = (Instant::now(), 0);
+    let begun = Instant::now();
+    let mut done = 0;
     let mut progress = Progress::new(Duration::from_millis(options.preload));
     let mut running = tokio::task::JoinSet::new();
     let mut left = options.preload;

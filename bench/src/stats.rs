@@ -94,7 +94,8 @@ impl Stats {
     /// Starts recording.
     pub(crate) fn begin(&mut self) {
         let now = Instant::now();
-        (self.began, self.last_answer) = (Some(now), now);
+        self.began = Some(now);
+        self.last_answer = now;
         self.recent = (now, OutcomeCounts::default(), histogram());
     }
 
@@ -149,7 +150,9 @@ impl Stats {
         let (since, counts, latencies) =
             std::mem::replace(&mut self.recent, (now, OutcomeCounts::default(), histogram()));
         let quantile = |q| latencies.value_at_quantile(q);
-        let (p50, p99, max) = (quantile(0.5), quantile(0.99), latencies.max());
+        let p50 = quantile(0.5);
+        let p99 = quantile(0.99);
+        let max = latencies.max();
         let point = Point { at: self.wall(), length: now - since, counts, p50, p99, max };
         if self.began.is_some() && !point.is_empty() {
             self.points.push(point);

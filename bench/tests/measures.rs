@@ -220,7 +220,8 @@ fn capped_groups_are_measured_in_parts_and_drawn() {
     // Only saturated runs are drawn, and these were too small for that.
     let saturated = |line| {
         let mut run: Value = serde_json::from_str(line).unwrap();
-        (run["throttled"], run["generator"]) = (100.into(), 1.into());
+        run["throttled"] = 100.into();
+        run["generator"] = 1.into();
         format!("{run}\n")
     };
     std::fs::write(&results, runs.lines().map(saturated).collect::<String>()).unwrap();

@@ -24,9 +24,11 @@ pub(crate) fn check(path: &str, actual: &str) {
     if expected == actual {
         return;
     }
-    let (mut old, mut new) = (expected.lines(), actual.lines());
+    let mut old = expected.lines();
+    let mut new = actual.lines();
     for number in 1.. {
-        let (old, new) = (old.next(), new.next());
+        let old = old.next();
+        let new = new.next();
         if old != new || old.is_none() {
             panic!("{path}:{number}: recorded {old:?}\n{:width$}  found    {new:?}", "", width = path.len() + 3);
         }

@@ -222,7 +222,8 @@ pub async fn connect(
         let advice = "name your identity file with --identity, or the nodes' configuration with --config";
         return Err(ClientError::Identity(format!("{origin} requires TLS, but a node responded without it: {advice}")));
     }
-    let (found, expected) = (client.map().name, settings.name());
+    let found = client.map().name;
+    let expected = settings.name();
     if found == expected {
         return Ok(client);
     }

@@ -44,7 +44,8 @@ pub(crate) async fn run(
     report: impl FnOnce(&Event) -> io::Result<()>,
 ) -> Outcome {
     let request = EventRequest { reason: options.reason.clone().unwrap_or_default(), force: options.force, ..request };
-    let (admin, mut found) = (&context.admin(), None);
+    let admin = &context.admin();
+    let mut found = None;
     let outcome = Watch::new(1).run(async |watch| {
         let following = found.insert(match options.direct {
             true => Following::direct(admin, request).await?,

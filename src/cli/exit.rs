@@ -123,7 +123,8 @@ impl Failure {
         }
         match format {
             Format::Json => {
-                let (at, hint) = (self.at.as_deref(), self.hint.as_deref());
+                let at = self.at.as_deref();
+                let hint = self.hint.as_deref();
                 let object = Object { error: &self.message, at, line, exit_status: self.exit.status(), hint };
                 output::remark(output::json(&object).unwrap_or_default());
             }

@@ -89,7 +89,8 @@ impl<'a> Requests<'a> {
 
     /// Sends a transfer.
     pub(crate) async fn transfer(&self, transfer: Transfer) -> Result<WithLevel<Answer>, Failure> {
-        let (client, timeout) = (&self.context.client, Some(self.context.timeout));
+        let client = &self.context.client;
+        let timeout = Some(self.context.timeout);
         let Some(session) = &self.session else {
             return Ok(WithLevel { answer: client.transfer(transfer, timeout).await, level_met: true });
         };
@@ -101,7 +102,8 @@ impl<'a> Requests<'a> {
 
     /// Sends a transaction.
     pub(crate) async fn transact(&self, transaction: &Transaction) -> Result<WithLevel<TransactionAnswer>, Failure> {
-        let (client, timeout) = (&self.context.client, Some(self.context.timeout));
+        let client = &self.context.client;
+        let timeout = Some(self.context.timeout);
         let Some(session) = &self.session else {
             return Ok(WithLevel { answer: client.transact(transaction, timeout).await, level_met: true });
         };
@@ -113,7 +115,8 @@ impl<'a> Requests<'a> {
 
     /// Sends a read.
     pub(crate) async fn query(&self, operations: &[Operation]) -> Result<ReadAtLevel, Unread> {
-        let (client, timeout) = (&self.context.client, Some(self.context.timeout));
+        let client = &self.context.client;
+        let timeout = Some(self.context.timeout);
         let Some(session) = &self.session else {
             let replies = client.query(operations, timeout).await.map_err(Unread::Status)?;
             return Ok(ReadAtLevel { replies, slots: Default::default(), age: None, level_met: true });

@@ -67,7 +67,8 @@ impl FromStr for TransferKey {
     fn from_str(text: &str) -> Result<TransferKey, Self::Err> {
         let mut parts = text.splitn(3, '-');
         let mut next = || parts.next().unwrap_or_default();
-        let (date, id) = (Date(next().parse()?), u128::from_str_radix(next(), 16)?);
+        let date = Date(next().parse()?);
+        let id = u128::from_str_radix(next(), 16)?;
         Ok(TransferKey { date, id, debit: AccountId(next().parse()?) })
     }
 }
@@ -95,7 +96,8 @@ pub(crate) async fn collect<T>(
     limit: u32,
     mut page: impl AsyncFnMut(&Paging) -> Result<Page<T>, books::Error>,
 ) -> Result<(Vec<T>, Option<Cursor>), Failure> {
-    let (mut rows, mut left) = (Vec::new(), limit);
+    let mut rows = Vec::new();
+    let mut left = limit;
     loop {
         let found = page(&Paging { cursor, limit: left.min(PAGE_LIMIT) }).await?;
         left = left.saturating_sub(u32::try_from(found.rows.len()).unwrap_or(u32::MAX));

@@ -194,7 +194,8 @@ impl<'a> Users<'a> {
             let (result, users) = self.directory.edit(changed)?;
             return Ok(Changed { result, users, version: None });
         };
-        let (end, mut list) = (Instant::now() + 2 * admin.timeout(), current(admin).await?);
+        let end = Instant::now() + 2 * admin.timeout();
+        let mut list = current(admin).await?;
         loop {
             let read = list.version;
             let before = self.parse(list)?;

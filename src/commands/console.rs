@@ -34,7 +34,8 @@ pub(crate) struct ConsoleArgs {
 /// # Errors
 /// Exit status 2 if the port is taken.
 pub(crate) async fn console(args: &ConsoleArgs, context: &Context, globals: &Globals) -> Outcome {
-    let (mut stop, port) = (StopSignals::new()?, args.port.unwrap_or(0));
+    let mut stop = StopSignals::new()?;
+    let port = args.port.unwrap_or(0);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|error| {
         Failure::usage(format!("cannot listen on port {port}: {error}")).hint("choose another with --port")
     })?;

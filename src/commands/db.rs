@@ -61,7 +61,8 @@ pub(crate) async fn db(context: &Context, target: &str) -> Outcome {
         let found = keys_on(context, *group, *node).await;
         keys.entry(*group).or_insert_with(Vec::new).push((*node, found));
     }
-    let (accounts, keys) = (changed(&accounts), changed(&keys));
+    let accounts = changed(&accounts);
+    let keys = changed(&keys);
     match context.format {
         Format::Json => {
             for row in &accounts {

@@ -241,7 +241,8 @@ impl CasArgs {
 impl ScanArgs {
     fn scan(&self) -> Result<Scan, String> {
         let key = |text: &String| if self.hex_keys { bytes::key_of(bytes::from_hex(text)?) } else { bytes::key(text) };
-        let (from, to) = (key(&self.from)?, self.to.as_ref().map(key).transpose()?);
+        let from = key(&self.from)?;
+        let to = self.to.as_ref().map(key).transpose()?;
         if to.as_ref().is_some_and(|to| *to <= from) {
             return Err("the range is empty: --to must be after its first key".to_owned());
         }

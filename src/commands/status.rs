@@ -74,7 +74,8 @@ async fn show_replicas(context: &Context) -> Outcome {
         }
     }
     let all = context.topology().nodes.iter().map(|node| (node.id, nodes.get(&node.id))).collect::<Vec<_>>();
-    let (erased, mut headers) = (erasure(&all), REPLICAS.to_vec());
+    let erased = erasure(&all);
+    let mut headers = REPLICAS.to_vec();
     // Like the cursor of a page, this is in the last row, so that every line stays a replica.
     if let (Format::Json, Some((date, except)), Some(last)) = (context.format, &erased, rows.last_mut()) {
         headers.extend(["erased_before", "erased_except"]);
@@ -161,7 +162,8 @@ fn growth_hint(placement: &Group, up: impl Iterator<Item = NodeId>) -> Option<St
     let members = placement.members.as_ref().filter(|members| members.is_settled())?;
     let missing = 3_usize.saturating_sub(members.voters.len());
     let new: Vec<String> = up.filter(|node| members.voter(*node).is_none()).map(|node| node.to_string()).collect();
-    let (group, new) = (placement.id, new.get(..missing).filter(|_| missing > 0)?.join(","));
+    let group = placement.id;
+    let new = new.get(..missing).filter(|_| missing > 0)?.join(",");
     Some(format!(
         "hint: the placement group {group} survives no failure of a voter; run `drachma group member add {group} {new}`"
     ))
@@ -228,7 +230,8 @@ pub(super) fn phase(phase: LeaderPhase) -> &'static str {
 }
 
 async fn actor_rows(context: &Context) -> Vec<Vec<Cell>> {
-    let (mut rows, mut statuses) = (Vec::new(), node::statuses(&context.admin()).await);
+    let mut rows = Vec::new();
+    let mut statuses = node::statuses(&context.admin()).await;
     for node in &context.topology().nodes {
         let Some(status) = statuses.remove(&node.id) else {
             rows.push(vec![Cell::text(node.id), Cell::None, Cell::text("down"), Cell::None, Cell::None]);
@@ -281,7 +284,9 @@ mod tests {
             erasure: Some(Box::new(ErasureStatus { before: Date(seconds * 1_000_000), ..ErasureStatus::default() })),
             ..node_status(NodeId(1), Vec::new())
         };
-        let (early, late, unknown) = (status(60), status(120), status(0));
+        let early = status(60);
+        let late = status(120);
+        let unknown = status(0);
         let line = |others| erasure(&[(NodeId(1), Some(&late)), (NodeId(2), others)]).map(erasure_line).unwrap();
         assert!(line(Some(&early)).contains("T00:01:00") && line(Some(&early)).ends_with("on all nodes."));
         for other in [None, Some(&unknown)] {

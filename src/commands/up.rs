@@ -117,7 +117,8 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
         if let Err(failure) = users::complete_owner_token(&cluster).await {
             output::remark(format!("warning: cannot create a token for the owner: {}", failure.message));
         }
-        let (took, has_demo) = (began.elapsed(), define_demo(&cluster).await);
+        let took = began.elapsed();
+        let has_demo = define_demo(&cluster).await;
         announce(&cluster, globals, (old, has_demo), took, args.detach)?;
         if args.detach {
             return Ok(Exit::Done);
@@ -132,7 +133,8 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
 
 /// Starts further nodes on this machine, which join the running cluster.
 fn join(mut cluster: LocalCluster, args: &UpArgs, globals: &Globals) -> Outcome {
-    let (nodes, zone) = (&args.join, args.zone.as_deref());
+    let nodes = &args.join;
+    let zone = args.zone.as_deref();
     block_on(async { Ok(cluster.add_nodes_in(zone, nodes, globals.timeout.unwrap_or(READY)).await?) })?;
     let row = |node: &NodeId| {
         vec![Cell::text(node), Cell::maybe(cluster.settings().node_address(*node)), Cell::text("joined")]
@@ -175,7 +177,8 @@ fn variant(written: &Settings, data: &Path, args: &UpArgs) -> Result<Variant, Fa
 fn listeners(settings: &Settings, with_http: bool) -> Result<Vec<(String, String)>, Failure> {
     let mut all = Vec::new();
     for node in settings.nodes() {
-        let (id, mut http) = (node.id, settings.http_address(node.id));
+        let id = node.id;
+        let mut http = settings.http_address(node.id);
         if http.is_none() && with_http && settings.tls_mode() != TlsMode::Off {
             let too_low =
                 || Failure::usage(format!("{id} would have no HTTP port, because these count down from --port"));
@@ -284,7 +287,8 @@ async fn define_demo(cluster: &LocalCluster) -> bool {
 
 /// The console's address, and a request to try; nothing without HTTP. `console` is the command that opens it.
 fn first_steps(cluster: &LocalCluster, has_demo: bool, console: &str) -> Option<String> {
-    let (url, file) = (cluster.http_urls().into_iter().next()?, cluster.tls().owner_token());
+    let url = cluster.http_urls().into_iter().next()?;
+    let file = cluster.tls().owner_token();
     let here = std::env::current_dir().and_then(|here| here.canonicalize()).unwrap_or_default();
     let file = file.strip_prefix(here).unwrap_or(&file).display().to_string();
     let quoted = crate::cli::text::quoted(&file);
@@ -335,7 +339,8 @@ fn announce(
     took: Duration,
     detached: bool,
 ) -> Result<(), Failure> {
-    let (settings, format) = (cluster.settings(), globals.output);
+    let settings = cluster.settings();
+    let format = globals.output;
     if format == Format::Json {
         let headers = ["kind", "nodes", "groups", "data", "state", "ready_ms", "http", "token_file"];
         let row = vec![
@@ -351,7 +356,8 @@ fn announce(
         output::print(format, &headers, &[row])?;
         return Ok(());
     }
-    let (nodes, groups) = (count(settings.nodes().len(), "node"), count(settings.groups().len(), "group"));
+    let nodes = count(settings.nodes().len(), "node");
+    let groups = count(settings.groups().len(), "group");
     for warning in settings.layout_warnings().iter().filter(|_| !matches!(old, OldData::Kept)) {
         output::remark(format!("warning: {}: {warning}", settings.origin()));
     }

@@ -15,8 +15,8 @@ use tokio::signal::unix::{SignalKind, signal};
 pub(super) fn supervise() -> Option<ExitCode> {
     let program = std::env::current_exe().ok()?;
     tokio::runtime::Builder::new_current_thread().enable_io().build().ok()?.block_on(async {
-        let (mut terminate, mut interrupt) =
-            (signal(SignalKind::terminate()).ok()?, signal(SignalKind::interrupt()).ok()?);
+        let mut terminate = signal(SignalKind::terminate()).ok()?;
+        let mut interrupt = signal(SignalKind::interrupt()).ok()?;
         let mut child = Command::new(program).args(std::env::args_os().skip(1)).spawn().ok()?;
         // Only now, so that the child still inherits the effect of `nohup`.
         let mut hang_up = signal(SignalKind::hangup()).ok();

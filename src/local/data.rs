@@ -110,7 +110,8 @@ pub fn format(settings: &Settings, data: &Path, node: NodeId) -> Result<(), Loca
 
 /// The map of the settings, merged with those of the cluster's intact directories.
 pub fn newest_map(settings: &Settings, data: &Path) -> ClusterMap {
-    let (mut map, cluster) = (settings.cluster_map().clone(), settings.cluster_id());
+    let mut map = settings.cluster_map().clone();
+    let cluster = settings.cluster_id();
     for node in named(data, "") {
         if let Ok(other) = storage::cluster_map(&directory(data, node), cluster, node) {
             map.merge(&other);
@@ -239,7 +240,8 @@ fn joined_by(settings: &Settings, found: Vec<(Option<Found>, PathBuf)>) -> Resul
     let Some(((first, mut map), place)) = found.next() else { return Ok(settings.clone()) };
     for ((identity, newer), other) in found {
         if identity.cluster != first.cluster {
-            let (one, two) = (place.display(), other.display());
+            let one = place.display();
+            let two = other.display();
             return Err(LocalError::Data(format!("{one} and {two} belong to different clusters")));
         }
         map.merge(&newer);

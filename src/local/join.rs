@@ -16,7 +16,8 @@ impl LocalCluster {
     pub fn reload(&mut self) {
         let map = data::newest_map(&self.settings, &self.data);
         if map != *self.settings.cluster_map() {
-            (self.settings, self.client) = (self.settings.clone().with_map(map), None);
+            self.settings = self.settings.clone().with_map(map);
+            self.client = None;
         }
     }
 

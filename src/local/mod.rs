@@ -182,7 +182,8 @@ impl LocalCluster {
     /// If there are none, or from a different configuration.
     pub fn attach(settings: Settings, data: PathBuf) -> Result<LocalCluster, LocalError> {
         let wrong = |what: &str, advice: &str| {
-            let (origin, data) = (settings.origin(), data.display());
+            let origin = settings.origin();
+            let data = data.display();
             let message = format!("{what} (this command uses {origin}, and the data in {data}); {advice}");
             Err(LocalError::State(message))
         };
@@ -199,7 +200,8 @@ impl LocalCluster {
             ),
             settings => {
                 let mut cluster = LocalCluster::open(settings, data, &LocalOptions::detached())?;
-                (cluster.noted, cluster.http) = (true, state.http);
+                cluster.noted = true;
+                cluster.http = state.http;
                 Ok(cluster)
             }
         }

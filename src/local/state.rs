@@ -65,7 +65,8 @@ pub(super) fn save(data: &Path, settings: &Settings, http: &BTreeMap<u16, String
     let nodes = settings.nodes().iter().map(|node| node.id.to_string()).collect();
     let address = |node: NodeId| Some((node.0, settings.listed_address(node)?.to_owned()));
     let addresses = settings.nodes().iter().filter_map(|node| address(node.id)).collect();
-    let (version, config) = (VERSION.to_owned(), fingerprint(settings));
+    let version = VERSION.to_owned();
+    let config = fingerprint(settings);
     store(data, &UpState { version, config, addresses, nodes, http: http.clone() })
 }
 

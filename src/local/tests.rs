@@ -152,7 +152,8 @@ fn only_the_cluster_that_was_started_is_attached_to() {
 
     // Another version, for which the same file gives other effective settings.
     let mut state = super::state::load(&data).unwrap().unwrap();
-    (state.version, state.config) = ("0.0.1".to_owned(), "another hash".to_owned());
+    state.version = "0.0.1".to_owned();
+    state.config = "another hash".to_owned();
     std::fs::write(data.join("up.json"), serde_json::to_string(&state).unwrap()).unwrap();
     LocalCluster::attach(sample, data.clone()).unwrap();
     assert!(refused(&other).contains("from another configuration"), "{}", refused(&other));

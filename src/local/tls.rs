@@ -52,7 +52,8 @@ impl LocalCluster {
     /// The same cluster, reached with this identity file, if one is given, instead of the owner's.
     #[must_use]
     pub fn with_identity(mut self, file: Option<PathBuf>) -> LocalCluster {
-        (self.identity, self.client) = (file, None);
+        self.identity = file;
+        self.client = None;
         self
     }
 

@@ -28,15 +28,18 @@ pub(super) trait GroupedHelp {
 
 impl GroupedHelp for clap::Command {
     fn grouped_help(self) -> clap::Command {
-        let (header, literal) = (*self.get_styles().get_header(), *self.get_styles().get_literal());
+        let header = *self.get_styles().get_header();
+        let literal = *self.get_styles().get_literal();
         let names = self.get_subcommands().map(clap::Command::get_name);
         let own: Vec<&str> = names.filter(|name| GROUPS.iter().all(|(_, names)| !names.contains(name))).collect();
-        let (mut short, mut long) = (Vec::new(), Vec::new());
+        let mut short = Vec::new();
+        let mut long = Vec::new();
         for (title, names) in GROUPS.into_iter().chain([("Shell", &own[..])]) {
             let visible = names.iter().filter_map(|name| self.find_subcommand(name)).filter(|it| !it.is_hide_set());
             let (names, lines): (Vec<&str>, Vec<String>) = visible
                 .map(|command| {
-                    let (name, about) = (command.get_name(), command.get_about().cloned().unwrap_or_default());
+                    let name = command.get_name();
+                    let about = command.get_about().cloned().unwrap_or_default();
                     (name, format!("  {literal}{name:11}{literal:#} {about}"))
                 })
                 .unzip();
@@ -99,7 +102,8 @@ mod tests {
     #[test]
     fn short_help_names_the_commands_and_long_help_describes_each_in_one_line() {
         let mut cli = Cli::command().term_width(100);
-        let (short, long) = (cli.render_help().to_string(), cli.render_long_help().to_string());
+        let short = cli.render_help().to_string();
+        let long = cli.render_long_help().to_string();
         assert!(
             short.contains("\n  Money and keys  pay transfer balance ") && short.contains("--endpoints"),
             "{short}"

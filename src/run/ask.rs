@@ -134,7 +134,8 @@ impl From<&Reply> for Outcome {
 impl Outcome {
     fn of_write(answer: &Answer) -> Outcome {
         let (name, reason) = words(answer.status);
-        let (attempts, replayed) = (Some(answer.attempts), answer.replayed);
+        let attempts = Some(answer.attempts);
+        let replayed = answer.replayed;
         Outcome { name, reason, attempts, replayed, ..Outcome::default() }
     }
 

@@ -44,7 +44,8 @@ impl Cluster {
         let directory = if plan.data().is_none() { Some(temporary_directory()?) } else { None };
         let path = directory.as_ref().map(|directory| directory.path().to_owned()).or(plan.data()).unwrap_or_default();
         let local = LocalCluster::create(plan.settings.clone(), path, LocalOptions::embedded())?;
-        let (settings, endpoints) = (local.settings().clone(), local.endpoints());
+        let settings = local.settings().clone();
+        let endpoints = local.endpoints();
         Ok(Cluster {
             local: Some(local),
             settings,

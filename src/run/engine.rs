@@ -56,7 +56,8 @@ pub(super) async fn run(mut plan: Plan) -> exit::Outcome {
 
 /// Ctrl-C, or a request to stop.
 async fn interruption(shell_has_ctrl_c: &Cell<bool>) {
-    let (interrupt, terminate) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
+    let interrupt = signal(SignalKind::interrupt());
+    let terminate = signal(SignalKind::terminate());
     let (Ok(mut interrupt), Ok(mut terminate)) = (interrupt, terminate) else {
         return std::future::pending().await; // Then the signals end the process, as by default.
     };

@@ -133,7 +133,8 @@ mod tests {
 
     #[test]
     fn equal_rows_are_as_many_payments() {
-        let (one, three) = (keys(&["1,2,3\n"]), keys(&["1,2,3\n4,5,6\n1,2,3\n", "1,2,3\n"]));
+        let one = keys(&["1,2,3\n"]);
+        let three = keys(&["1,2,3\n4,5,6\n1,2,3\n", "1,2,3\n"]);
         assert_eq!(three.len(), 4);
         assert!(three.is_superset(&one));
         assert_eq!(three, keys(&["1,2,3\n", "1,2,3\n1,2,3\n4,5,6\n"]));
@@ -142,7 +143,8 @@ mod tests {
     #[test]
     fn whatever_a_payment_says_makes_it_another_one() {
         let all = "from,to,amount,ledger,code,user_data_128,user_data_64,user_data_32\n1,2,3,1,1,0,0,0\n2,1,3,1,1,0,0,0\n1,2,4,1,1,0,0,0\n1,2,3,2,1,0,0,0\n1,2,3,1,2,0,0,0\n1,2,3,1,1,1,0,0\n1,2,3,1,1,0,1,0\n1,2,3,1,1,0,0,1\n";
-        let (first, all) = (keys(&["1,2,3\n"]), ids(&[all]));
+        let first = keys(&["1,2,3\n"]);
+        let all = ids(&[all]);
         assert_eq!(all.len(), 8);
         assert!(all.contains_key(first.first().expect("one")), "the usual ledger and code need not be written");
         assert_eq!(all.values().collect::<BTreeSet<_>>().len(), 8);

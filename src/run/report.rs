@@ -128,8 +128,11 @@ pub(super) struct Report {
 impl Report {
     /// Prints the heading.
     pub(super) fn new(plan: &Plan) -> Report {
-        let (format, rows, run_id) = (plan.format, plan.scenario.len(), plan.identities.run_id.as_str());
-        let (long, has_sets) = (rows >= LONG, plan.scenario.sets().len() > 1);
+        let format = plan.format;
+        let rows = plan.scenario.len();
+        let run_id = plan.identities.run_id.as_str();
+        let long = rows >= LONG;
+        let has_sets = plan.scenario.sets().len() > 1;
         let bar = if long && !plan.step && io::stderr().is_terminal() {
             let style = ProgressStyle::with_template("{bar:40} {pos}/{len} rows, {per_sec}, {eta} left");
             ProgressBar::with_draw_target(Some(rows as u64), ProgressDrawTarget::stderr())
@@ -262,7 +265,8 @@ fn heading(plan: &Plan) -> String {
         return format!("run {}", plan.identities.run_id);
     }
     let settings = &plan.settings;
-    let (nodes, groups) = (count(settings.nodes().len(), "node"), count(settings.groups().len(), "group"));
+    let nodes = count(settings.nodes().len(), "node");
+    let groups = count(settings.groups().len(), "group");
     let mut text = format!("A temporary cluster of {nodes} in {groups}.");
     if settings.accounts() > 0 {
         text += &format!(" Each account starts with {}.", settings.initial_balance());
@@ -334,7 +338,9 @@ fn summarise(out: &mut impl Write, format: Format, summary: &Summary<'_>) -> io:
         writeln!(out, "level not met: {} rows", summary.level_not_met)?;
     }
     if summary.rows >= TIMED {
-        let (wall, rate, gap) = (summary.wall_s, summary.committed_per_s, summary.longest_gap_ms);
+        let wall = summary.wall_s;
+        let rate = summary.committed_per_s;
+        let gap = summary.longest_gap_ms;
         writeln!(out, "{wall:.3} s, {rate:.1} committed/s, longest gap {gap:.1} ms")?;
         for (kind, latency) in [("transfer", summary.latency_us.transfer), ("balance", summary.latency_us.balance)] {
             if let Some(latency) = latency {

@@ -37,7 +37,8 @@ struct ActiveClock {
 impl ActiveClock {
     fn start(&mut self, at: Duration) {
         self.stop();
-        (self.since, self.last) = (Some(at), at);
+        self.since = Some(at);
+        self.last = at;
     }
 
     fn answered(&mut self, at: Duration) -> Duration {

@@ -57,7 +57,8 @@ impl Completion {
     fn candidates(&self, before: &[String], partial: &str) -> Candidates {
         let mut command = &self.grammar;
         let mut open: Option<&Arg> = None;
-        let (mut position, mut options) = (0, true);
+        let mut position = 0;
+        let mut options = true;
         for word in before {
             if open.take().is_some() {
                 continue;
@@ -67,7 +68,8 @@ impl Completion {
             } else if options && word.starts_with('-') {
                 open = option(command, word);
             } else if let Some(inner) = command.find_subcommand(word) {
-                (command, position) = (inner, 0);
+                command = inner;
+                position = 0;
             } else {
                 position += 1;
             }

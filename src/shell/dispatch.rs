@@ -110,7 +110,8 @@ impl Dispatcher {
             *connection = Some(Box::new(Context { usual: self.at.clone(), ..context }));
         }
         let Some(context) = connection else { return Err(Failure::unavailable("not connected")) };
-        (context.format, context.timeout) = (globals.output, timeout(globals, &context.settings));
+        context.format = globals.output;
+        context.timeout = timeout(globals, &context.settings);
         let outcome = command(context).await;
         // The client reconnects to its nodes by itself, but it does not know a cluster that was created again or moved.
         let lost = matches!(&outcome, Ok(Exit::Unavailable) | Err(Failure { exit: Exit::Unavailable, .. }));

@@ -55,7 +55,8 @@ fn metric(port: u16, name: &str) -> f64 {
 
 /// A command of the rig, run by another program.
 fn under(rig: &Rig, program: &[&str], line: &str) -> Command {
-    let (inner, mut command) = (rig.command(&Vec::from_iter(line.split(' '))), Command::new(program[0]));
+    let inner = rig.command(&Vec::from_iter(line.split(' ')));
+    let mut command = Command::new(program[0]);
     command.args(&program[1..]).arg(inner.get_program()).args(inner.get_args()).args(["--timeout", "30s"]);
     command.current_dir(&rig.scratch.0).stdin(Stdio::null());
     command
@@ -65,14 +66,15 @@ fn under(rig: &Rig, program: &[&str], line: &str) -> Command {
 fn b12_a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stopped() {
     let rig = Rig::start("backup-follow", &configuration(1, &[&[1], &[1]]));
     let taken = ports::take(1, drachma::id::random().unwrap() as u64).unwrap();
-    let (port, [log, first, aside]) =
-        (taken.ports[0], ["log", "b/changes/000000000001", "aside"].map(|it| rig.scratch.0.join(it)));
+    let port = taken.ports[0];
+    let [log, first, aside] = ["log", "b/changes/000000000001", "aside"].map(|it| rig.scratch.0.join(it));
     let said = || fs::read_to_string(&log).unwrap();
     let start = |program: &[&str], line: &str| {
         let file = File::create(&log).unwrap();
         Running(under(&rig, program, line).stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap())
     };
-    let (mut paid, follow) = (0, format!("backup b --follow --metrics 127.0.0.1:{port}"));
+    let mut paid = 0;
+    let follow = format!("backup b --follow --metrics 127.0.0.1:{port}");
     let mut pay = || {
         paid += 1;
         rig.pay_across(paid..paid + 1);
@@ -158,7 +160,8 @@ fn b12_a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
     let leader = rig.await_leader(GroupId(1), None);
     rig.cluster.kill(leader).unwrap();
     rig.pay_across(101..151);
-    let (last, verified) = (rig.backup_json("b --key key"), rig.backup_json("verify b --key key"));
+    let last = rig.backup_json("b --key key");
+    let verified = rig.backup_json("verify b --key key");
     assert_eq!((&verified["hash"], &verified["checks"]), (&last["hash"], &2.into()));
     let sums = verified["ledgers"].as_array().unwrap().iter().find(|sums| sums["ledger"] == "1").unwrap();
     assert_eq!((&sums["debits"], &sums["held"]), (&"20150".into(), &"3".into()));
@@ -292,14 +295,15 @@ fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
 
     // Without g2, no run can finish.
     new.cluster.kill(NodeId(4)).unwrap();
-    let (leader, line) =
-        (new.leader(1), format!("backup restore {} --without-keys --timeout 30s", old.scratch.path("b")));
+    let leader = new.leader(1);
+    let line = format!("backup restore {} --without-keys --timeout 30s", old.scratch.path("b"));
     let applied = || match new.ask(leader, 1, OperatorCall::Shards(NoArguments {})) {
         OperatorAnswer::Shards(page) => page.applied,
         other => panic!("{other:?}"),
     };
     let begin = || {
-        let (before, run) = (applied(), Running(new.spawn(&line)));
+        let before = applied();
+        let run = Running(new.spawn(&line));
         until("the restore has reached g1", || applied() > before);
         run
     };
@@ -322,7 +326,8 @@ fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
 #[test]
 fn b13_a_cluster_on_older_disks_does_not_continue_its_backup() {
     let mut rig = Rig::start("backup-fork", &configuration(1, &[&[1], &[1]]));
-    let (disk, copy) = (data::directory(rig.cluster.data(), NodeId(1)), rig.scratch.0.join("copy"));
+    let disk = data::directory(rig.cluster.data(), NodeId(1));
+    let copy = rig.scratch.0.join("copy");
     rig.pay_across(1..11);
     rig.says(0, "backup early");
     rig.cluster.stop_all().unwrap();
@@ -330,7 +335,8 @@ fn b13_a_cluster_on_older_disks_does_not_continue_its_backup() {
     rig.start_all();
     rig.pay_across(11..21);
 
-    let (objects, log) = (rig.scratch.0.join("b/changes"), rig.scratch.0.join("backup.log"));
+    let objects = rig.scratch.0.join("b/changes");
+    let log = rig.scratch.0.join("backup.log");
     let mut follow = rig.command(&["backup", "b", "--follow", "--timeout", "30s"]);
     let mut follower = Running(follow.stderr(File::create(&log).unwrap()).spawn().unwrap());
     until("the first object is stored", || objects.join("000000000001").exists());
@@ -378,8 +384,8 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
         return skip(&format!("cannot run weed, the S3 server of SeaweedFS: {error}"));
     }
     let rig = Rig::start("backup-s3", &configuration(1, &[&[1], &[1]]));
-    let (taken, directory) =
-        (ports::take(10, drachma::id::random().unwrap() as u64).unwrap(), rig.scratch.0.join("s3"));
+    let taken = ports::take(10, drachma::id::random().unwrap() as u64).unwrap();
+    let directory = rig.scratch.0.join("s3");
     let ports = &taken.ports;
     fs::create_dir(&directory).unwrap();
     let company = Company::new();

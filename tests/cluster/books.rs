@@ -113,7 +113,8 @@ impl Desk<'_> {
 
     /// All rows of a list, two at a time.
     fn all<T>(&self, page: impl AsyncFn(&Paging) -> Result<Page<T>, Error>) -> Vec<T> {
-        let (mut paging, mut rows) = (Paging { cursor: None, limit: 2 }, Vec::new());
+        let mut paging = Paging { cursor: None, limit: 2 };
+        let mut rows = Vec::new();
         loop {
             let page = self.rig.block_on(page(&paging)).unwrap();
             assert!(page.rows.len() <= 2);
@@ -148,7 +149,8 @@ fn payments_by_name() {
 
 /// Reports and sorted lists agree with the accounts, after all shards have moved.
 fn reports(desk @ Desk { rig, books }: &Desk<'_>, accounts: &[Account]) {
-    let (ledger, mut expected) = (parse("EUR"), Vec::from_iter(accounts.iter().filter(|it| it.raw.id.is_named())));
+    let ledger = parse("EUR");
+    let mut expected = Vec::from_iter(accounts.iter().filter(|it| it.raw.id.is_named()));
     expected.sort_by_key(|it| it.name.to_string());
     let sorted = desk.all(async |paging| books.accounts_by_name(&ledger, None, None, paging, None).await);
     assert_eq!(Vec::from_iter(&sorted), expected);
@@ -192,7 +194,8 @@ fn concurrent_payments_and_holds_across_three_groups_travel_in_bundles() {
     }
     rig.says(0, "cluster audit");
     for group in rig.groups() {
-        let (leader, mut bundled) = (rig.await_leader(group, None), BTreeSet::new());
+        let leader = rig.await_leader(group, None);
+        let mut bundled = BTreeSet::new();
         for entry in rig.entries(leader, group) {
             let Content::Commands(commands) = entry.content else { continue };
             let bundles = commands.iter().filter(|command| matches!(command, Command::TxnBundle(_)));
@@ -261,7 +264,8 @@ fn a_name_has_one_outcome(desk @ Desk { rig, books }: &Desk<'_>) {
     assert_eq!(rig.block_on(books.get(&parse("late"), None)).unwrap().receipt.kind, Kind::Other);
     assert_eq!(code(rig.block_on(books.get(&parse("never-sent"), None))), Some(Code::NoSuchTransaction));
 
-    let (key, value) = (Key::new("order/7").unwrap(), Value::from(1));
+    let key = Key::new("order/7").unwrap();
+    let value = Value::from(1);
     let at_least = |ledger, account, amount| {
         Check::AtLeast(Bound {
             ledger: parse(ledger),
@@ -411,7 +415,8 @@ fn lists(desk @ Desk { rig, books }: &Desk<'_>) {
         ("inv-1 inv-2 inv-3".to_owned(), 3)
     );
 
-    let (ledger, payer) = (parse("EUR"), parse("payer"));
+    let ledger = parse("EUR");
+    let payer = parse("payer");
     let statement = |period: Period| {
         let first = rig.block_on(books.statement(&ledger, &payer, period, &Paging::default(), None)).unwrap();
         let paged = desk.all(async |paging| {
@@ -447,7 +452,8 @@ fn lists(desk @ Desk { rig, books }: &Desk<'_>) {
 /// Records, slots and holds move with their shards; a cursor over all groups does not.
 fn moves(desk @ Desk { rig, books }: &Desk<'_>) {
     let accounts = |cursor| rig.block_on(books.accounts(&parse("EUR"), None, &Paging { cursor, limit: 1 }, None));
-    let (cursor, before) = (accounts(None).unwrap().next, rig.block_on(books.get(&parse("sale"), None)).unwrap());
+    let cursor = accounts(None).unwrap().next;
+    let before = rig.block_on(books.get(&parse("sale"), None)).unwrap();
     for (shard, owner) in rig.client.map().map.owners.iter().enumerate() {
         rig.says(0, &format!("shard move s{shard} g{}", 3 - owner.0));
     }

@@ -116,7 +116,8 @@ fn b31_a_reader_leaves_a_replica_that_is_cut_off() {
 }
 
 fn reading_ahead_gives_the_same_rows(rig: &Rig) {
-    let (start, end) = (ChangeCursor::start(rig.client.cluster()), rig.block_on(rig.client.cut(None, Some(PATIENCE))));
+    let start = ChangeCursor::start(rig.client.cluster());
+    let end = rig.block_on(rig.client.cut(None, Some(PATIENCE)));
     let rows = |prepare: fn(Changes) -> Changes| {
         let mut changes = prepare(rig.block_on(rig.client.changes(start, ChangeFilter::LEDGER, None)).unwrap());
         changes.stop_at(Some(end.unwrap()));

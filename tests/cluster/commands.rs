@@ -28,11 +28,13 @@ impl Up {
         let ports = LocalCluster::create(Settings::by_range(), own.clone(), LocalOptions::embedded()).unwrap();
         std::fs::create_dir_all(&own).unwrap();
         // As in the other tests' clusters, so that a busy machine causes no election.
-        let (toml, timeout) = (ports.settings().to_toml(), "leader_timeout = \"250ms\"");
+        let toml = ports.settings().to_toml();
+        let timeout = "leader_timeout = \"250ms\"";
         assert!(toml.contains(timeout), "{toml}");
         std::fs::write(own.join("cluster.toml"), toml.replace(timeout, "leader_timeout = \"1s\"")).unwrap();
         let path = |path: std::path::PathBuf| path.display().to_string();
-        let (config, data) = (path(own.join("cluster.toml")), path(scratch.0.join("data")));
+        let config = path(own.join("cluster.toml"));
+        let data = path(scratch.0.join("data"));
         Up { config, data, _ports: ports, scratch }
     }
 
@@ -59,7 +61,8 @@ impl Up {
     #[track_caller]
     fn table(&self, status: i32, line: &str) -> String {
         let output = self.run(line);
-        let (out, err) = (text(&output.stdout), text(&output.stderr));
+        let out = text(&output.stdout);
+        let err = text(&output.stderr);
         assert_eq!(output.status.code(), Some(status), "{line}: {out}{err}");
         out
     }
@@ -235,7 +238,8 @@ fn ends_with_its_reader(up: &Up) {
 fn shows_its_actors(up: &Up) {
     let actors = up.json(0, "status --actors");
     for number in 1..=9 {
-        let (node, group) = (format!("n{number}"), format!("g{}", (number - 1) / 3 + 1));
+        let node = format!("n{number}");
+        let group = format!("g{}", (number - 1) / 3 + 1);
         let of = actors.iter().filter(|row| row["node"] == *node && row["group"] == *group);
         let roles: Vec<&Value> = of.collect();
         let names: BTreeSet<&str> = roles.iter().map(|row| row["role"].as_str().unwrap()).collect();

@@ -18,15 +18,19 @@ use crate::support::{PATIENCE, Rig, batch, setting, text, time_limit, transfer};
 #[test]
 fn a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done() {
     let mut rig = Rig::by_range("a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done");
-    let (wanted, groups) = (setting("DRACHMA_ROUNDS", 5), rig.groups());
-    let (mut sent, mut hits, mut kills) = (Vec::new(), 0, 0);
+    let wanted = setting("DRACHMA_ROUNDS", 5);
+    let groups = rig.groups();
+    let mut sent = Vec::new();
+    let mut hits = 0;
+    let mut kills = 0;
     while hits < wanted {
         kills += 1;
         assert!(kills <= 30 * wanted, "{kills} kills, and only {hits} came between prepare and decide");
         let load = Load::start(&mut rig, Plan { clients: 32, across_percent: Some(100), ..Plan::default() });
         load.wait_committed(50 + rig.rng.below(100) as usize);
         let first = rig.rng.below(groups.len() as u64) as usize;
-        let (coordinator, participant) = (groups[first], groups[(first + 1) % groups.len()]);
+        let coordinator = groups[first];
+        let participant = groups[(first + 1) % groups.len()];
         let killed = rig.await_leader(coordinator, None);
         let witness = rig.await_leader(participant, None);
         until_one_has_voted(&rig, (participant, witness), coordinator);
@@ -66,7 +70,8 @@ fn a_coordinator_lost_before_begin_is_chosen_ends_the_attempt_but_not_the_transf
 /// A client on its own thread, so that its time does not depend on the test.
 fn impatient(rig: &Rig, sending: Transfer) -> (mpsc::Sender<()>, JoinHandle<(Status, Duration)>) {
     let options = rig.cluster.client_options(None);
-    let ((go, gone), (ready, is_ready)) = (mpsc::channel(), mpsc::channel());
+    let (go, gone) = mpsc::channel();
+    let (ready, is_ready) = mpsc::channel();
     let thread = std::thread::spawn(move || {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let client = runtime.block_on(Client::connect(options)).unwrap();
@@ -94,7 +99,8 @@ fn a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_fo
         let (status, took) = thread.join().unwrap();
         assert!(matches!(status, Status::Unknown | Status::Unavailable), "{status:?}");
         assert!(took < time_limit(Duration::from_secs(1)), "the client was told after {took:?}");
-        let (id, at) = (sending.id.to_string(), sending.debit.to_string());
+        let id = sending.id.to_string();
+        let at = sending.debit.to_string();
         let began = Instant::now();
         let settled = rig.cli(&["txn", "cancel", "--id", &id, "--account", &at, "--timeout", "10s"]);
         println!("{status:?} after {took:?}; settled within {:?}", began.elapsed());
@@ -203,7 +209,8 @@ fn until_one_has_voted(rig: &Rig, at: (GroupId, NodeId), coordinator: GroupId) {
 
 /// The decisions of the previous leader, according to the group's log.
 fn decided_by_the_last(rig: &Rig, group: GroupId, leader: NodeId) -> BTreeSet<(TxnId, Attempt)> {
-    let (mut decided, mut before) = (BTreeSet::new(), BTreeSet::new());
+    let mut decided = BTreeSet::new();
+    let mut before = BTreeSet::new();
     for entry in rig.entries(leader, group) {
         match entry.content {
             Content::Members(_) => {}

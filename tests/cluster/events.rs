@@ -18,7 +18,8 @@ fn apart(name: &str) -> Rig {
         .replace("199999, group = \"g1", "199999, group = \"g3")
         .replace("299999, group = \"g2", "299999, group = \"g4");
     let rig = Rig::start(name, &text);
-    let (part, value) = (part_in_s0(&rig), "x".repeat(60_000));
+    let part = part_in_s0(&rig);
+    let value = "x".repeat(60_000);
     (0..8).for_each(|number| drop(rig.says(0, &format!("kv put {part}/{number} {value}"))));
     rig
 }
@@ -68,7 +69,8 @@ fn events_on_other_groups_run_together_and_the_rest_in_order() {
     rig.expect(1, "cluster events resume 1", "it is too late: event 1 is cancelled");
     rig.expect(2, "cluster events show 4", "there is no event 4");
 
-    let (first, newest) = (rig.first("cluster placement --version 1"), rig.first("cluster placement"));
+    let first = rig.first("cluster placement --version 1");
+    let newest = rig.first("cluster placement");
     assert_eq!((&first["configuration"], &first["newest"]), (&Value::from(1), &newest["configuration"]));
     assert_ne!(first["groups"][3]["shards"], newest["groups"][3]["shards"]);
     rig.expect(2, "cluster placement --version 99", "there is no configuration 99");

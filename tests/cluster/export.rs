@@ -131,7 +131,8 @@ fn escapes_text_in_files_and_output(rig: &Rig) {
     }
     rig.says(0, "ledger export text");
     rig.says(0, "ledger export text-json --as jsonl");
-    let (csv, json) = (files(rig, "text"), files(rig, "text-json"));
+    let csv = files(rig, "text");
+    let json = files(rig, "text-json");
     for (index, (_, in_csv, in_json)) in references.iter().enumerate() {
         for (file, name) in [("transfers", format!("paid-{index}")), ("holds", format!("held-{index}"))] {
             assert!(csv[&format!("{file}.csv")].contains(&format!("\",{name},{in_csv},")), "{name}");

@@ -63,7 +63,8 @@ impl Desk {
             "Host: localhost\r\nConnection: close\r\nPrefer: wait=30\r\nAuthorization: Bearer {}",
             token.trim()
         );
-        let (mut stream, mut response) = (TcpStream::connect(("127.0.0.1", port)).unwrap(), String::new());
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        let mut response = String::new();
         stream.write_all(format!("GET {path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).unwrap();
         stream.read_to_string(&mut response).unwrap();
         response
@@ -86,7 +87,8 @@ pub(crate) fn row_of_ports(count: usize) -> (ports::Ports, u16) {
 
 #[test]
 fn the_example_in_the_help_works_beside_another_cluster() {
-    let (desk, other) = (Desk::new("example"), Desk::new("other"));
+    let desk = Desk::new("example");
+    let other = Desk::new("other");
     let help = text(&desk.0.run(&["--help"]).stdout);
     let lines = help.lines().take(11).filter_map(|line| line.strip_prefix("  drachma "));
     let example: Vec<(&str, &str)> = lines.map(|line| line.split_once("# ").unwrap_or((line, ""))).collect();
@@ -129,7 +131,8 @@ fn a_node_without_data_lists_the_commands_that_start_it() {
 
 #[test]
 fn commands_that_start_and_stop_a_cluster_take_turns() {
-    let (desk, (_ports, port)) = (Desk::new("turns"), row_of_ports(2));
+    let desk = Desk::new("turns");
+    let (_ports, port) = row_of_ports(2);
     let up = format!("up --detach --single --port {port}");
     let fresh = format!("{up} --fresh --yes");
     let mut ended = desk.race([up.as_str(), &up, &fresh]);
@@ -148,7 +151,8 @@ fn commands_that_start_and_stop_a_cluster_take_turns() {
 
 #[test]
 fn a_directory_keeps_single_and_port_until_it_is_fresh() {
-    let (desk, (_ports, port)) = (Desk::new("kept"), row_of_ports(6));
+    let desk = Desk::new("kept");
+    let (_ports, port) = row_of_ports(6);
     let nodes = "[[node]]\nid = 'n1'\n[[node]]\nid = 'n2'\n[[node]]\nid = 'n3'\n[[group]]\nid = 'g1'\nnodes = ['n1', 'n2', 'n3']";
     let config = |name: &str| format!("[cluster]\nname = '{name}'\nbase_port = {}\n[tls]\n{nodes}", port + 3);
     desk.0.file("cluster.toml", &config("shop"));
@@ -183,7 +187,8 @@ fn a_directory_keeps_single_and_port_until_it_is_fresh() {
 
 #[test]
 fn port_moves_every_port_of_every_node_or_changes_nothing() {
-    let (desk, (_ports, first)) = (Desk::new("moved"), row_of_ports(14));
+    let desk = Desk::new("moved");
+    let (_ports, first) = row_of_ports(14);
     let nodes = "[[node]]\nid = 'n1'\n[[group]]\nid = 'g1'\nnodes = ['n1']";
     desk.0.file("cluster.toml", &format!("[tls]\n[metrics]\naddress = '127.0.0.1:7103'\n{nodes}"));
     let port = first + 1;

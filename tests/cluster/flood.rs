@@ -214,7 +214,8 @@ fn pages_that_nobody_reads_are_bounded_and_the_cluster_serves() {
     let page = AccountsCall { from: 0, limit: u32::MAX, changed: false, reserved: true };
     let of = ListOf::Code(moved[0].code);
     let list = List { of, newest: true, since: None, until: None, from: None, limit: u32::MAX };
-    let (confirmed, deadline) = (true, Span::from_millis(10_000));
+    let confirmed = true;
+    let deadline = Span::from_millis(10_000);
     let lists = QueryCall { operations: vec![Operation::List(list); 7], confirmed, deadline, epoch: Epoch(1) };
     for (what, call) in [("pages", Call::Operator(OperatorCall::Accounts(page))), ("lists", Call::Query(lists))] {
         let asked = requests(5_000, 1, &call);

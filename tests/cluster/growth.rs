@@ -126,7 +126,8 @@ fn g43_a_copied_disk_that_runs_beside_the_original_is_refused() {
     let mut rig = start("g43_a_copied_disk_that_runs_beside_the_original_is_refused", 3, &["n1 n2 n3"]);
     let load = patient(&mut rig);
     load.wait_committed(100);
-    let (n3, data) = (NodeId(3), rig.cluster.data().to_owned());
+    let n3 = NodeId(3);
+    let data = rig.cluster.data().to_owned();
     let elsewhere = data.join("elsewhere");
     rig.cluster.kill(n3).unwrap();
     std::fs::create_dir(&elsewhere).unwrap();
@@ -135,7 +136,8 @@ fn g43_a_copied_disk_that_runs_beside_the_original_is_refused() {
     rig.start_node(n3);
 
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let (data_dir, parent) = (elsewhere.display(), std::process::id());
+    let data_dir = elsewhere.display();
+    let parent = std::process::id();
     let mut copy = rig.spawn(&format!("node --id n3 --data {data_dir} --address {address} --die-with-parent {parent}"));
     for log in ["n1.log", "n2.log"] {
         let has_refused = || std::fs::read_to_string(data.join(log)).unwrap().contains("two processes run as n3");

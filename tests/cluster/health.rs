@@ -37,7 +37,8 @@ struct Watched {
 impl Watched {
     /// With `has_disk`, n3 gets a small file system of its own; `None` if that cannot be mounted.
     fn start(test: &str, has_disk: bool) -> Option<Watched> {
-        let (scratch, taken) = (Scratch::new(test), ports::take(15, drachma::id::random().unwrap() as u64).unwrap());
+        let scratch = Scratch::new(test);
+        let taken = ports::take(15, drachma::id::random().unwrap() as u64).unwrap();
         // The nodes' metrics ports follow each other.
         let is_unbroken = |ports: &&[u16]| ports[0] + 5 == ports[5];
         let ports = taken.ports.windows(6).find(is_unbroken).unwrap();
@@ -66,7 +67,8 @@ impl Watched {
     /// Repeats a command line until it ends with this status, and prints `part`.
     #[track_caller]
     fn awaits(&self, status: i32, line: &str, part: &str) {
-        let (config, data) = (self.scratch.0.join("cluster.toml"), self.local.data());
+        let config = self.scratch.0.join("cluster.toml");
+        let data = self.local.data();
         let globals = ["--config", config.to_str().unwrap(), "--data", data.to_str().unwrap()];
         until(|| {
             let output = drachma(&[&globals[..], &line.split(' ').collect::<Vec<_>>()].concat());

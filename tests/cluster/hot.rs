@@ -24,7 +24,8 @@ fn many_clients_pay_out_of_one_account_and_none_waits() {
     assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
     let mut sent: Vec<_> = funding.iter().map(|transfer| (*transfer, Status::Committed)).collect();
 
-    let (leader, client) = (rig.await_leader(GroupId(1), None), rig.client.clone());
+    let leader = rig.await_leader(GroupId(1), None);
+    let client = rig.client.clone();
     let done = Arc::new(AtomicBool::new(false));
     let watching = rig.runtime.spawn({
         let done = Arc::clone(&done);
@@ -41,7 +42,8 @@ fn many_clients_pay_out_of_one_account_and_none_waits() {
     });
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
-        let (client, mut rng) = (rig.client.clone(), rig.rng.fork());
+        let client = rig.client.clone();
+        let mut rng = rig.rng.fork();
         // In the two other groups.
         let credit = 3001 + number % 2 * 3000 + number;
         let paying = async move {

@@ -41,8 +41,10 @@ fn addresses() -> (ports::Ports, [String; 2]) {
 
 #[test]
 fn a_new_node_at_the_address_of_a_dead_one_is_told_a_way_that_works() {
-    let (mut rig, machine) = (three("join-dead", ""), Scratch::new("dead"));
-    let (seed, address) = (rig.address(N1), rig.address(N3));
+    let mut rig = three("join-dead", "");
+    let machine = Scratch::new("dead");
+    let seed = rig.address(N1);
+    let address = rig.address(N3);
     rig.cluster.kill(N3).unwrap();
     let join = |id| vec!["node", "--id", id, "--endpoints", &seed, "--address", &address, "--timeout", "30s"];
     let ways = ["`--id n3`", "`drachma group member replace-disk n3`", "`drachma group member replace n3 n10`"];
@@ -85,7 +87,9 @@ fn replicas(directory: &Path) -> usize {
 
 #[test]
 fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
-    let (mut rig, machine, (_ports, [first, second])) = (three("join", ""), Scratch::new("join-n10"), addresses());
+    let mut rig = three("join", "");
+    let machine = Scratch::new("join-n10");
+    let (_ports, [first, second]) = addresses();
     // This one gets to know the new node although it is down.
     rig.cluster.kill(N3).unwrap();
     let seed = rig.address(N1);
@@ -115,11 +119,14 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
 
 #[test]
 fn a_node_joins_with_only_the_file_from_cert_join() {
-    let (rig, machine, (_ports, [address, _])) = (three("join-tls", TLS), Scratch::new("join-tls-n10"), addresses());
+    let rig = three("join-tls", TLS);
+    let machine = Scratch::new("join-tls-n10");
+    let (_ports, [address, _]) = addresses();
     let seed = rig.address(N1);
     machine.refused(&["node", "--id", "n10", "--endpoints", &seed, "--address", &address], 2, &["requires TLS"]);
     run(&rig, "access cert join n10 --zone rack-7");
-    let (owner, file) = (rig.identity("owner").display().to_string(), machine.0.join("n10.pem"));
+    let owner = rig.identity("owner").display().to_string();
+    let file = machine.0.join("n10.pem");
     let as_owner = ["node", "--id", "n10", "--endpoints", &seed, "--address", &address, "--identity", &owner];
     machine.refused(&as_owner, 2, &["drachma access cert join n10"]);
     std::fs::rename(rig.identity("n10"), &file).unwrap();
@@ -144,7 +151,9 @@ fn a_node_joins_with_only_the_file_from_cert_join() {
 #[test]
 fn g43_an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
     let rig = Rig::start("join-twice", &configuration(1, &[&[1], &[1]]));
-    let (machine, other, (_ports, [first, second])) = (Scratch::new("twice-a"), Scratch::new("twice-b"), addresses());
+    let machine = Scratch::new("twice-a");
+    let other = Scratch::new("twice-b");
+    let (_ports, [first, second]) = addresses();
     let seed = rig.address(N1);
     // Both machines have formatted their directories, and the cluster has agreed to the first, which has not heard that.
     let begin = |machine: &Scratch| {
@@ -178,7 +187,8 @@ fn g35_a_node_that_returns_to_a_group_is_a_new_replica() {
     let mut rig = three("g35", "");
     add_node(&mut rig, N10);
     rig.assert_serves(1);
-    let (old, directory) = (incarnation(&mut rig, 1, N3), data::directory(rig.cluster.data(), N3));
+    let old = incarnation(&mut rig, 1, N3);
+    let directory = data::directory(rig.cluster.data(), N3);
     run(&rig, "group member replace n3 n10");
     until("n3 has deleted its replicas", || rig.count(N3, "replicas_deleted") == 3);
     assert_eq!(replicas(&directory), 0);
@@ -197,7 +207,8 @@ fn g39_an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
     let mut rig = three("old-disk", "");
     add_node(&mut rig, N10);
     rig.cluster.kill(N3).unwrap();
-    let (directory, copy) = (data::directory(rig.cluster.data(), N3), rig.scratch.0.join("copy"));
+    let directory = data::directory(rig.cluster.data(), N3);
+    let copy = rig.scratch.0.join("copy");
     super::members::copy_all(&directory, &copy);
     run(&rig, "group member replace n3 n10");
     rig.restart(N3);
@@ -218,7 +229,8 @@ fn g39_an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
 
 #[test]
 fn a_node_that_has_missed_all_new_members_says_so_and_takes_the_map_of_another() {
-    let (mut rig, n2) = (Rig::start("sync", &configuration(3, &[&[1], &[3]])), NodeId(2));
+    let mut rig = Rig::start("sync", &configuration(3, &[&[1], &[3]]));
+    let n2 = NodeId(2);
     until("n3 has the members", || rig.map_of(N3).groups.iter().all(|fact| !fact.may_found()));
     rig.cluster.kill(N3).unwrap();
     run(&rig, "group relocate g1 n2");
@@ -276,7 +288,8 @@ fn a_group_is_founded_with_a_witness_which_restarts_without_a_snapshot() {
 
 #[test]
 fn up_and_down_know_the_nodes_that_have_joined() {
-    let (scratch, taken) = (Scratch::new("up-join"), ports::take(1, drachma::id::random().unwrap() as u64).unwrap());
+    let scratch = Scratch::new("up-join");
+    let taken = ports::take(1, drachma::id::random().unwrap() as u64).unwrap();
     let base = format!("[cluster]\nbase_port = {}\n", taken.ports[0]);
     let _down = Detached(scratch.0.clone());
     scratch.file("cluster.toml", &(configuration(1, &[&[1], &[1]]).replace("[cluster]\n", &base) + TLS));
@@ -303,7 +316,9 @@ fn up_and_down_know_the_nodes_that_have_joined() {
 
     // The seeds include the nodes that have joined. Nothing here formats or starts a node that has joined elsewhere.
     run("access cert join n10");
-    let (data, machine, (_reserved, [address, _])) = (scratch.0.join("data"), Scratch::new("up-join-n10"), addresses());
+    let data = scratch.0.join("data");
+    let machine = Scratch::new("up-join-n10");
+    let (_reserved, [address, _]) = addresses();
     let identity = data.join("tls/n10.pem");
     let file = std::fs::read_to_string(&identity).unwrap();
     assert_eq!(file.lines().find(|line| line.contains("Seeds")).unwrap().matches("127.0.0.1").count(), 3);

@@ -61,7 +61,8 @@ fn accounts() -> Vec<String> {
 
 /// In the order of booking. A fifth of the entries are late, and half are at the first or last moment of their month.
 fn journal(rng: &mut Rng) -> Vec<Entry> {
-    let (mut accounts, mut entries) = (accounts(), Vec::new());
+    let mut accounts = accounts();
+    let mut entries = Vec::new();
     for index in 0..ENTRIES {
         let late = if rng.chance(20) { rng.below(14) as usize } else { 0 };
         let month = (index * MONTHS / ENTRIES).saturating_sub(late);
@@ -102,7 +103,8 @@ fn of_hledger(rig: &Rig, journal: &[Entry]) -> Option<Statements> {
             writeln!(file, "  {from}  {0}\n  {to}  -{0}", decimal(*cents)).unwrap();
         }
     }
-    let (file, mut all) = (rig.scratch.file("books.journal", &file), Statements::new());
+    let file = rig.scratch.file("books.journal", &file);
+    let mut all = Statements::new();
     for report in ["balancesheetequity", "incomestatement"] {
         let options = "--monthly --depth 2 --begin 2019-01-01 --end 2022-01-01 --output-format csv".split(' ');
         let output = Command::new("hledger").args(["--file", &file, report]).args(options).output().ok()?;
@@ -125,7 +127,9 @@ fn of_hledger(rig: &Rig, journal: &[Entry]) -> Option<Statements> {
 }
 
 fn of_drachma(rig: &Rig) -> Statements {
-    let (books, ledger, mut all) = (Books::new(rig.client.clone()), "USD".parse().unwrap(), Statements::new());
+    let books = Books::new(rig.client.clone());
+    let ledger = "USD".parse().unwrap();
+    let mut all = Statements::new();
     for month in 0..MONTHS {
         let [since, until] = [month, month + 1].map(|month| Some(moment(&first_day(month))));
         let request = ReportRequest { since, until, dates: Dated::Effective, ..ReportRequest::new(By::Chart) };
@@ -143,7 +147,8 @@ fn of_drachma(rig: &Rig) -> Statements {
 }
 
 fn import(rig: &Rig, journal: &[Entry]) {
-    let (books, wait) = (Books::new(rig.client.clone()), Some(PATIENCE));
+    let books = Books::new(rig.client.clone());
+    let wait = Some(PATIENCE);
     let usd = LedgerDefinition { name: "USD".parse().unwrap(), number: 840, scale: 2 };
     rig.block_on(books.define(&usd, wait)).unwrap();
     for name in accounts() {
@@ -173,7 +178,8 @@ fn check_commands(rig: &Rig, journal: &[Entry]) {
     for words in ["", " --by name --line assets:bank", " --depth 1 --no-balances --output json"] {
         let line = format!("ledger report --ledger USD --since 2020-02-01 --until 2020-03-01 --effective{words}");
         // Progress and the remark on the open period may follow, on standard error.
-        let (live, saved) = (rig.says(0, &line), rig.says(0, &format!("{line} --backup saved")));
+        let live = rig.says(0, &line);
+        let saved = rig.says(0, &format!("{line} --backup saved"));
         let figures = live.split_once("These figures are not final").map_or(live.as_str(), |(figures, _)| figures);
         assert!(saved.starts_with(figures), "{live}{saved}");
     }
@@ -210,7 +216,8 @@ fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
     assert_eq!(of_drachma(&rig), expected, "after moves");
     check_commands(&rig, &journal);
 
-    let (saved, shape) = (rig.scratch.path("saved"), rig.scratch.file("shape.toml", &shape(2)));
+    let saved = rig.scratch.path("saved");
+    let shape = rig.scratch.file("shape.toml", &shape(2));
     let output = rig.scratch.run(&["--config", &shape, "backup", "restore", &saved, "--prepare", "new.toml"]);
     assert!(output.status.success(), "{output:?}");
     let restored = Rig::start("journal_restored", &std::fs::read_to_string(rig.scratch.path("new.toml")).unwrap());

@@ -31,7 +31,8 @@ fn shows_keys(rig: &Rig, key: &str) {
 #[track_caller]
 fn rows(rig: &Rig, status: i32, words: &[&str]) -> Vec<Value> {
     let output = rig.cli(&[words, &["--output", "json", "--timeout", "30s"]].concat());
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
     assert_eq!(output.status.code(), Some(status), "{words:?}: {out}{err}");
     out.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))).collect()
 }
@@ -40,7 +41,8 @@ fn rows(rig: &Rig, status: i32, words: &[&str]) -> Vec<Value> {
 #[track_caller]
 fn said(rig: &Rig, status: i32, words: &[&str]) -> (String, String) {
     let output = rig.cli(&[words, &["--timeout", "30s"]].concat());
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
     assert_eq!(output.status.code(), Some(status), "{words:?}: {out}{err}");
     (out, err)
 }
@@ -133,11 +135,13 @@ fn pages_go_on_at_any_key(rig: &Rig) {
     rows(rig, 0, &["txn", "run", &file]);
     let mut sorted = keys.map(to_hex);
     sorted.sort();
-    let (mut words, mut seen) = (vec!["p/".to_owned()], Vec::new());
+    let mut words = vec!["p/".to_owned()];
+    let mut seen = Vec::new();
     loop {
         let arguments: Vec<&str> =
             ["kv", "scan", "--limit", "1"].into_iter().chain(words.iter().map(String::as_str)).collect();
-        let (row, err) = (rows(rig, 0, &arguments).remove(0), said(rig, 0, &arguments).1);
+        let row = rows(rig, 0, &arguments).remove(0);
+        let err = said(rig, 0, &arguments).1;
         let key = row["key"].as_str().unwrap();
         seen.push(if row["hex"] == true { key.to_owned() } else { to_hex(key.as_bytes()) });
         let Some((how, from)) = err.trim_end().split_once("from ") else { break };
@@ -188,7 +192,8 @@ fn an_unknown_write_prints_the_command_that_gets_a_final_answer() {
         rig.cluster.kill(node).unwrap();
     }
     let output = rig.cli(&["kv", "mput", &keys[0], "x", &keys[1], "y", "--id", "a1", "--timeout", "1s"]);
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
     assert_eq!(output.status.code(), Some(3), "{out}{err}");
     assert!(out.contains("unavailable") || out.contains("unknown"), "{out}");
     let line = err.lines().find_map(|line| line.trim().strip_prefix("drachma ")).unwrap_or_else(|| panic!("{err}"));

@@ -72,16 +72,19 @@ impl Model {
             Some(live) => format!("{},{cell},\"[{}]\"\n", self.set, live.join(", ")),
             None => format!(",{cell},\n"),
         };
-        (expected["set"], expected["row"]) = (self.set.into(), row.into());
+        expected["set"] = self.set.into();
+        expected["row"] = row.into();
         self.expected.push(expected);
     }
 
     fn transfer(&mut self, from: u64, to: u64) {
         let is_served = self.has_majority(from) && self.has_majority(to);
-        let (mut debit, mut amount) = (self.account_of(from, 0), 1 + self.rng.below(8));
+        let mut debit = self.account_of(from, 0);
+        let mut amount = 1 + self.rng.below(8);
         // A transfer that lacks funds may be rejected even during an outage. The rows before one cannot empty all accounts.
         while !is_served && self.balances[&debit] < amount {
-            (debit, amount) = (self.account_of(from, 0), 1);
+            debit = self.account_of(from, 0);
+            amount = 1;
         }
         let credit = self.account_of(to, debit);
         let outcome = if !is_served {
@@ -128,7 +131,8 @@ impl Model {
     fn traffic(&mut self, rows: u64, percent_of_faults: u64) {
         let groups = Vec::from_iter(GROUPS.into_iter().filter(|group| self.has_majority(*group)));
         for _ in 0..rows {
-            let (group, other) = (self.pick(&groups), self.pick(&groups));
+            let group = self.pick(&groups);
+            let other = self.pick(&groups);
             match self.rng.below(100) {
                 draw if draw < percent_of_faults => self.fail_or_recover(group),
                 80.. => self.read(group),

@@ -158,7 +158,8 @@ fn a_session_that_reads_through_a_follower_that_lags_waits_or_moves_on() {
 fn a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds() {
     let mut rig = Rig::by_range("a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds");
     let (leader, others) = followers(&mut rig);
-    let (alone, other) = (others[0], others[1]);
+    let alone = others[0];
+    let other = others[1];
     let reader = near(&rig, alone).session();
     let read = |rig: &Rig| rig.block_on(reader.read(AccountId(5), Level::Any, Some(PATIENCE))).unwrap();
     let is_fresh = || read(&rig).1.age.is_some_and(|age| age < Duration::from_secs(2));

@@ -36,7 +36,8 @@ fn silent(to: NodeId) -> LinkFaults {
 fn transfers_and_moves_go_around_a_broken_link_between_leaders() {
     let mut rig = Rig::start("relays", &(configuration(6, &[&[1, 2, 3], &[4, 5, 6]]) + CHAOS));
     for (round, (is_there_broken, is_back_broken)) in (1..).zip([(true, false), (false, true), (true, true)]) {
-        let (first, second) = (rig.leader(1), rig.leader(2));
+        let first = rig.leader(1);
+        let second = rig.leader(2);
         inject(&rig, first, is_there_broken.then(|| silent(second)));
         inject(&rig, second, is_back_broken.then(|| silent(first)));
         rig.assert_serves(round);
@@ -136,8 +137,8 @@ impl Outside {
         let told = std::env::var(Self::VARIABLE).ok()?;
         let [directory, endpoint, identity] = told.lines().collect::<Vec<_>>()[..] else { panic!("{told}") };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let (listener, port) =
-            (runtime.block_on(TcpListener::bind(endpoint)).unwrap(), Path::new(directory).join("port"));
+        let listener = runtime.block_on(TcpListener::bind(endpoint)).unwrap();
+        let port = Path::new(directory).join("port");
         runtime.spawn(async move {
             loop {
                 let (mut client, _) = listener.accept().await.unwrap();

@@ -114,7 +114,8 @@ fn every_disk_of_a_group_is_lost_once_and_nothing_else() {
     load.wait_committed(200);
     for node in rig.members(group) {
         rig.cluster.kill(node).unwrap();
-        let (settings, root) = (rig.cluster.settings().clone(), rig.cluster.data().to_owned());
+        let settings = rig.cluster.settings().clone();
+        let root = rig.cluster.data().to_owned();
         data::wipe(&root, node).unwrap();
         data::format(&settings, &root, node).unwrap();
         rig.cluster.start(node).unwrap();

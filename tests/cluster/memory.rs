@@ -98,7 +98,8 @@ fn resident(rig: &Rig, node: NodeId) -> u64 {
 fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: Option<Reason>) {
     let mut rig = Rig::start_as(launcher, "memory", &[CLUSTER, if reason.is_some() { "" } else { NO_LIMITS }].concat());
     let send = |rig: &Rig, id, operations, deadline| {
-        let (client, transaction) = (rig.client.clone(), Transaction::new(TransferId(id), Vec::new(), operations));
+        let client = rig.client.clone();
+        let transaction = Transaction::new(TransferId(id), Vec::new(), operations);
         rig.runtime.spawn(async move { client.transact(&transaction, Some(deadline)).await.status })
     };
     let commits =
@@ -106,8 +107,12 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     assert!(commits(&rig, 10, vec![hold(1), hold(2), put::<1>(1)]));
     let warning = if reason.is_some() { "near_limit" } else { "memory_low" };
     let problems = |rig: &Rig| text(&rig.cli(&["cluster", "health"]).stdout);
-    let (mut next, mut refused, mut most, began) = (1 << 20, 0, 0, Instant::now());
-    let (mut done, mut is_warned) = (Vec::new(), false);
+    let mut next = 1 << 20;
+    let mut refused = 0;
+    let mut most = 0;
+    let began = Instant::now();
+    let mut done = Vec::new();
+    let mut is_warned = false;
     // A limit rejects finally, so each round ends before the next begins. Without memory, clients retry until their deadline.
     let deadline = if reason.is_some() { PATIENCE } else { Duration::from_secs(1) };
     while refused < REFUSED_ROUNDS {
@@ -139,7 +144,8 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     assert!(problems(&rig).contains(warning), "{what}: {}", problems(&rig));
     let release = |number| {
         let Operation::Pend(Pend { transfer, .. }) = hold(number) else { unreachable!() };
-        let (id, pending) = (TransferId(RELEASES + number), transfer.id);
+        let id = TransferId(RELEASES + number);
+        let pending = transfer.id;
         Operation::Void(VoidPending { id, pending, debit: transfer.debit, credit: transfer.credit })
     };
     assert!(commits(&rig, 11, vec![release(1)]) && commits(&rig, 12, vec![Operation::Delete(key(1))]), "{what}");
@@ -150,7 +156,10 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     assert!(commits(&rig, 13, vec![release(2)]), "{what}");
     assert!(rig.nodes().into_iter().all(|node| rig.cluster.is_running(node)), "{what}: a node has ended");
     let ReplicaStatus { used, holds, .. } = rig.replica(leader, 1);
-    let (accounts, holds, bytes, most) = (used.accounts, holds.open, used.key_bytes, most >> 20);
+    let accounts = used.accounts;
+    let holds = holds.open;
+    let bytes = used.key_bytes;
+    let most = most >> 20;
     println!(
         "{what}: refused at {accounts} accounts, {holds} holds, {bytes} bytes of keys; at most {most} MiB resident"
     );

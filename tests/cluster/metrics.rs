@@ -187,7 +187,8 @@ fn a_port_that_another_program_has_is_named() {
     let _taken = TcpListener::bind(address).unwrap();
     let path = scratch.0.join("cluster.toml");
     std::fs::write(&path, &config).unwrap();
-    let (config, data) = (path.display().to_string(), scratch.0.join("data").display().to_string());
+    let config = path.display().to_string();
+    let data = scratch.0.join("data").display().to_string();
     let node = ports.settings().nodes()[0].id.to_string();
     for has_data in [false, true] {
         if has_data {

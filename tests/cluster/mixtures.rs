@@ -77,7 +77,9 @@ fn nobody_sees_a_mixture_of_values_that_were_written_together() {
     shared.stop.store(true, Ordering::SeqCst);
     rig.block_on(clients.join_all());
     let count = |counter: &AtomicU64| counter.load(Ordering::SeqCst);
-    let (puts, swaps, reads) = (count(&shared.puts), count(&shared.swaps), count(&shared.reads));
+    let puts = count(&shared.puts);
+    let swaps = count(&shared.swaps);
+    let reads = count(&shared.reads);
     let links = count(&shared.links);
     println!("{puts} times all keys were set, {swaps} swaps, {links} links, {reads} times all were read: no mixture");
     assert!(puts > 20 && swaps > 20 && links > 5 && reads > 20, "{puts} {swaps} {links} {reads}");
@@ -127,7 +129,8 @@ fn judge(rig: &mut Rig, shape: &Shape, text: &str) {
     let links = old.queries.iter().filter(chain).filter(|query| query.operations.iter().any(is_link));
     let mut stale = links.min_by_key(|query| query.completed).expect("the chain was read").clone();
     let last = old.queries.iter().map(|query| query.completed).max().unwrap_or_default();
-    (stale.invoked, stale.completed) = (last + 1, last + 2);
+    stale.invoked = last + 1;
+    stale.completed = last + 2;
     old.queries.push(stale);
     assert!(verdict(&old).is_err(), "a stale read passes");
 }
@@ -188,7 +191,8 @@ async fn set(client: &Client, shared: &Shared, rng: &mut Rng) {
 async fn swap(client: &Client, shared: &Shared, rng: &mut Rng) {
     let first = rng.below(shared.keys.len() as u64) as usize;
     let second = (first + 1 + rng.below(shared.keys.len() as u64 - 1) as usize) % shared.keys.len();
-    let (left, right) = (shared.keys[first].clone(), shared.keys[second].clone());
+    let left = shared.keys[first].clone();
+    let right = shared.keys[second].clone();
     let transaction = of(rng, vec![Operation::Swap(Swap { left, right })]);
     let done = client.transact(&transaction, None).await;
     assert_eq!(done.status, Status::Committed, "{transaction:?}");

@@ -80,7 +80,8 @@ fn shards_move_away_and_back_under_load_and_survive_a_restart() {
 
     rig.groups().into_iter().for_each(|group| rig.kill_all(group));
     rig.verify(&outcomes(&answers));
-    (expected[2], expected[30]) = (2, 3);
+    expected[2] = 2;
+    expected[30] = 3;
     assert_eq!(rig.owners(), expected);
     assert_eq!(rig.says(0, "account list --ledger 1 --output json").lines().count(), 9000);
     let committed = answers.iter().filter(|it| it.status == Status::Committed).count();
@@ -94,7 +95,8 @@ fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     let load = patient(&mut rig);
     load.wait_committed(500);
     // At this rate, s0 takes minutes.
-    let (part, value) = (part_in_s0(&rig), "x".repeat(60_000));
+    let part = part_in_s0(&rig);
+    let value = "x".repeat(60_000);
     (0..8).for_each(|number| drop(rig.says(0, &format!("kv put {part}/{number} {value}"))));
     rig.says(0, "shard move s0-s3 g2 --rate 1KiB --detach");
     for group in [G1, GroupId(2)] {
@@ -130,7 +132,8 @@ pub(super) fn page(rig: &Rig, client: &Client, from: Option<Cursor>, limit: u32)
 fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_it() {
     let mut rig = Rig::by_range("tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_it");
     // Accounts 1 and 2 are in s0, which moves; 2000 stays in g1.
-    let (session, paid) = (rig.client.session(), |id| transfer(id, 1, 2, 1));
+    let session = rig.client.session();
+    let paid = |id| transfer(id, 1, 2, 1);
     for id in 1..=5 {
         let done = rig.block_on(session.transfer(paid(id), Level::Session, None)).unwrap();
         assert_eq!(done.answer.status, Status::Committed);
@@ -139,7 +142,8 @@ fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_i
     assert_eq!(rig.block_on(rig.client.cancel(TxnId::from(&paid(6)), None)), Ok(cancelled));
     let held = transfer(7, 1, 2000, 3);
     assert_eq!(rig.block_on(rig.client.pend(Pend { transfer: held, timeout: None }, None)).status, Status::Committed);
-    let (token, (_, cursor)) = (session.token(), page(&rig, &rig.client, None, 2));
+    let token = session.token();
+    let (_, cursor) = page(&rig, &rig.client, None, 2);
     let key = part_in_s0(&rig);
     rig.says(0, &format!("kv add {key} 40"));
     // Each has to find out about the move by itself.
@@ -208,7 +212,8 @@ fn removing_a_group_can_be_interrupted_and_repeated() {
     let mut rig = Rig::by_range("removing_a_group_can_be_interrupted_and_repeated");
     let load = patient(&mut rig);
     // At this rate, s0 takes minutes.
-    let (part, value) = (part_in_s0(&rig), "x".repeat(60_000));
+    let part = part_in_s0(&rig);
+    let value = "x".repeat(60_000);
     (0..8).for_each(|number| drop(rig.says(0, &format!("kv put {part}/{number} {value}"))));
     let removing = rig.spawn("group remove g1 --rate 1KiB");
     rig.await_copying();

@@ -265,7 +265,8 @@ fn prints_what_the_api_answers(rig: &Rig) {
 
 fn imports(rig: &Rig) {
     rig.says(0, "account create old:a old:b --ledger EUR");
-    let (header, first) = ("No;Booked;Soll;Haben;Sum;Text;Clerk\n", "old:1;2020-01-31;bank;old:a;10.50;wages;x\n");
+    let header = "No;Booked;Soll;Haben;Sum;Text;Clerk\n";
+    let first = "old:1;2020-01-31;bank;old:a;10.50;wages;x\n";
     let line = "txn run old.csv --run-id old --ledger EUR --column id=No --column effective_at=Booked \
                 --column from=Soll --column to=Haben --column metadata.memo=Text --column ignore=7";
     write(rig, "old.csv", &format!("{header}{first}"));

@@ -16,7 +16,8 @@ const READS: usize = 50;
 #[test]
 fn a_leader_that_wakes_up_after_its_succession_serves_nothing_old() {
     let mut rig = Rig::by_range("a_leader_that_wakes_up_after_its_succession_serves_nothing_old");
-    let (group, account) = (GroupId(1), AccountId(7));
+    let group = GroupId(1);
+    let account = AccountId(7);
     let mut sent = Vec::new();
     for round in 0..setting("DRACHMA_ROUNDS", 5) {
         let sleeper = rig.await_leader(group, None);

@@ -63,7 +63,8 @@ fn r10_a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_rec
     }
     assert_final(&rig, &report, "moved");
 
-    let (url, prepared) = (rig.scratch.path("backup"), rig.scratch.path("new.toml"));
+    let url = rig.scratch.path("backup");
+    let prepared = rig.scratch.path("new.toml");
     rig.says(0, &format!("backup {url}"));
     rig.expect(0, &format!("backup verify {url} --output json"), "\"late_transactions\":0");
     rig.expect(0, &format!("{REPORT} --backup {url}"), &report);

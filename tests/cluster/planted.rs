@@ -27,7 +27,8 @@ fn transfers_that_begin_during_an_audit_are_no_violation() {
     let mut payers = 1..;
     // Whenever the audit wakes up after its first `quiet` steps, another transfer has crossed the groups.
     let mut disturb = |quiet: usize, wait: Duration| {
-        let (mut audit, mut steps) = (pin!(audit(&rig.client, None, std::iter::empty(), wait)), 0);
+        let mut audit = pin!(audit(&rig.client, None, std::iter::empty(), wait));
+        let mut steps = 0;
         let report = rig.block_on(poll_fn(|context| {
             steps += 1;
             if steps > quiet && steps <= quiet + 12 {
@@ -117,7 +118,10 @@ fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize 
     files.sort();
     // The new log has the first format, and no summary.
     std::fs::remove_file(log.with_file_name("summary")).unwrap();
-    let (mut entered, mut records, mut owner, mut size) = (Vec::new(), Vec::new(), None, 0);
+    let mut entered = Vec::new();
+    let mut records = Vec::new();
+    let mut owner = None;
+    let mut size = 0;
     for file in &files {
         let bytes = std::fs::read(file).unwrap();
         std::fs::remove_file(file).unwrap();
@@ -137,7 +141,9 @@ fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize 
             {
                 // The first segment is deleted, because no group had chosen entries there.
                 entered.push((head.group, base.incarnation));
-                let (ballot, from, entries) = (base.accepted, base.chosen, base.tail.clone());
+                let ballot = base.accepted;
+                let from = base.chosen;
+                let entries = base.tail.clone();
                 let tail = Record::Synchronise(SynchroniseRecord { ballot, from, entries, chosen: from });
                 records.extend(
                     [Record::Snapshot(base.start), tail, Record::Promise(base.promise)].map(|it| (head.group, it)),

@@ -50,7 +50,8 @@ fn after_two_panics_the_other_group_runs_and_the_entry_can_be_read_offline() {
     let mut rig = Rig::start("quarantine", &configuration(1, &[&[1], &[1]]));
     rig.assert_serves(1);
     rig.cluster.stop(&[N1]).unwrap();
-    let (slot, directory) = (poison(&rig), data::directory(rig.cluster.data(), N1));
+    let slot = poison(&rig);
+    let directory = data::directory(rig.cluster.data(), N1);
     let await_panic = |rig: &mut Rig, panics| {
         until("the node stops", || !rig.cluster.is_running(N1));
         let named = format!("the replica of g1 has failed while applying the entry at slot {slot}.");
@@ -61,7 +62,8 @@ fn after_two_panics_the_other_group_runs_and_the_entry_can_be_read_offline() {
         await_panic(&mut rig, panics);
     }
 
-    let (before, offline) = (content(&directory), format!("log g1 --offline {}", directory.display()));
+    let before = content(&directory);
+    let offline = format!("log g1 --offline {}", directory.display());
     let (status, entry) = says(&rig, &format!("{offline} --from {slot}"));
     assert_eq!((status, entry), (Some(0), format!("g1 slot {slot}: {} starts to lead\n", Ballot::default())));
     assert!(says(&rig, &offline).1.contains("900") && content(&directory) == before);
@@ -102,7 +104,8 @@ fn a_quarantined_replica_votes_and_a_corrected_build_resumes_it() {
     let mut rig = Rig::small("resume");
     rig.assert_serves(1);
     rig.settled();
-    let (slot, others) = (rig.replica(N1, 1).applied, [NodeId(2), NodeId(3)]);
+    let slot = rig.replica(N1, 1).applied;
+    let others = [NodeId(2), NodeId(3)];
     rig.cluster.stop(&others).unwrap();
     // As if an earlier build had panicked at the next entry on n2.
     let notes = data::directory(rig.cluster.data(), others[0]).join("quarantine");

@@ -22,8 +22,10 @@ fn summary(directory: &Path) -> serde_json::Value {
 #[test]
 fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     let mut rig = Rig::start("recover_one", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
-    let (kept, lost) = ("transfer 1 2 3 --id a1", "transfer 1 2 4 --id a2");
-    let (old_id, recover) = (rig.cluster.settings().cluster_id(), "backup recover --data data/n3 --into new");
+    let kept = "transfer 1 2 3 --id a1";
+    let lost = "transfer 1 2 4 --id a2";
+    let old_id = rig.cluster.settings().cluster_id();
+    let recover = "backup recover --data data/n3 --into new";
     let cursor = |rig: &Rig| ChangeCursor::before(old_id, rig.block_on(rig.client.cut(None, Some(PATIENCE))).unwrap());
     rig.says(0, kept);
     // A follower only learns with the next entry that this one is chosen.
@@ -37,7 +39,8 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     rig.cluster.kill_all(&NODES[..2]).unwrap();
     NODES[..2].iter().for_each(|node| data::wipe(rig.cluster.data(), *node).unwrap());
 
-    let (survivor, new) = (data::directory(rig.cluster.data(), NODES[2]), rig.scratch.0.join("new"));
+    let survivor = data::directory(rig.cluster.data(), NODES[2]);
+    let new = rig.scratch.0.join("new");
     let files = || Vec::from_iter(content(&survivor).into_iter().filter(|(path, _)| !path.ends_with("lock")));
     let before = files();
     rig.expect(2, recover, "--yes");

@@ -145,7 +145,8 @@ impl Before {
 #[test]
 fn a_plan_is_applied_under_load_while_leaders_are_killed() {
     let mut rig = Rig::by_range("a_plan_is_applied_under_load_while_leaders_are_killed");
-    let (mut sent, before) = (rig.lengthen_history(), Before::take(&rig));
+    let mut sent = rig.lengthen_history();
+    let before = Before::take(&rig);
     let load =
         Load::start(&mut rig, Plan { clients: 8, deadline: PATIENCE, spare: Some(AccountId(1)), ..Plan::default() });
     rig.write("plan", lines(1..=600, "g1 g2") + &lines(3001..=3300, "g2 g3") + &lines(6001..=6300, "g3 g1"));
@@ -300,7 +301,8 @@ fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
 
     rig.block_on(async {
         let pend = |id| {
-            let (client, transfer) = (rig.client.clone(), transfer(id, 5, 6, 1));
+            let client = rig.client.clone();
+            let transfer = transfer(id, 5, 6, 1);
             async move { client.pend(Pend { transfer, timeout: None }, None).await.status }
         };
         assert!(JoinSet::from_iter((1..=2049).map(pend)).join_all().await.iter().all(|it| *it == Status::Committed));

@@ -12,7 +12,8 @@ use crate::support::{Rig, setting, transfer};
 #[test]
 fn a_cluster_that_is_killed_whole_comes_back_with_all_it_acknowledged() {
     let mut rig = Rig::by_range("a_cluster_that_is_killed_whole_comes_back_with_all_it_acknowledged");
-    let (rounds, began) = (setting("DRACHMA_ROUNDS", 5), Instant::now());
+    let rounds = setting("DRACHMA_ROUNDS", 5);
+    let began = Instant::now();
     let mut sent = Vec::new();
     for round in 1..=rounds {
         let load = Load::start(&mut rig, Plan::default());
@@ -51,9 +52,11 @@ fn a_client_that_restarts_with_the_same_ids_gets_the_same_answers() {
     let mut rig = Rig::by_range("a_client_that_restarts_with_the_same_ids_gets_the_same_answers");
     let key = |text: &str| Key::new(text.to_owned()).unwrap();
     let add = |text| Operation::Add(Add { key: key(text), delta: 1 });
-    let (poor, rich) = (transfer(rig.rng.next_u128(), 1, 3001, 11), transfer(rig.rng.next_u128(), 1, 3001, 3));
+    let poor = transfer(rig.rng.next_u128(), 1, 3001, 11);
+    let rich = transfer(rig.rng.next_u128(), 1, 3001, 3);
     let one = Transaction::new(TransferId(71), Vec::new(), vec![add("a"), add("b"), add("c")]);
-    let (mut answers, mut sent) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut sent = Vec::new();
     for round in 0..3 {
         let client = rig.connect(round, Some(crate::support::PATIENCE));
         let moved = [poor, rich].map(|moving| rig.block_on(client.transfer(moving, None)));

@@ -36,7 +36,8 @@ fn interrupted(rig: &mut Rig, url: &str, cut: Timestamp) {
     });
     let books = rig.block_on(replay).unwrap();
     restore.tables(&books).into_iter().for_each(|tables| restore.seal(tables).unwrap());
-    let (map, leaders) = (rig.cluster.settings().shard_map(), [rig.leader(1), rig.leader(2)]);
+    let map = rig.cluster.settings().shard_map();
+    let leaders = [rig.leader(1), rig.leader(2)];
     let send = |shard: ShardId, message| {
         let group = map.owner(shard).0;
         rig.ask(leaders[usize::from(group) - 1], group, OperatorCall::Restore(RestoreCall::new(&message)));
@@ -98,7 +99,9 @@ fn b15_b16_three_groups_are_restored_into_two() {
     let late = "pay alice bank 7.00 --ledger EUR --name late";
     old.says(0, late);
     let path = |name: &str| old.scratch.0.join(name).display().to_string();
-    let (url, shape, prepared) = (path("backup"), path("two.toml"), path("new.toml"));
+    let url = path("backup");
+    let shape = path("two.toml");
+    let prepared = path("new.toml");
     old.says(0, &format!("backup {url}"));
 
     old.expect(2, &format!("backup restore {url}"), "not created for a restore");
@@ -158,13 +161,15 @@ fn b15_b16_three_groups_are_restored_into_two() {
 #[test]
 fn b27_a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut() {
     let old = Rig::start("continued_old", &configuration(1, &[&[1], &[1]]));
-    let (url, prepared) = (old.scratch.path("backup"), old.scratch.path("new.toml"));
+    let url = old.scratch.path("backup");
+    let prepared = old.scratch.path("new.toml");
     let back_up = |payment: &str| {
         old.says(0, payment);
         old.says(0, &format!("backup {url}"));
         crate::support::content(std::path::Path::new(&url))
     };
-    let (before, after) = (back_up("transfer 1 2 3 --id a1"), back_up("transfer 1 2 4 --id a2"));
+    let before = back_up("transfer 1 2 3 --id a1");
+    let after = back_up("transfer 1 2 4 --id a2");
     for (path, bytes) in after.into_iter().filter(|(path, _)| !before.contains_key(path)) {
         let newer = Envelope { level: NEXT, ..Envelope::open(&bytes.into()).unwrap() };
         std::fs::write(path, newer.seal()).unwrap();

@@ -22,7 +22,8 @@ struct Up {
 
 impl Up {
     fn start(name: &str, nodes: u16, groups: &[&[u16]]) -> Up {
-        let (scratch, written) = (Scratch::new(name), configuration(nodes, groups));
+        let scratch = Scratch::new(name);
+        let written = configuration(nodes, groups);
         let settings = Settings::parse(&written, "cluster.toml").unwrap().with_tls(TlsMode::Required);
         let ports = LocalCluster::create(settings, scratch.0.join("ports"), LocalOptions::embedded()).unwrap();
         scratch.file("cluster.toml", &ports.settings().to_toml());
@@ -38,7 +39,8 @@ impl Up {
     #[track_caller]
     fn run(&self, status: i32, words: &[&str]) -> (Vec<Value>, String) {
         let output = command(&self.scratch.0, words).args(["--output", "json", "--timeout", "30s"]).output().unwrap();
-        let (out, err) = (text(&output.stdout), text(&output.stderr));
+        let out = text(&output.stdout);
+        let err = text(&output.stderr);
         assert_eq!(output.status.code(), Some(status), "{words:?}: {out}{err}");
         (out.lines().map(|line| serde_json::from_str(line).unwrap()).collect(), err)
     }
@@ -94,7 +96,8 @@ impl Drop for Up {
 fn a_rolling_restart_fails_no_request_and_ends_at_a_node_that_does_not_return() {
     // n4 has no data.
     let up = Up::start("rolling", 4, &[&[1, 2, 3], &[1, 2, 3]]);
-    let (load, before) = (up.load(), up.pids());
+    let load = up.load();
+    let before = up.pids();
     load.wait_committed(50);
     assert_eq!(up.restart(&["--dry-run"]), ["n1", "n2", "n3", "n4"]);
     assert!(up.changed(&before).is_empty());

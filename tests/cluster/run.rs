@@ -79,7 +79,8 @@ fn an_unreadable_row_is_named_and_nothing_is_started() {
 #[test]
 fn payments_are_made_once_whoever_reads_and_however_they_are_ordered() {
     let scratch = Scratch::new("once");
-    let (data, small) = (scratch.path("data"), sample("../clusters/1x1.toml"));
+    let data = scratch.path("data");
+    let small = sample("../clusters/1x1.toml");
     let run = |rows: &str| {
         let file = scratch.file("pay.csv", rows);
         let usual = ["--embedded", "--config", &small, "--data", &data, "--run-id", "january", "--clients", "16"];
@@ -177,10 +178,12 @@ fn a_repeated_run_answers_as_it_did_and_moves_nothing() {
         let row = |row: &&Value| (row["id"].clone(), row["outcome"].clone(), row["reason"].clone());
         rows.iter().map(|value| (value["index"].as_u64().expect("an index"), row(value))).collect()
     };
-    let (first, second) = (run(&arguments), run(&arguments));
+    let first = run(&arguments);
+    let second = run(&arguments);
     assert_exit(&first, 0);
     assert_exit(&second, 0);
-    let (first, second) = (lines(&first), lines(&second));
+    let first = lines(&first);
+    let second = lines(&second);
     assert_eq!(by_index(&first, false), by_index(&second, true));
     assert_eq!(by_index(&first, false).len(), 10);
     let balances = |lines: &[Value]| {

@@ -45,7 +45,8 @@ pub(crate) fn history(rig: &Rig, node: NodeId) -> Vec<PathBuf> {
 }
 
 pub(crate) fn flip(path: &Path, offset: u64) {
-    let (file, mut byte) = (fs::File::options().read(true).write(true).open(path).unwrap(), [0]);
+    let file = fs::File::options().read(true).write(true).open(path).unwrap();
+    let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
     let modified = file.metadata().unwrap().modified().unwrap();
     file.write_all_at(&[byte[0] ^ 4], offset).unwrap();
@@ -70,7 +71,8 @@ fn repair_log(rig: &Rig, node: NodeId) {
 #[test]
 fn d8_every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() {
     let mut rig = Rig::start("d8_every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced", CLUSTER);
-    let (n1, processes) = (directory(&rig, NODES[0]), NODES.map(|node| rig.pid(node)));
+    let n1 = directory(&rig, NODES[0]);
+    let processes = NODES.map(|node| rig.pid(node));
     let sent: Vec<Transfer> = (1..=100).map(|id| transfer(id * 77 % 211, id % 10 + 1, (id + 1) % 10 + 1, 1)).collect();
     let pay = |rig: &Rig, is_replayed: bool| {
         let answers = rig.block_on(rig.client.transfers(&sent, Some(PATIENCE)));
@@ -131,7 +133,8 @@ fn d8_every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced
         rig.expect(0, &format!("node disk check {}", directory(&rig, node).display()), "no damage in");
     }
     let members = [NODES[1], NODES[2], NodeId(4)];
-    let (rows, twin) = (history(&rig, members[0]), directory(&rig, members[0]).join("twins/map"));
+    let rows = history(&rig, members[0]);
+    let twin = directory(&rig, members[0]).join("twins/map");
     rows.iter().for_each(|path| flip(path, 9));
     fs::remove_file(&twin).unwrap();
     let before = content(&directory(&rig, members[0]));

@@ -35,7 +35,8 @@ pub(super) fn told(rig: &Rig, home: &Scratch, arguments: &[&str], lines: &[u8]) 
 
 #[track_caller]
 pub(super) fn ended(output: &Output, status: i32) -> (String, String) {
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
     assert_eq!(output.status.code(), Some(status), "{out}{err}");
     assert!(!out.contains('\u{1b}') && !err.contains('\u{1b}') && !err.contains("drachma> "), "{out:?}{err:?}");
     (out, err)
@@ -173,10 +174,12 @@ fn a_session_outlives_its_nodes() {
     let home = Scratch::new("shell-nodes");
     let mut command = shell(&rig, &home, &["--timeout", "30s", "--keep-going"]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (mut keys, mut out) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+    let mut keys = child.stdin.take().unwrap();
+    let mut out = child.stdout.take().unwrap();
     let mut answer = |line: &str, part: &str| {
         keys.write_all(line.as_bytes()).unwrap();
-        let (mut told, mut byte) = (String::new(), [0]);
+        let mut told = String::new();
+        let mut byte = [0];
         while !told.contains(part) {
             assert_eq!(out.read(&mut byte).unwrap(), 1, "it ended: {told}");
             told.push(char::from(byte[0]));

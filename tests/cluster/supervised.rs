@@ -113,7 +113,8 @@ impl Site {
     /// Whether the node at an address presents the certificate in a file.
     fn presents(&self, address: &str, file: &str) -> bool {
         let load = |file| Credentials::load(&self.scratch.0.join(file)).unwrap();
-        let (owner, mut socket) = (load("data/tls/owner.pem"), TcpStream::connect(self.fill(address)).unwrap());
+        let owner = load("data/tls/owner.pem");
+        let mut socket = TcpStream::connect(self.fill(address)).unwrap();
         let mut connection = client_side(owner.client());
         connection.complete_io(&mut socket).unwrap();
         owner.proof(&connection).unwrap().serial == load(file).certificate().serial
@@ -162,7 +163,9 @@ fn g47_versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_n
         let groups = rows.filter(|row| row["group"].is_string());
         groups.map(|row| row["level"].as_u64().unwrap()).collect::<BTreeSet<_>>()
     };
-    let (_n1, n2, n3) = (new("n1"), new("n2"), site.node("n3"));
+    let _n1 = new("n1");
+    let n2 = new("n2");
+    let n3 = site.node("n3");
     site.pay(1, "");
     let (status, said) = says("cluster upgrade finish");
     assert!(status == Some(1) && said.contains(&format!("format level {NEXT} is unknown to n3")), "{said}");
@@ -174,7 +177,8 @@ fn g47_versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_n
     let n2 = site.node("n2");
     site.pay(2, "");
     drop((n2, n3));
-    let (_n2, n3) = (new("n2"), new("n3"));
+    let _n2 = new("n2");
+    let n3 = new("n3");
     site.pay(3, "");
     for _ in 0..2 {
         let (status, said) = says("cluster upgrade finish");
@@ -204,7 +208,8 @@ fn g47_versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_n
 #[test]
 fn a_founder_moves_with_address_and_stays_there() {
     let site = Site::new("moves", &[1, 2], "");
-    let (_n1, n2) = (site.node("n1"), site.node("n2"));
+    let _n1 = site.node("n1");
+    let n2 = site.node("n2");
     site.pay(1, "");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let options = Options {
@@ -292,12 +297,14 @@ fn full_pipe() -> (PipeReader, PipeWriter) {
 
 #[test]
 fn a_node_whose_output_is_not_read_serves_and_ends() {
-    let (site, (_reader, writer)) = (Site::new("unread", &[1], ""), full_pipe());
+    let site = Site::new("unread", &[1], "");
+    let (_reader, writer) = full_pipe();
     let start = |node: &str| {
         let mut command = command(&site.scratch.0, &["node", "--id", node]);
         Running(command.stdout(writer.try_clone().unwrap()).stderr(writer.try_clone().unwrap()).spawn().unwrap())
     };
-    let (mut node, mut unknown) = (start("n1"), start("n7"));
+    let mut node = start("n1");
+    let mut unknown = start("n7");
     site.pay(1, "");
     // Only the running cluster can tell n7 that it is unknown.
     assert_eq!(unknown.status(), Some(2));
@@ -326,7 +333,8 @@ fn a_signal_ends_a_node_that_waits_for_its_seed_also_as_process_1() {
         let prefix = if is_first { "unshare -pf --kill-child" } else { "" };
         let line = format!("node --id n2 --address @2 --timeout 60s --endpoints {}", seed.local_addr().unwrap());
         let mut node = site.spawn(&format!("exec {prefix} drachma {line}"));
-        let (_call, id) = (seed.accept().unwrap(), node.0.id());
+        let _call = seed.accept().unwrap();
+        let id = node.0.id();
         // The child of `unshare` is the only process with this seed.
         let is_node = |pid: &u32| {
             let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -372,7 +380,8 @@ fn founders_and_joined_nodes_use_and_reload_the_identity_that_they_are_given() {
     let site = Site::new("identity", &[1], TLS);
     site.shell("drachma access cert join n2 && mkdir secret && mv data/tls/n[12].pem secret");
     let join = "cd elsewhere; exec drachma node --id n2 --endpoints @1 --identity ../secret/n2.pem --address @2";
-    let (_n1, n2) = (site.node("n1 --identity secret/n1.pem"), site.start(join));
+    let _n1 = site.node("n1 --identity secret/n1.pem");
+    let n2 = site.start(join);
     site.shell("drachma access cert renew n1 n2 owner && mv data/tls/n[12].pem secret");
     until("both are renewed", || site.presents("@1", "secret/n1.pem") && site.presents("@2", "secret/n2.pem"));
     drop(n2);
@@ -388,15 +397,20 @@ fn founders_and_joined_nodes_use_and_reload_the_identity_that_they_are_given() {
 
 #[test]
 fn only_certificates_in_use_are_due_and_only_late_in_their_lives() {
-    let (scratch, company) = (Scratch::new("supervised-due"), Company::new());
+    let scratch = Scratch::new("supervised-due");
+    let company = Company::new();
     let hours = |hours: i64| {
         rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs((drachma_tls::now() + hours * 3600) as u64)
     };
     let issue = |from, until| {
-        company.issue_with(&["a.user.drachma"], |it| (it.not_before, it.not_after) = (hours(from), hours(until)))
+        company.issue_with(&["a.user.drachma"], |it| {
+            it.not_before = hours(from);
+            it.not_after = hours(until);
+        })
     };
     let mut old = rcgen::CertificateParams::default();
-    (old.is_ca, old.not_after) = (rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained), hours(-1));
+    old.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    old.not_after = hours(-1);
     let key = rcgen::KeyPair::generate().unwrap();
     let expired = old.self_signed(&key).unwrap().pem();
     let mut below_expired = rcgen::CertificateParams::new(["a.user.drachma".to_owned()]).unwrap();

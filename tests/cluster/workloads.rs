@@ -39,7 +39,8 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
     let file = rig.cluster.data().join("history.jsonl");
     let recorder = Recorder::create(&file).unwrap();
     let stop = Arc::new(AtomicBool::new(false));
-    let (mut clients, mut progress) = (JoinSet::new(), Vec::new());
+    let mut clients = JoinSet::new();
+    let mut progress = Vec::new();
     let mut counter = || {
         progress.push(Arc::new(AtomicU64::new(0)));
         Arc::clone(&progress[progress.len() - 1])

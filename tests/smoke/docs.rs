@@ -139,7 +139,8 @@ struct Markdown {
 impl Markdown {
     fn split(text: &str) -> Self {
         let mut parts = Self::default();
-        let (mut in_block, mut in_span) = (false, false);
+        let mut in_block = false;
+        let mut in_span = false;
         for line in text.lines() {
             if line.trim_start().starts_with("```") {
                 in_block = !in_block;

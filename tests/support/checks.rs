@@ -53,7 +53,8 @@ impl Rig {
             "{report:?}"
         );
         self.compare_balances(&committed);
-        let (all, good) = (sent.len(), committed.len());
+        let all = sent.len();
+        let good = committed.len();
         println!("{all} transfers: {good} committed, {settled} settled by a cancel; the audit is clean");
     }
 

@@ -91,7 +91,8 @@ impl Load {
         let end = Instant::now() + PATIENCE;
         let committed = |answers: &[Answered]| answers.iter().filter(|a| a.status == Status::Committed).count();
         let mut answers = self.shared.answers.lock().unwrap();
-        let (mut seen, mut count) = (answers.len(), 0);
+        let mut seen = answers.len();
+        let mut count = 0;
         while count < more {
             let left = end.saturating_duration_since(Instant::now());
             assert!(!left.is_zero(), "only {count} of {more} more transfers were committed in {PATIENCE:?}");

@@ -459,7 +459,9 @@ impl Rig {
 
 /// A transfer of ledger 1.
 pub(crate) fn transfer(id: u128, debit: u128, credit: u128, amount: u128) -> Transfer {
-    let (id, debit, credit) = (TransferId(id), AccountId(debit), AccountId(credit));
+    let id = TransferId(id);
+    let debit = AccountId(debit);
+    let credit = AccountId(credit);
     Transfer { id, debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() }
 }
 

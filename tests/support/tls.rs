@@ -101,7 +101,8 @@ impl Rig {
 
     /// The Hello of a caller that claims to be this node.
     pub(crate) fn hello_of(&self, node: NodeId) -> Hello {
-        let (cluster, directory) = (Some(self.cluster.settings().cluster_id()), Some(DirectoryId(1)));
+        let cluster = Some(self.cluster.settings().cluster_id());
+        let directory = Some(DirectoryId(1));
         Hello { cluster, caller: Caller::Peer, node: Some(node), directory, ..client_hello() }
     }
 

@@ -76,7 +76,8 @@ impl Source<'_> {
         if allowed.contains(&duration) {
             return Ok(units::span(duration));
         }
-        let (least, most) = (units::show(*allowed.start()), units::show(*allowed.end()));
+        let least = units::show(*allowed.start());
+        let most = units::show(*allowed.end());
         let message = format!("{name} must be {least} to {most}, got {}", value.get_ref());
         Err(self.error(value.span(), message))
     }
@@ -97,7 +98,8 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
     let clocks = clocks(source, &raw.chaos)?;
     let listen = listen_host(source, &raw.cluster)?;
     let nodes = nodes(source, &raw, listen.as_deref())?;
-    let (mut facts, mut read_only) = (groups(source, &raw, &nodes, &mut warnings)?, Vec::new());
+    let mut facts = groups(source, &raw, &nodes, &mut warnings)?;
+    let mut read_only = Vec::new();
     for fact in &mut facts {
         read_only.extend(fact.read_only.drain(..).map(|node| (fact.group, node)));
     }
@@ -294,7 +296,8 @@ fn groups(
         }
         let read_only = members.split_off(members.len() - group.read_only.len());
         if members.len() % 2 == 0 {
-            let (have, less) = (members.len(), members.len() - 1);
+            let have = members.len();
+            let less = members.len() - 1;
             warnings.push(format!("{id} has {have} replicas: it survives no more failures than with {less}"));
         }
         let witnesses = members[group.nodes.get_ref().len()..].to_vec();
@@ -388,7 +391,8 @@ fn fsync(source: &Source<'_>, value: &Value<String>) -> Result<Fsync, SettingsEr
         "never" => Ok(Fsync::Never),
         text => {
             let interval = text.strip_prefix("interval:").and_then(|text| units::parse(text).ok());
-            let (least, most) = (Duration::from_millis(1), Duration::from_secs(10));
+            let least = Duration::from_millis(1);
+            let most = Duration::from_secs(10);
             match interval.filter(|interval| (least..=most).contains(interval)) {
                 Some(interval) => Ok(Fsync::Interval(units::span(interval))),
                 None => {
@@ -465,7 +469,8 @@ fn metrics(
     settings: &Settings,
 ) -> Result<Option<(String, u16)>, SettingsError> {
     let Some(address) = &raw.address else { return Ok(None) };
-    let (text, nodes) = (address::bindable(address.get_ref()), &settings.nodes);
+    let text = address::bindable(address.get_ref());
+    let nodes = &settings.nodes;
     let text = text.map_err(|message| source.error(address.span(), message))?;
     let wrong = |message: String| Err(source.error(address.span(), message));
     let Some((host, Ok(port))) = text.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) else {

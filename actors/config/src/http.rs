@@ -131,7 +131,8 @@ impl Settings {
     /// The node that has its main port or its metrics at an address.
     pub fn user_of(&self, address: &str) -> Option<NodeId> {
         let is_same = |other: &str| {
-            let ((host, port), (their_host, their_port)) = (split(address), split(other));
+            let (host, port) = split(address);
+            let (their_host, their_port) = split(other);
             port == their_port
                 && (host == their_host || ["0.0.0.0", "::"].iter().any(|any| [host, their_host].contains(any)))
         };
@@ -142,7 +143,8 @@ impl Settings {
     }
 
     pub(super) fn http_config(&self, node: NodeId) -> Option<HttpConfig> {
-        let (address, certificate) = (self.http_address(node)?, self.http.certificate.clone());
+        let address = self.http_address(node)?;
+        let certificate = self.http.certificate.clone();
         let is_local = is_loopback(&address) && certificate.is_none() && !self.http.is_tls_off;
         Some(HttpConfig { address, certificate, is_local, threads: self.http.threads })
     }

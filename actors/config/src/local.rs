@@ -29,7 +29,8 @@ impl Settings {
     pub fn at_port(mut self, port: u16) -> Result<Settings, SettingsError> {
         let counted = || self.listed.first().map(|it| i32::from(split(&it.address).1) - i32::from(it.id.0));
         let first = self.http.address.as_deref().map(|it| split(it).1.into()).or_else(counted);
-        let (distance, option) = (i32::from(port) - first.unwrap_or(0), format!("--port {port}"));
+        let distance = i32::from(port) - first.unwrap_or(0);
+        let option = format!("--port {port}");
         let origin = self.origin_with(&option);
         let moved = |old: u16| {
             let new = i32::from(old) + distance;
@@ -90,7 +91,8 @@ mod tests {
 
     #[test]
     fn all_ports_move_by_the_same_distance() {
-        let (moved, n2) = (with_all_ports().at_port(9080).unwrap(), NodeId(2));
+        let moved = with_all_ports().at_port(9080).unwrap();
+        let n2 = NodeId(2);
         assert_eq!(moved.node_address(n2), Some("127.0.0.1:8102"));
         assert_eq!(moved.http_address(n2).as_deref(), Some("[::1]:9079"));
         assert_eq!(moved.metrics_address(n2).as_deref(), Some("127.0.0.1:10101"));

@@ -102,7 +102,9 @@ impl MemorySettings {
             [(self.accounts, ACCOUNT_BYTES), (self.key_bytes, 1), (self.key_change_bytes, 1), (self.holds, HOLD_BYTES)];
         let allowed: u64 = parts.into_iter().filter_map(|(limit, each)| Some(limit? * each)).sum();
         (allowed > self.state(groups)).then(|| {
-            let (allowed, share, budget) = (allowed / MIB, self.state(groups) / MIB, self.bytes() / MIB);
+            let allowed = allowed / MIB;
+            let share = self.state(groups) / MIB;
+            let budget = self.bytes() / MIB;
             format!(
                 "[limits] allow {allowed} MiB for each group, but its share of a node with {budget} MiB is {share} MiB; \
                  lower `accounts`, `holds` or `key_bytes`, or remove them, so that they follow from `memory`"

@@ -70,7 +70,8 @@ impl Settings {
         let is_compared = |line: &&str| !is_known(line) && !is_optional(line);
         let rest = |shape: &str| shape.lines().filter(is_compared).collect::<Vec<_>>().join("\n");
         let difference = |settings: &Settings| shape::difference(&rest(&settings.shape()), &rest(written));
-        let (then, now) = (difference(self), difference(&self.as_it_is()));
+        let then = difference(self);
+        let now = difference(&self.as_it_is());
         (!then.is_empty() && !now.is_empty()).then(|| {
             format!(
                 "only addresses, zones, [tls], [timers], [storage], [log], [metrics], [http], [chaos] and some [limits] can change after \
@@ -141,7 +142,8 @@ impl Settings {
         // Addresses must differ, and this node may have taken that of another.
         self.listed.retain(|listed| listed.id != id && listed.address != *address);
         self.listed.push(node.clone());
-        let (origin, alone) = (self.origin.clone(), Settings { own: own.clone(), nodes: vec![node], ..self });
+        let origin = self.origin.clone();
+        let alone = Settings { own: own.clone(), nodes: vec![node], ..self };
         Ok(tls::check_exposure(&Source { text: "", origin: &origin }, alone)?.derived())
     }
 

@@ -49,7 +49,8 @@ pub(super) fn shape(settings: &Settings) -> String {
 /// The lines in which two shapes differ: `-` for the old, `+` for the new one. Empty if they are equal.
 pub fn difference(was: &str, is: &str) -> String {
     let lines = |text: &'_ str| -> BTreeSet<String> { text.lines().map(str::to_owned).collect() };
-    let (old, new) = (lines(was), lines(is));
+    let old = lines(was);
+    let new = lines(is);
     let gone = was.lines().filter(|line| !new.contains(*line)).map(|line| format!("  - {line}\n"));
     let come = is.lines().filter(|line| !old.contains(*line)).map(|line| format!("  + {line}\n"));
     gone.chain(come).collect()
@@ -109,7 +110,8 @@ fn write_founding(
         }
     }
     write_placement(out, settings)?;
-    let (accounts, balance) = (settings.accounts, settings.initial_balance);
+    let accounts = settings.accounts;
+    let balance = settings.initial_balance;
     writeln!(out, "\n[data_set]\naccounts = {accounts}\ninitial_balance = \"{balance}\"")?;
     out.push_str(&settings.restore.table());
     let limits = &settings.limits;
@@ -156,7 +158,8 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
         Fsync::Never => "never".to_owned(),
         Fsync::Interval(span) => format!("interval:{}", units::show_span(span)),
     };
-    let (segment, between) = (settings.storage.segment_bytes, settings.storage.snapshot_every_bytes);
+    let segment = settings.storage.segment_bytes;
+    let between = settings.storage.snapshot_every_bytes;
     writeln!(out, "\n[storage]\nfsync = \"{fsync}\"\nsegment_bytes = {segment}")?;
     writeln!(out, "snapshot_every_bytes = {between}")?;
     if settings.storage.scrub_every != units::span(crate::check::SCRUB_EVERY) {
@@ -192,7 +195,8 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
             writeln!(out, "small_tables = true")?;
         }
         for (node, ahead) in &settings.clocks {
-            let (sign, span) = (if *ahead < 0 { "-" } else { "" }, Span(ahead.unsigned_abs()));
+            let sign = if *ahead < 0 { "-" } else { "" };
+            let span = Span(ahead.unsigned_abs());
             writeln!(out, "clocks.{node} = \"{sign}{}\"", units::show_span(span))?;
         }
     }

@@ -415,7 +415,8 @@ fn the_map_supplies_nodes_and_groups_and_an_export_describes_them() {
     let first = small("").unwrap();
     let mut map = first.cluster_map().clone();
     for fact in &mut map.groups {
-        (fact.version, fact.voters) = (ReplicaId(9), [1, 2, 10].map(NodeId).into());
+        fact.version = ReplicaId(9);
+        fact.voters = [1, 2, 10].map(NodeId).into();
     }
     map.order(ClusterOrder::RemoveNode(NodeId(3)));
     map.order(ClusterOrder::Join((NodeId(10), "127.0.0.1:7103".to_owned(), DirectoryId(1))));
@@ -485,7 +486,8 @@ fn placement_nodes(settings: &Settings) -> Vec<u16> {
 
 #[test]
 fn the_placement_group_is_founded_by_zones_and_stays_where_it_was_founded() {
-    let (plain, spread) = (Settings::sample(), Settings::parse(&zoned("abcabcabc"), "a").unwrap());
+    let plain = Settings::sample();
+    let spread = Settings::parse(&zoned("abcabcabc"), "a").unwrap();
     assert_eq!([&plain, &spread].map(placement_nodes), [[3, 6, 9], [3, 5, 7]]);
     assert_eq!((spread.groups().len(), spread.warnings().len()), (3, 0));
     assert_ne!(plain.shape(), spread.shape(), "nodes that disagree on its founders refuse each other");

@@ -149,7 +149,8 @@ mod tests {
     /// This crate repeats the two file names, because `drachma-tls` would bring an async runtime with it.
     #[test]
     fn a_node_reads_the_files_that_the_tls_directory_writes() {
-        let (settings, data) = (Settings::sample().with_tls(TlsMode::Required), Path::new("data"));
+        let settings = Settings::sample().with_tls(TlsMode::Required);
+        let data = Path::new("data");
         let directory = Directory::new(settings.tls_dir(data), Domain::default());
         let config = settings.tls_config(NodeId(2), data).unwrap();
         assert_eq!((config.identity, config.access), (directory.identity(NodeId(2)), directory.access()));

@@ -24,11 +24,13 @@ impl Settings {
     pub fn layout_warnings(&self) -> Vec<String> {
         let map = self.with_zones(self.present.clone());
         let crowded = map.open_groups().filter_map(|fact| {
-            let (group, zone) = (fact.group, map.majority_zone(&fact.voters)?);
+            let group = fact.group;
+            let zone = map.majority_zone(&fact.voters)?;
             Some(format!("{group} has a majority of its voters in zone `{zone}`, so it stops if that zone fails"))
         });
         // A configuration with one range for each group does not mean to balance them.
-        let (shards, groups) = (self.map.owners.len(), self.groups.len());
+        let shards = self.map.owners.len();
+        let groups = self.groups.len();
         let is_fixed = shards == self.founded.data_groups().count();
         let is_idle = |node: &NodeId| map.open_groups().all(|fact| !fact.has(*node));
         let idle = self.listed.iter().map(|node| node.id).filter(is_idle);

@@ -114,7 +114,9 @@ impl GatewayActor {
     fn deny(&self, origin: Origin, denial: &str, by: &Grant, ctx: &mut Context<Self>) -> Result<(), String> {
         let denial: Denial = denial.parse().map_err(|form| format!("expected {form}"))?;
         self.check_change(origin, |rules, caller| rules.check_denial(&denial, caller))?;
-        let (log, text, by) = (self.log.clone(), denial.to_string(), by.clone());
+        let log = self.log.clone();
+        let text = denial.to_string();
+        let by = by.clone();
         self.about.security.iter().for_each(|security| security.deny([denial.clone()]));
         let saved = async move { blocking(&log, move |log| log.save_denial(text)).await };
         ctx.spawn(saved.into_actor(self).map(move |saved, gateway, _| {

@@ -89,7 +89,8 @@ mod tests {
     use drachma_protocol::time::Span;
 
     fn command_of(kind: CommandKind) -> ClientCommand {
-        let (deadline, epoch) = (Span(1), Epoch(1));
+        let deadline = Span(1);
+        let epoch = Epoch(1);
         let body = bytes::Bytes::new();
         ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count: 0, body }
     }
@@ -110,7 +111,9 @@ mod tests {
         let read = ReadCall { account: AccountId(1), deadline: Span(1), epoch: Epoch(1) };
         let page = PageCall { from: Slot(0).0, limit: 1 };
         let accounts = AccountsCall { from: 0, limit: 1, changed: false, reserved: false };
-        let (operations, after, settled) = (Vec::new(), Slot(0), true);
+        let operations = Vec::new();
+        let after = Slot(0);
+        let settled = true;
         let replica_read = ReplicaReadCall { operations, after, settled, deadline: Span(1), epoch: Epoch(1) };
         let cases = [
             (command(CommandKind::Register), Role(Leader)),

@@ -34,7 +34,8 @@ fn peer(node: &TestNode, id: u16) -> Line {
 /// A map in which a group has these voters.
 fn voters(group: u16, version: u32, voters: &[u16]) -> ClusterMap {
     let mut map = map(&nodes(), &[group]);
-    (map.groups[0].version, map.groups[0].voters) = (ReplicaId(version), voters.iter().copied().map(NodeId).collect());
+    map.groups[0].version = ReplicaId(version);
+    map.groups[0].voters = voters.iter().copied().map(NodeId).collect();
     map
 }
 
@@ -77,7 +78,8 @@ fn groups_stop_and_start_with_the_map_and_waiting_requests_are_answered() {
     for (groups, is_apart) in [(&[1][..], true), (&[1, 2], true), (&[1, 2], false)] {
         let config = NodeConfig { thread_per_group: Some(is_apart), ..config(1, &nodes()) };
         let node = TestNode::start_in(groups, config, NodeLimits::default(), parrot());
-        let (mut client, mut peer) = (node.client(), peer(&node, 2));
+        let mut client = node.client();
+        let mut peer = peer(&node, 2);
         for round in 1..=2 {
             client.read(1, 0);
             client.read(2, 3);
@@ -171,7 +173,8 @@ fn the_placement_group_shares_the_main_thread_and_serves_only_operators() {
     map.learn_group(&GroupFact::founding_placement(GroupId(7), vec![NodeId(1)]));
     let node = TestNode::start_with(map, config(1, &nodes()), NodeLimits::default(), Arc::new(factory));
     assert_eq!(told.recv().unwrap(), told.recv().unwrap());
-    let (mut client, refused) = (node.client(), Response::refused(Why::WrongNode));
+    let mut client = node.client();
+    let refused = Response::refused(Why::WrongNode);
     let [status, close] =
         [OperatorCall::LeaderStatus, OperatorCall::Close].map(|it| Call::Operator(it(NoArguments {})));
     for (call, response) in [(status, sized(1)), (close, refused.clone()), (read(1), refused)] {
@@ -207,7 +210,8 @@ fn a_node_is_admitted_when_it_has_joined_and_dismissed_when_it_is_removed() {
 #[ignore = "gate: starts whole nodes"]
 fn g43_a_second_group_of_one_name_is_reported_and_an_invalid_map_is_refused() {
     let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), parrot());
-    let (before, mut peer) = (map_of(&node), peer(&node, 2));
+    let before = map_of(&node);
+    let mut peer = peer(&node, 2);
     let mut other = voters(1, 9, &[2]);
     other.groups[0].founders = vec![NodeId(2)];
     peer.say(Kind::Cluster, 0, &other);

@@ -157,7 +157,9 @@ mod tests {
     #[test]
     fn b31_a_node_is_cut_off_once_it_reaches_no_group() {
         let problem = |kind: &str, group, peer| {
-            let (kind, text, advice) = (kind.to_owned(), String::new(), String::new());
+            let kind = kind.to_owned();
+            let text = String::new();
+            let advice = String::new();
             Problem { kind, impact: Impact::Warning, group, peer, text, advice, is_past: false }
         };
         let lost = |peer| problem("link_down", None, Some(NodeId(peer)));

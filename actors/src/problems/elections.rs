@@ -31,7 +31,8 @@ impl Elections {
             self.failovers.push_back(now);
         }
         // The last one may still succeed.
-        let (failed, failovers) = (status.elections.saturating_sub(self.before + 1), self.failovers.len());
+        let failed = status.elections.saturating_sub(self.before + 1);
+        let failovers = self.failovers.len();
         if failed >= FAILED {
             return Some(format!("{failed} elections in a row have failed"));
         }

@@ -221,7 +221,8 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
         let text = format!("stopped: the group went back in time, and lacks writes known to {}", list(&sources));
         found.add(&kinds::WRITES_LOST, text);
     } else if fact.level > replica.known_level {
-        let (level, known) = (fact.level, replica.known_level);
+        let level = fact.level;
+        let known = replica.known_level;
         found.add(
             &kinds::LEVEL_UNKNOWN,
             format!("the group has format level {level}, this version only knows {known}; not voting"),
@@ -278,7 +279,8 @@ fn of_leader(fact: &GroupFact, leader: &LeaderStatus, view: &GroupView, found: &
 }
 
 fn of_memory(memory: &MemoryStatus, found: &mut Findings) {
-    let (used, budget) = (memory.resident >> 20, memory.budget >> 20);
+    let used = memory.resident >> 20;
+    let budget = memory.budget >> 20;
     if memory.is_full {
         found.add(&kinds::MEMORY_FULL, format!("its groups may refuse writes: {used} of {budget} MiB of memory used"));
     }
@@ -320,7 +322,8 @@ fn wrong_clocks(clocks: &ClocksStatus) -> Option<String> {
 /// Resources used to at least four fifths of `[limits]`: of those in force, or else of the lower ones that this node would set as the
 /// leader, at the latest after a restart. Rejections are final, so the warning must come before the limit drops.
 fn near_limits(replica: &ReplicaStatus, own: Capacity) -> Option<String> {
-    let (used, most) = (&replica.used, &replica.capacity);
+    let used = &replica.used;
+    let most = &replica.capacity;
     let HoldsStatus { open, limit, ledger } = *replica.holds;
     let holds = ledger.map_or("holds".to_owned(), |ledger| format!("holds (most are in ledger {ledger})"));
     let parts = [

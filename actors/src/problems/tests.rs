@@ -17,10 +17,12 @@ const SECOND: u64 = 1_000_000;
 
 /// The problems of n1, a voter of g1, after it has been in one state for some seconds.
 fn after(seconds: u64, change: impl Fn(&mut Vitals, &mut LeaderStatus, &mut ReplicaStatus)) -> Problems {
-    let (mut vitals, (mut leader, mut replica)) = (Vitals::default(), follower());
+    let mut vitals = Vitals::default();
+    let (mut leader, mut replica) = follower();
     change(&mut vitals, &mut leader, &mut replica);
     let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
-    let (mut problems, views) = (Problems::default(), [(GroupId(1), view)].into());
+    let mut problems = Problems::default();
+    let views = [(GroupId(1), view)].into();
     let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]);
     (0..=seconds).for_each(|second| problems.update(Time(second * SECOND), (NodeId(1), &map), &vitals, &views));
     problems
@@ -31,7 +33,8 @@ fn names(problems: Vec<Problem>) -> String {
 }
 
 fn memory(resident: u64, budget: u64, is_full: bool) -> drachma_protocol::message::memory::MemoryStatus {
-    let (resident, budget) = (resident << 20, budget << 20);
+    let resident = resident << 20;
+    let budget = budget << 20;
     drachma_protocol::message::memory::MemoryStatus { budget, resident, is_full }
 }
 
@@ -86,11 +89,14 @@ fn each_fault_is_one_problem() {
 #[test]
 fn a_node_warns_before_it_would_lower_a_limit_to_what_its_group_has() {
     let found = |mebibytes: u64, groups: &[u16]| {
-        let (mut vitals, (leader, mut replica)) = (Vitals::default(), follower());
+        let mut vitals = Vitals::default();
+        let (leader, mut replica) = follower();
         vitals.settings.budget = Some(mebibytes << 20);
-        (replica.used.accounts, replica.capacity.accounts) = (300_000, 403_229);
+        replica.used.accounts = 300_000;
+        replica.capacity.accounts = 403_229;
         let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
-        let (mut problems, views) = (Problems::default(), [(GroupId(1), view)].into());
+        let mut problems = Problems::default();
+        let views = [(GroupId(1), view)].into();
         let mut map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), groups);
         map.groups[0].level = 2;
         problems.update(Time(0), (NodeId(1), &map), &vitals, &views);
@@ -152,15 +158,18 @@ fn repaired_damage_is_a_warning_for_a_day() {
 fn a_placement_group_without_a_leader_is_a_problem_of_its_own_kind() {
     let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]).with_placement_group();
     let placement = map.placement_group().unwrap();
-    let (voter, other) = (placement.voters[0], NodeId(1));
+    let voter = placement.voters[0];
+    let other = NodeId(1);
     let found = |node, has_leader: bool, links| {
         let view = |has_leader: bool| {
             let (mut leader, replica) = follower();
-            (leader.leader, leader.no_quorum) = (leader.leader.filter(|_| has_leader), !has_leader);
+            leader.leader = leader.leader.filter(|_| has_leader);
+            leader.no_quorum = !has_leader;
             GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() }
         };
         let views = [(GroupId(1), view(true)), (placement.group, view(has_leader))].into();
-        let (mut problems, vitals) = (Problems::default(), Vitals { links, ..Vitals::default() });
+        let mut problems = Problems::default();
+        let vitals = Vitals { links, ..Vitals::default() };
         [0, 60].into_iter().for_each(|second| problems.update(Time(second * SECOND), (node, &map), &vitals, &views));
         names(problems.lasting())
     };
@@ -186,7 +195,8 @@ fn a_leader_names_the_member_and_the_command() {
 fn the_placer_reports_dead_nodes_and_stuck_events_as_problems_and_metrics() {
     let dead = |node, obstacle: Option<&str>| DeadNode { node: NodeId(node), obstacle: obstacle.map(str::to_owned) };
     let groups = vec![GroupFigures { group: GroupId(1), leader: NodeId(1), busy: 78, load: 9, of_mean: 160 }];
-    let (overloaded, dead) = (Some(GroupId(1)), vec![dead(2, Some("there is no spare")), dead(3, None)]);
+    let overloaded = Some(GroupId(1));
+    let dead = vec![dead(2, Some("there is no spare")), dead(3, None)];
     let outlook = Outlook { groups, overloaded, dead, ..Outlook::default() };
     let (policy, marks) = Default::default();
     let placement = Some(PlacementPage { policy, marks, oldest: 1, newest: 43, configuration: None, outlook }.into());
@@ -208,7 +218,8 @@ fn the_placer_reports_dead_nodes_and_stuck_events_as_problems_and_metrics() {
     let events = Some(EventsPage { events: vec![event(8, 29), event(7, 30)], date: Date(61 * SECOND) });
     let (leader, replica) = follower();
     let view = GroupView { leader: Some(leader), replica: Some(replica), placement, events, ..GroupView::default() };
-    let (mut problems, groups) = (Problems::default(), [(GroupId(1), view)].into());
+    let mut problems = Problems::default();
+    let groups = [(GroupId(1), view)].into();
     let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]);
     problems.update(Time(0), (NodeId(1), &map), &Vitals::default(), &groups);
     assert_eq!(
@@ -266,8 +277,8 @@ fn an_event_counts_for_two_minutes() {
 
 #[test]
 fn every_kind_has_an_alert_and_every_alert_a_section_of_the_runbook() {
-    let (alerts, runbook) =
-        (include_str!("../../../deploy/prometheus/alerts.yml"), include_str!("../../../docs/guides/runbook.md"));
+    let alerts = include_str!("../../../deploy/prometheus/alerts.yml");
+    let runbook = include_str!("../../../docs/guides/runbook.md");
     for kind in kinds::ALL {
         let rule = format!("expr: drachma_problem{{kind=\"{}\"}}", kind.name);
         let alert = alerts.split("- alert: ").find(|alert| alert.contains(&rule));

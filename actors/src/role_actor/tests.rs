@@ -51,7 +51,8 @@ where
     A: FnMut(Time, Input, &mut Effects, &mut Option<Time>) + Clone + Send + Sync + 'static,
 {
     let registry = MailboxRegistry::new(GatewayMailbox::new(Nobody.start(), Arc::new(Gauge::default())));
-    let (node, directory) = (NodeId(1), DirectoryId(1));
+    let node = NodeId(1);
+    let directory = DirectoryId(1);
     let environment = Environment {
         security: None,
         factory: Arc::new(Builds(move |_| at(RoleKind::Replica, acts(act.clone())))),

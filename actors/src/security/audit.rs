@@ -68,7 +68,8 @@ impl Audit {
         match call {
             // Without its steps, which may have megabytes. Each is logged when it is ordered.
             Call::Operator(OperatorCall::Catalog(CatalogCall { order: CatalogOrder::Submit(event) })) => {
-                let (kind, steps) = (event.kind, event.goals.len());
+                let kind = event.kind;
+                let steps = event.goals.len();
                 let [subject, reason] =
                     [&event.subject, &event.reason].map(|it| &it[..it.floor_char_boundary(TEXT_LIMIT)]);
                 tracing::info!(target: "audit", user = user(), %group, call = "Submit", %kind, subject, reason, steps, "{TEXT}");

@@ -129,7 +129,8 @@ impl Reloader {
 
     /// Polls the files until it is dropped. Its reads block, so it must not share a thread with a role.
     pub(crate) async fn run(mut self, counters: Arc<Counters>) {
-        let (identity, access) = (self.identity.path.display(), self.access.path.display());
+        let identity = self.identity.path.display();
+        let access = self.access.path.display();
         tracing::info!(%identity, %access, "watching these files; replace them to renew the certificate or add a rescue user");
         loop {
             sleep(INTERVAL).await;

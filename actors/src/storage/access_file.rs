@@ -78,7 +78,8 @@ impl AccessFile {
         mut read: impl FnMut(&Path) -> Option<Vec<u8>>,
     ) -> Result<Vec<PathBuf>, StorageError> {
         // Asked first, because a running node may create the file meanwhile.
-        let (paths, is_expected) = (self.file.paths(), is_expected || self.exists());
+        let paths = self.file.paths();
+        let is_expected = is_expected || self.exists();
         if !is_expected {
             return Ok(Vec::new());
         }

@@ -32,7 +32,8 @@ pub struct Checked {
 /// # Errors
 /// If it is not a data directory, is in use, has a newer format, or cannot be read for another reason than damage.
 pub fn check(data: &Path, known_level: u8) -> Result<Checked, StorageError> {
-    let (layout, mut checked) = (Layout::new(data), Checked::default());
+    let layout = Layout::new(data);
+    let mut checked = Checked::default();
     let _lock = share(&layout)?;
     let owner = match Stored::read(&layout) {
         Ok(Some(stored)) => stored.owner,
@@ -81,11 +82,13 @@ const UNKNOWN: Incarnation = Incarnation(0);
 
 /// The files in a directory whose log cannot be recovered. The end of its last segment is unknown, and given as offset 0.
 fn listed(layout: &Layout, owner: Owner) -> Result<Inventory, StorageError> {
-    let (segments, mut snapshots) = (layout.segments()?, layout.whole_snapshots()?);
+    let segments = layout.segments()?;
+    let mut snapshots = layout.whole_snapshots()?;
     snapshots.sort_unstable();
     let [first_segment, segment] = [segments.first(), segments.last()].map(|number| number.copied().unwrap_or(1));
     let replicas = snapshots.into_iter().map(|(group, slot, _)| (group, (UNKNOWN, slot))).collect();
-    let (end, outline) = (Position { segment, offset: 0 }, Outline::default());
+    let end = Position { segment, offset: 0 };
+    let outline = Outline::default();
     Ok(Inventory { owner, small_files: Vec::new(), first_segment, end, outline, replicas })
 }
 

@@ -25,7 +25,8 @@ pub(super) fn read(path: &Path, offset: u64, length: usize, into: &mut Vec<u8>) 
 fn read_direct(path: &Path, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64> {
     let file = File::from(rustix::fs::open(path, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())?);
     let size = file.metadata()?.len();
-    let (length, before) = (within(size, offset, length), (offset % ALIGNMENT as u64) as usize);
+    let length = within(size, offset, length);
+    let before = (offset % ALIGNMENT as u64) as usize;
     let aligned = (before + length).next_multiple_of(ALIGNMENT);
     into.clear();
     into.resize(aligned + ALIGNMENT, 0);
@@ -50,7 +51,8 @@ fn read_evicted(path: &Path, offset: u64, length: usize, into: &mut Vec<u8>) -> 
     into.clear();
     into.resize(within(size, offset, length), 0);
     // The kernel only drops whole pages. If it refuses, a cached read still finds lost and misdirected writes.
-    let (before, all) = (offset % ALIGNMENT as u64, into.len() as u64);
+    let before = offset % ALIGNMENT as u64;
+    let all = into.len() as u64;
     let pages = (before + all).next_multiple_of(ALIGNMENT as u64).try_into().ok();
     let _ = pages.map(|pages| rustix::fs::fadvise(&file, offset - before, Some(pages), Advice::DontNeed));
     let count = files::read_at(&file, offset, into)?;
@@ -78,7 +80,8 @@ mod tests {
     #[test]
     fn d9_both_ways_of_reading_pass_the_page_cache_and_give_the_same_bytes() {
         let directory = Directory::formatted();
-        let (path, mut into) = (directory.0.join("file"), Vec::new());
+        let path = directory.0.join("file");
+        let mut into = Vec::new();
         let bytes: Vec<u8> = (0..300_001u32).map(|at| (at % 251) as u8).collect();
         let file = files::make_file(&path, |file| file.write_all(&bytes)).unwrap();
         // Files in memory have no disk, and some kernels do not count.

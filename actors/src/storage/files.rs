@@ -162,7 +162,8 @@ impl Layout {
 
     /// Removes linked files of snapshots that were never completed, or are deleted, except for the one being written.
     pub(super) fn remove_orphans(&self, writing: Option<(GroupId, Slot)>) -> Result<(), StorageError> {
-        let (snapshots, whole) = (self.snapshots(), self.whole_snapshots()?);
+        let snapshots = self.snapshots();
+        let whole = self.whole_snapshots()?;
         let kept = whole.iter().map(|(group, slot, _)| (*group, *slot)).chain(writing);
         let linked: Vec<PathBuf> = kept.map(|(group, slot)| self.linked(group, slot)).collect();
         for path in entries(&snapshots)? {
@@ -288,7 +289,9 @@ pub(super) fn make_segment(layout: &Layout, number: u32, size: u32) -> Result<Fi
     layout.make_directory(&layout.log())?;
     let unfinished = layout.unfinished();
     let file = make_file(&unfinished, |file| {
-        let (zeros, mut steps, mut left) = (vec![0; ZEROS], Steps::default(), size as usize);
+        let zeros = vec![0; ZEROS];
+        let mut steps = Steps::default();
+        let mut left = size as usize;
         while left > 0 {
             let step = left.min(ZEROS);
             steps.write(file, &zeros[..step])?;

@@ -48,7 +48,8 @@ pub(super) struct HistoryFiles {
 impl HistoryFiles {
     pub(super) fn new(layout: Layout) -> HistoryFiles {
         let limit = getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize);
-        let (open, most_open) = (LazyLock::force(&OPEN), NodeLimits::unsynced_files(limit));
+        let open = LazyLock::force(&OPEN);
+        let most_open = NodeLimits::unsynced_files(limit);
         HistoryFiles {
             layout,
             closed: Arc::default(),
@@ -179,7 +180,9 @@ pub(super) fn start(
     let mut threads = Vec::new();
     let mut start = |name: &str| {
         let (queue, work) = unbounded::<Work>();
-        let (files, lock, sink) = (files.clone(), lock.clone(), sink.clone());
+        let files = files.clone();
+        let lock = lock.clone();
+        let sink = sink.clone();
         let volume = volume.clone();
         let gives_back = matches!(name, "history" | "decode");
         threads.push(std::thread::Builder::new().name(name.into()).spawn(move || {

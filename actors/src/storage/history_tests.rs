@@ -27,7 +27,8 @@ const TRANSFERS: u128 = 200;
 
 fn transfer(number: u128) -> Transfer {
     let account = |number: u128| AccountId(number % u128::from(ACCOUNTS) + 1);
-    let (debit, credit) = (account(number), account(number + 1));
+    let debit = account(number);
+    let credit = account(number + 1);
     // In a different order than the ids.
     let id = TransferId(number * 77 % 211 + 1);
     Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }

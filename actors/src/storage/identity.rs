@@ -106,7 +106,8 @@ impl Stored {
 
     /// Writes the copies that differ from this identity, and returns their paths.
     pub(super) fn repair(&self, layout: &Layout) -> Result<Vec<PathBuf>, StorageError> {
-        let (bytes, mut bad) = (self.encode().into_bytes(), Vec::new());
+        let bytes = self.encode().into_bytes();
+        let mut bad = Vec::new();
         for path in Stored::paths(layout) {
             if twins::read_copy(&path)?.as_ref() != Some(&bytes) {
                 twins::write_copy(layout, &path, &bytes)?;

@@ -26,7 +26,8 @@ fn a_saved_map_is_there_after_a_crash() {
 
 #[test]
 fn a_missing_access_file_is_damage_if_the_map_names_a_list() {
-    let (directory, mut adopted) = (Directory::new(), map(&[1, 2]));
+    let directory = Directory::new();
+    let mut adopted = map(&[1, 2]);
     adopted.access = Some(AccessVersion { group: GroupId(0), number: 1 });
     format(&directory.0, &identity(), &adopted).unwrap();
     let file = AccessFile::new(&Layout::new(&directory.0), identity().cluster);
@@ -40,7 +41,8 @@ fn a_missing_access_file_is_damage_if_the_map_names_a_list() {
 
 #[test]
 fn from_level_2_on_either_copy_of_the_map_and_the_identity_is_enough() {
-    let (directory, mut raised) = (Directory::formatted(), map(&[1, 2]));
+    let directory = Directory::formatted();
+    let mut raised = map(&[1, 2]);
     let damaged = || damaged_own_files(&directory.0, false, |path| fs::read(path).ok()).unwrap();
     let log = Log::start(directory.open().unwrap());
     log.handle.save_map(&raised).unwrap();
@@ -151,7 +153,8 @@ fn what_a_crash_leaves_of_a_deleted_replica_is_removed_at_the_next_start() {
 #[test]
 fn a_join_can_be_repeated_after_every_step() {
     let directory = Directory::new();
-    let (data, others) = (&directory.0, crate::testing::map(&[(2, "a:2".to_owned())], &[1]));
+    let data = &directory.0;
+    let others = crate::testing::map(&[(2, "a:2".to_owned())], &[1]);
     assert!(Joining::resume(data, NODE).unwrap().is_none());
     // Formatting was interrupted before the identity, or before the map.
     format(data, &identity(), &others).unwrap();

@@ -23,7 +23,8 @@ pub fn damaged_own_files(
     is_running: bool,
     mut read: impl FnMut(&Path) -> Option<Vec<u8>>,
 ) -> Result<Vec<PathBuf>, StorageError> {
-    let (layout, _writing) = (Layout::new(data), twins::writing());
+    let layout = Layout::new(data);
+    let _writing = twins::writing();
     let identity = Stored::read(&layout)?.ok_or_else(|| StorageError::Stranger { path: data.to_owned() })?;
     let maps = map_file::file(&layout).paths();
     let (has_twin, has_list, mut damaged) =
@@ -37,7 +38,8 @@ pub fn damaged_own_files(
             }
             Err(error) => return Err(error),
         };
-    let (copies, bytes) = (Stored::paths(&layout).into_iter(), Some(identity.encode().into_bytes()));
+    let copies = Stored::paths(&layout).into_iter();
+    let bytes = Some(identity.encode().into_bytes());
     damaged.extend(copies.take(1 + usize::from(has_twin)).filter(|path| read(path) != bytes));
     damaged.extend(AccessFile::new(&layout, identity.owner.cluster).damaged(has_list, is_running, read)?);
     Ok(damaged)
@@ -59,7 +61,8 @@ pub(super) struct OwnFiles {
 impl OwnFiles {
     /// Reads the map, and rewrites bad copies of all files. Also returns their paths.
     pub(super) fn open(layout: &Layout, identity: Stored) -> Result<(OwnFiles, Vec<PathBuf>), StorageError> {
-        let (owner, node) = (identity.owner, identity.owner.node);
+        let owner = identity.owner;
+        let node = identity.owner.node;
         let map_file::Found { contents: (.., map), has_twin, copies } = map_file::repair(layout, owner)?;
         if map.node(node).is_none() {
             return Err(StorageError::NotJoined { path: layout.data.clone(), node });
@@ -73,7 +76,8 @@ impl OwnFiles {
         }
         let (access, bad) = AccessFile::new(layout, owner.cluster).open(map.access.is_some())?;
         repaired.extend(bad);
-        let (layout, has_new_files) = (layout.clone(), AtomicBool::new(has_twin));
+        let layout = layout.clone();
+        let has_new_files = AtomicBool::new(has_twin);
         let own = OwnFiles {
             layout,
             identity,

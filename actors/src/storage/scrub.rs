@@ -53,7 +53,8 @@ impl<F> ScrubFiles<F> {
 impl<F: FnMut() -> Option<Inventory>> ScrubFiles<F> {
     /// Lets a scrubber take a step on these files.
     pub(super) fn step(&mut self, scrubber: &mut Scrubber, now: Date) -> Option<Finding> {
-        let (begun, checked) = (self.begun.clone(), scrubber.status(now).log.bytes);
+        let begun = self.begun.clone();
+        let checked = scrubber.status(now).log.bytes;
         let finding = scrubber.step(now, self);
         let is_of_snapshot = matches!(finding, Some(Finding { file: DataFile::Snapshot(..), .. }));
         // The pass over the history reads snapshots, too, to list their files. A check that is under way must keep its earlier time,
@@ -154,15 +155,18 @@ impl ScrubHandle {
         every: Span,
         sink: Arc<dyn Fn(LogEvent) + Send + Sync>,
     ) -> std::io::Result<ScrubHandle> {
-        let ((orders, received), clock) = (unbounded(), Clock::start());
+        let (orders, received) = unbounded();
+        let clock = Clock::start();
         let cursor = fs::read(log.directory.layout.scrub_cursor()).ok().and_then(|bytes| Cursor::from_bytes(&bytes));
         let now = clock.steady_date(clock.now());
         let scrubber = Scrubber::new(every, now, cursor);
         let status = Arc::new(Mutex::new((scrubber.status(now), now)));
         let handle = ScrubHandle { orders, status, clock, thread: Arc::default() };
-        let (own, directory_lock) = (handle.clone(), log.directory.lock.upgrade());
+        let own = handle.clone();
+        let directory_lock = log.directory.lock.upgrade();
         let thread = std::thread::Builder::new().name("scrub".into()).spawn(move || {
-            let (_guard, _lock) = (AbortOnPanic, directory_lock);
+            let _guard = AbortOnPanic;
+            let _lock = directory_lock;
             own.run(scrubber, &received, &log, &*sink);
         })?;
         *lock(&handle.thread) = Some(thread);
@@ -194,7 +198,8 @@ impl ScrubHandle {
 
     fn run(&self, mut scrubber: Scrubber, orders: &Receiver<Order>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
         let mut files = ScrubFiles::new(log.directory.layout.clone(), || log.inventory().ok(), true);
-        let (mut warned, mut logged) = (Date(0), BTreeMap::new());
+        let mut warned = Date(0);
+        let mut logged = BTreeMap::new();
         loop {
             match orders.recv_timeout(duration(scrubber.deadline().since(self.now()))) {
                 Ok(Order::Hurry) => scrubber.hurry(self.now()),
@@ -206,7 +211,8 @@ impl ScrubHandle {
                 logged.retain(|_, at| now.since(*at) < WARN_EVERY);
                 if logged.len() < LOGGED_LIMIT && !logged.contains_key(&finding.file) {
                     logged.insert(finding.file, now);
-                    let (path, flaw) = (path(&files.layout, finding.file), &finding.flaw);
+                    let path = path(&files.layout, finding.file);
+                    let flaw = &finding.flaw;
                     tracing::warn!(path = %path.display(), %flaw, "the scrubber has found damage");
                 }
                 report(&finding, &files.begun, log, sink);

@@ -33,7 +33,8 @@ impl<'a> Hooked<'a> {
         log: &Log,
         hook: impl FnMut(DataFile, u64) -> Result<(), ReadError> + 'a,
     ) -> Hooked<'a> {
-        let (handle, layout) = (log.handle.clone(), Layout::new(&directory.0));
+        let handle = log.handle.clone();
+        let layout = Layout::new(&directory.0);
         let files = ScrubFiles::new(layout, Box::new(move || handle.inventory().ok()) as _, true);
         Hooked { files, before_read: Box::new(hook) }
     }
@@ -41,7 +42,8 @@ impl<'a> Hooked<'a> {
     /// Runs a new process's scrubber for a while, and returns its findings.
     fn run(&mut self, every: Span, from: Date, length: u64) -> (Vec<(PathBuf, Flaw)>, Scrubber) {
         let cursor = fs::read(self.files.layout.scrub_cursor()).ok().and_then(|bytes| Cursor::from_bytes(&bytes));
-        let (mut scrubber, mut found) = (Scrubber::new(every, from, cursor), Vec::new());
+        let mut scrubber = Scrubber::new(every, from, cursor);
+        let mut found = Vec::new();
         while scrubber.deadline().0 < from.0 + length {
             let finding = scrubber.step(scrubber.deadline(), self);
             found.extend(finding.map(|it| (path(&self.files.layout, it.file), it.flaw)));
@@ -113,7 +115,9 @@ fn listing_the_history_does_not_change_when_the_check_of_a_snapshot_began() {
         }
         (files.begun[&G1], scrubber.status(end).history.bytes)
     };
-    let (before, listed, checked) = (run_until(100), run_until(115), run_until(125));
+    let before = run_until(100);
+    let listed = run_until(115);
+    let checked = run_until(125);
     assert!(listed.1 > before.1 && listed.0 == before.0, "{before:?}, {listed:?}");
     assert!(checked.0 > before.0);
 }
@@ -126,7 +130,8 @@ fn damage_at_the_start_or_the_end_of_any_file_is_found_in_a_running_and_in_a_sto
     assert_eq!(device.pass(), []);
     assert!(matches!(check(&directory.0, FORMAT), Err(StorageError::InUse { .. })));
     // Without an identity or a snapshot's beginning, the files that depend on them cannot be checked.
-    let (all, snapshot) = (needed(&directory), directory.0.join("snapshots/g1-1.snapshot"));
+    let all = needed(&directory);
+    let snapshot = directory.0.join("snapshots/g1-1.snapshot");
     let damaged: BTreeSet<PathBuf> = all[1..].iter().cloned().collect();
     let flip_last = || damaged.iter().for_each(|path| flip(path, size(path) - 1));
     let flip_first = || damaged.iter().for_each(|path| flip(path, if *path == snapshot { size(path) / 2 } else { 9 }));
@@ -146,7 +151,8 @@ fn damage_at_the_start_or_the_end_of_any_file_is_found_in_a_running_and_in_a_sto
     assert_eq!(BTreeSet::from_iter(check(&directory.0, FORMAT).unwrap().damaged.into_keys()), damaged);
     flip_last();
     // The log cannot be recovered, but the other files are checked all the same.
-    let (segment, rows) = (directory.segment(1), linked(&directory).remove(0));
+    let segment = directory.segment(1);
+    let rows = linked(&directory).remove(0);
     flip(&segment, 20_000);
     fs::remove_file(&rows).unwrap();
     let found = check(&directory.0, FORMAT).unwrap().damaged;
@@ -162,7 +168,8 @@ fn a_read_error_is_damage_of_its_page_and_a_passing_failure_is_none() {
     let expected: Vec<_> = linked(&directory).into_iter().map(|path| (path, Flaw::Pages(vec![0]))).collect();
     assert_eq!(Hooked::new(&directory, &log, unreadable).pass(), expected);
     for error in [ReadError::Busy, ReadError::Unreadable, ReadError::Missing] {
-        let (mut seen, mut reads) = (BTreeSet::new(), 0);
+        let mut seen = BTreeSet::new();
+        let mut reads = 0;
         let once = |file, _| {
             reads += usize::from(matches!(file, DataFile::History(..)));
             if matches!(file, DataFile::Snapshot(..)) || !seen.insert(file) { Ok(()) } else { Err(error) }
@@ -188,7 +195,8 @@ fn a_lost_write_of_a_promise_is_found() {
 fn records_and_snapshots_that_come_during_a_pass_are_no_damage() {
     let directory = Directory::formatted();
     let (mut log, mut ledger) = with_snapshot(&directory);
-    let (mut slot, mut read) = (5, BTreeSet::new());
+    let mut slot = 5;
+    let mut read = BTreeSet::new();
     let mut device = Hooked::new(&directory, &log, |_, _| Ok(()));
     device.before_read = Box::new(|file, _| {
         match file {
@@ -219,7 +227,8 @@ fn d9_a_node_that_keeps_restarting_reaches_the_end_of_its_history() {
     flip(&last, 9);
     let mut device = Hooked::new(&directory, &log, |_, _| Ok(()));
     // Each process runs for a sixth of the period, and reads a few files after its pause.
-    let (every, life) = (Span(48_000), 8_000);
+    let every = Span(48_000);
+    let life = 8_000;
     let mut found = |start: u64| device.run(every, Date(start * life), life).0.iter().any(|(path, _)| *path == last);
     let starts = (0..LINKED as u64 * 2).position(&mut found);
     assert!(starts.is_some_and(|starts| starts > 0), "found after {starts:?} restarts");
@@ -236,14 +245,16 @@ fn passes_keep_their_periods_and_damage_hurries_them() {
         Ok(())
     };
     let mut device = Hooked::new(&directory, &log, count);
-    let (now, every) = (Date(2 * HOUR), Span(4 * HOUR));
+    let now = Date(2 * HOUR);
+    let every = Span(4 * HOUR);
     let (_, mut scrubber) = device.run(every, Date(0), now.0);
     let status = scrubber.status(now);
     assert_eq!((status.log.period, status.history.period), (Span(HOUR), every));
     assert!(status.log.age < Span(HOUR / 2) && status.history.age < Span(2 * HOUR) && status.history.bytes > 0);
     let (_, restarted) = device.run(every, Date(HOUR), HOUR / 4);
     assert_eq!(restarted.status(now).history.age, status.history.age, "a restart begins no pass");
-    let (early, soon) = (Date(HOUR + HOUR * 3 / 4), Span(10_000_000));
+    let early = Date(HOUR + HOUR * 3 / 4);
+    let soon = Span(10_000_000);
     scrubber.hurry(early);
     while scrubber.deadline() < early + soon {
         scrubber.step(scrubber.deadline(), &mut device);

@@ -236,7 +236,8 @@ pub(crate) fn load(
 ) -> Result<Ledger, StorageError> {
     let layout = Layout::new(data);
     let path = layout.snapshot(name.group, name.slot);
-    let (group, linked) = (name.group, layout.linked(name.group, name.slot));
+    let group = name.group;
+    let linked = layout.linked(name.group, name.slot);
     let mut history = HistoryFiles::new(layout.clone());
     history.group = group;
     let load = || match file::load(&mut SnapshotFiles::new(layout.clone()), &mut history, name, tables, known_level) {

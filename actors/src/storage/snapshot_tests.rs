@@ -109,7 +109,8 @@ impl Log {
 fn a_snapshot_takes_the_place_of_the_log_before_it() {
     let directory = Directory::formatted();
     let mut log = Log::start(directory.open().unwrap());
-    let (mut first, mut second) = (ledger(1000, 300), ledger(1000, 600));
+    let mut first = ledger(1000, 300);
+    let mut second = ledger(1000, 600);
     log.fill(G1, 0, 400);
     let before = log.counter("log_segments_used");
     log.snapshot(G1, &mut first);
@@ -203,7 +204,8 @@ fn what_a_crash_leaves_of_a_snapshot_is_removed() {
 fn pieces_are_read_in_any_order_while_the_next_snapshot_is_written() {
     let directory = Directory::formatted();
     let mut log = Log::start(directory.open().unwrap());
-    let (mut first, mut second) = (ledger(40_000, 20), ledger(40_000, 30));
+    let mut first = ledger(40_000, 20);
+    let mut second = ledger(40_000, 30);
     log.fill(G1, 0, 40);
     log.snapshot(G1, &mut first);
     log.handle.snapshot(G1, second.snapshot());
@@ -350,7 +352,8 @@ fn each_chunk_of_a_snapshot_comes_from_either_file() {
 #[test]
 fn d29_two_editions_of_one_slot_are_noticed_and_never_mixed() {
     let directory = Directory::formatted();
-    let ((_, old), (paths, new)) = (directory.write_twins(7), directory.write_twins(8));
+    let (_, old) = directory.write_twins(7);
+    let (paths, new) = directory.write_twins(8);
     for (stale, fresh) in [(0, 1), (1, 0)] {
         put(&paths[stale], &old);
         put(&paths[fresh], &new);

@@ -58,7 +58,8 @@ impl Survivor {
     /// If it is not a data directory or is in use, has no intact identity or map, or is above `known_level`; if its log is
     /// damaged and has no summary yet.
     pub fn open(data: &Path, known_level: u8) -> Result<Survivor, StorageError> {
-        let (layout, path) = (Layout::new(data), data.to_owned());
+        let layout = Layout::new(data);
+        let path = data.to_owned();
         let identity = super::identity(data)?.ok_or_else(|| StorageError::Stranger { path: path.clone() })?;
         let lock = files::lock(&layout)?;
         let map = super::cluster_map(data, identity.cluster, identity.node)?;
@@ -81,7 +82,8 @@ impl Survivor {
     /// The state of its cluster before the first change.
     pub fn origin(&self) -> StreamOrigin {
         let genesis = self.founded.genesis(GroupId::NONE);
-        let (accounts, initial_balance) = (genesis.accounts, genesis.initial_balance);
+        let accounts = genesis.accounts;
+        let initial_balance = genesis.initial_balance;
         StreamOrigin { layout: genesis.map.layout, accounts, initial_balance, ancestors: genesis.ancestors }
     }
 
@@ -116,7 +118,8 @@ impl Survivor {
         let &ReplicaLog { group, chosen, length, .. } = replica;
         let log = Layout::new(&self.path).log();
         let start = self.log.groups().get(&group).map_or(Slot(0), |log| log.start());
-        let (mut stop, mut is_at_hole) = (None, false);
+        let mut stop = None;
+        let mut is_at_hole = false;
         let mut device = HistoryFiles::new(Layout::new(&self.path));
         // A panic or a lost row leaves the state half changed, so the replay begins again, and then stops before that step.
         'replay: loop {
@@ -144,7 +147,8 @@ impl Survivor {
                         let what = format!("the replay of {group} panics even before the failing step");
                         return Err(StorageError::Io { path: log, error: std::io::Error::other(what) });
                     }
-                    (stop, is_at_hole) = (Some(collector.step()), collector.is_at_hole());
+                    stop = Some(collector.step());
+                    is_at_hole = collector.is_at_hole();
                     continue 'replay;
                 }
             }
@@ -157,8 +161,8 @@ impl Survivor {
 
     /// The state at which a log begins.
     fn load(&self, group: GroupId, slot: Slot) -> Result<Ledger, StorageError> {
-        let (genesis, name) =
-            (self.founded.genesis(group), SnapshotName { cluster: self.identity.cluster, group, slot });
+        let genesis = self.founded.genesis(group);
+        let name = SnapshotName { cluster: self.identity.cluster, group, slot };
         let load = |parts| super::load(&self.path, name, (factory::seed(), &genesis, parts), self.known_level);
         if slot == Slot(0) {
             return Ok(Ledger::with_parts(factory::seed(), &genesis, PARTS));

@@ -196,7 +196,9 @@ fn what_was_persisted_comes_back_after_a_crash_and_after_a_clean_stop() {
         let opened = directory.open().unwrap();
         let last = length + 9;
         let tail = vec![Bytes::from(format!("entry {last}"))];
-        let (promise, accepted, chosen) = (ballot(round), ballot(round), Slot(last));
+        let promise = ballot(round);
+        let accepted = ballot(round);
+        let chosen = Slot(last);
         let recovered = Recovered { promise, accepted, chosen, tail, reached: chosen.next(), ..Recovered::default() };
         let [first, second] = [G1, G2].map(|group| opened.groups[&group].incarnation);
         assert_eq!(opened.groups[&G1], Recovered { incarnation: first, ..recovered });
@@ -261,7 +263,8 @@ fn a_directory_of_another_version_is_refused_with_what_to_do() {
 
 #[test]
 fn the_segments_of_another_directory_are_refused() {
-    let (one, other) = (Directory::formatted(), Directory::formatted());
+    let one = Directory::formatted();
+    let other = Directory::formatted();
     fs::copy(one.segment(1), other.segment(1)).unwrap();
     let error = other.refusal();
     assert!(matches!(&error, StorageError::Damaged { what: Flaw::Foreign(_), .. }), "{error}");
@@ -582,7 +585,8 @@ fn a_prepared_segment_that_vanishes_is_made_again() {
     for is_restarted in [false, true] {
         let directory = Directory::formatted();
         let mut log = Log::start(directory.open().unwrap());
-        let (mut slot, entry) = (0, vec![7; 100_000]);
+        let mut slot = 0;
+        let entry = vec![7; 100_000];
         let mut write = |log: &mut Log| {
             log.append(G1, vec![accept(slot, slot, &entry)]);
             slot += 1;
@@ -605,7 +609,8 @@ fn a_prepared_segment_that_vanishes_is_made_again() {
 #[test]
 fn the_summary_follows_an_idle_log_and_stands_in_for_all_its_segments() {
     let (directory, log) = second_format();
-    let (owner, begun) = (log.handle.inventory().unwrap().owner, std::time::Instant::now());
+    let owner = log.handle.inventory().unwrap().owner;
+    let begun = std::time::Instant::now();
     while Summary::decode(owner, &fs::read(directory.0.join("summary")).unwrap()).unwrap().bases[0].1.chosen < Slot(8) {
         assert!(begun.elapsed() < PATIENCE, "no summary follows the last record");
         std::thread::sleep(Duration::from_millis(10));

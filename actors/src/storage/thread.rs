@@ -49,7 +49,8 @@ impl LogFiles {
         let snapshots = snapshots.unwrap_or_else(|error| cannot_start("snapshot", &error));
         let history = history::start(&HistoryFiles::new(self.layout.clone()), &volume, &self.lock, &sink);
         let history = history.unwrap_or_else(|error| cannot_start("history", &error));
-        let (layout, lock) = (self.layout.clone(), Arc::downgrade(&self.lock));
+        let layout = self.layout.clone();
+        let lock = Arc::downgrade(&self.lock);
         let directory = Arc::new(Directory {
             layout,
             own: self.own.clone(),
@@ -315,7 +316,8 @@ impl LogThread {
     /// Links the files of a replica. Returns their directory if it is to be kept.
     fn move_aside(&mut self, group: GroupId, is_confirmed: bool) -> Result<Option<PathBuf>, StorageError> {
         self.sync()?;
-        let (log, end) = (&self.files.store.groups()[&group], self.files.store.position());
+        let log = &self.files.store.groups()[&group];
+        let end = self.files.store.position();
         let is_kept = !is_confirmed && !log.is_empty();
         let link = || aside::link(&self.files.layout, (group, log), end, !is_kept);
         if is_kept {

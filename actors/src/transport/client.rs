@@ -585,7 +585,9 @@ mod tests {
     fn all_unread_answers_together_are_bounded_and_small_ones_have_room() {
         let limits = NodeLimits { answer_bytes: 10_000, answer_bytes_reserved: 1_000, ..NodeLimits::default() };
         let shared = shared(limits);
-        let (greedy, modest, late) = (client(&shared), client(&shared), client(&shared));
+        let greedy = client(&shared);
+        let modest = client(&shared);
+        let late = client(&shared);
         for (client, size) in [(&greedy, 9_500), (&modest, 800), (&late, 1_200)] {
             ask(client, 1, 1, 0);
             client.answer(1, &sized(size));
@@ -607,7 +609,9 @@ mod tests {
 
     #[test]
     fn one_owner_leaves_half_of_each_budget_to_the_others() {
-        let (request_bytes, answer_bytes, answer_bytes_reserved) = (10_000, 10_000, 0);
+        let request_bytes = 10_000;
+        let answer_bytes = 10_000;
+        let answer_bytes_reserved = 0;
         let greedy = shared(NodeLimits { request_bytes, answer_bytes, answer_bytes_reserved, ..NodeLimits::default() });
         let other = client(&Shared { usage: Rc::default(), ..greedy.clone() });
         let crowd: Vec<Client> = (0..20).map(|_| client(&greedy)).collect();

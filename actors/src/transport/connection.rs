@@ -118,7 +118,8 @@ pub(crate) async fn serve(
 
 impl Connection {
     fn new(server: Rc<ServerState>, place: Rc<Place>) -> Connection {
-        let (since, _open) = (server.clock.now(), server.tasks.running.token());
+        let since = server.clock.now();
+        let _open = server.tasks.running.token();
         let talk =
             ClientSession { server, place, side: Side::Unknown, messages: Vec::new(), requests: Vec::new(), frames: 0 };
         Connection { talk, assembler: Assembler::default(), charged: 0, since, partial: None, stuck: None, _open }
@@ -136,7 +137,8 @@ impl Connection {
     }
 
     async fn run(&mut self, socket: &mut OwnedReadHalf) -> End {
-        let (server, outbox) = (self.talk.server.clone(), self.talk.place.outbox.clone());
+        let server = self.talk.server.clone();
+        let outbox = self.talk.place.outbox.clone();
         // The Hello may have arrived with the end of the TLS handshake.
         if let Err(end) = self.receive(&[]) {
             return end;
@@ -210,7 +212,8 @@ impl Connection {
             tracing::debug!(connection = self.talk.place.connection, %error, "invalid TLS record");
             return Err(End::Silent);
         }
-        let (sealed, is_closed) = (records.held(), records.is_closed());
+        let sealed = records.held();
+        let is_closed = records.is_closed();
         drop(records);
         self.receive_plain(&plain, sealed)?;
         if is_closed { Err(End::Gone) } else { Ok(()) }
@@ -254,7 +257,8 @@ impl Connection {
     }
 
     fn deadline(&mut self, reads: bool) -> Option<Time> {
-        let (limits, now) = (self.talk.server.limits, self.talk.server.clock.now());
+        let limits = self.talk.server.limits;
+        let now = self.talk.server.clock.now();
         let outbox = &self.talk.place.outbox;
         self.stuck = outbox.is_stuck().then(|| match self.stuck {
             Some((since, progress)) if progress == outbox.progress() => (since, progress),
@@ -277,7 +281,8 @@ impl Connection {
 
     // Determines which deadline has passed.
     fn late(&mut self) -> Option<End> {
-        let (limits, now) = (self.talk.server.limits, self.talk.server.clock.now());
+        let limits = self.talk.server.limits;
+        let now = self.talk.server.clock.now();
         let counters = &self.talk.server.counters;
         let passed = |since: Option<Time>, span: Span| since.is_some_and(|since| since + span <= now);
         if matches!(self.talk.side, Side::Unknown) && passed(Some(self.since), limits.hello) {

@@ -112,7 +112,8 @@ fn frames_are_lost_doubled_held_and_late_as_was_asked_and_pass_again_after_that(
 #[ignore = "gate: starts whole nodes"]
 fn what_is_broken_or_corrupt_is_refused_by_the_other_side_and_the_link_is_made_again() {
     let Pair { first, second, got } = pair(true);
-    let (mut line, mut other) = (first.client(), first.client());
+    let mut line = first.client();
+    let mut other = first.client();
     for faults in [
         LinkFaults { broken: 1_000, ..LinkFaults::default() },
         LinkFaults { corrupted: 1_000, ..LinkFaults::default() },
@@ -144,7 +145,8 @@ fn what_is_broken_or_corrupt_is_refused_by_the_other_side_and_the_link_is_made_a
 #[ignore = "gate: starts whole nodes"]
 fn clients_lose_requests_and_answers_and_operators_do_not() {
     let Pair { first, second: _second, got } = pair(true);
-    let (mut line, mut other) = (first.client(), first.client());
+    let mut line = first.client();
+    let mut other = first.client();
     assert!(let_fail(&mut other, FaultsCall { requests_lost: true, ..FaultsCall::default() }));
     line.read(1, 1);
     // The next response on the same connection is read next.

@@ -100,7 +100,9 @@ impl FaultInjector {
         if link.cut || hits(link.lost) {
             return true;
         }
-        let (copies, corrupted, broken) = (1 + u32::from(hits(link.doubled)), hits(link.corrupted), hits(link.broken));
+        let copies = 1 + u32::from(hits(link.doubled));
+        let corrupted = hits(link.corrupted);
+        let broken = hits(link.broken);
         if corrupted {
             let place = rng.below(frame.len() as u64) as usize;
             frame[place] ^= 1 << rng.below(8);
@@ -124,7 +126,9 @@ impl FaultInjector {
 
     /// Sends a frame after its delay, and not while frames are held.
     fn hold_up(&self, (to, delay): (NodeId, Duration), outbox: &Rc<Outbox>, frame: Vec<u8>) {
-        let (outbox, late, mut calls) = (outbox.clone(), self.late.clone(), self.faults.0.subscribe());
+        let outbox = outbox.clone();
+        let late = self.late.clone();
+        let mut calls = self.faults.0.subscribe();
         late.set(late.get() + frame.len());
         actix_rt::spawn(async move {
             tokio::time::sleep(delay).await;

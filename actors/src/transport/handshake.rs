@@ -40,7 +40,8 @@ pub(crate) struct Handshakes {
 impl Handshakes {
     /// Accepts connections until it is dropped.
     pub(crate) async fn accept(self, listener: TcpListener) {
-        let (lobby, this) = (Lobby::new(self.limits.before_hello), Rc::new(self));
+        let lobby = Lobby::new(self.limits.before_hello);
+        let this = Rc::new(self);
         let start = |stream, from: SocketAddr| {
             actix_rt::spawn(this.clone().attend(stream, from, lobby.enter(from.ip())));
         };

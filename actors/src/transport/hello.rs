@@ -51,7 +51,8 @@ impl Identity {
     /// The Goodbye, if the caller is refused.
     pub(crate) fn judge(&self, hello: &Hello) -> Result<(Admitted, Welcome), Goodbye> {
         let version = common_version(hello.lowest, hello.highest).ok_or_else(|| {
-            let (low, high) = (VERSIONS.start(), VERSIONS.end());
+            let low = VERSIONS.start();
+            let high = VERSIONS.end();
             let advice =
                 if hello.highest < *low { "upgrade the caller" } else { "use a program of the node's version" };
             goodbye(Refusal::Version, format!("this node supports protocol versions {low} to {high}; {advice}"))

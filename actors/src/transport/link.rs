@@ -127,7 +127,8 @@ impl Links {
     /// Links without peers, until they are started. `budget` is the maximum number of bytes that wait for each, per group.
     pub(crate) fn new(budget: usize, bells: Bells, counters: Arc<Counters>) -> Links {
         let (peers, early, demand, dirty, is_flush_due) = Default::default();
-        let (group_budget, groups) = (budget, Cell::new(1));
+        let group_budget = budget;
+        let groups = Cell::new(1);
         Links {
             group_budget,
             groups,
@@ -302,13 +303,17 @@ impl Links {
         observer: Rc<dyn LinkObserver>,
         tasks: &Tasks,
     ) {
-        let (links, mut view, identity) = (self.clone(), identity.view.clone(), Rc::new(identity.clone()));
-        let (mut rng, spawner) = (Rng::new(seed), tasks.clone());
+        let links = self.clone();
+        let mut view = identity.view.clone();
+        let identity = Rc::new(identity.clone());
+        let mut rng = Rng::new(seed);
+        let spawner = tasks.clone();
         tasks.spawn(async move {
             let mut searches = tokio::time::interval_at(tokio::time::Instant::now() + idle, idle);
             searches.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
-                let (mut addresses, kept) = (view.addresses(), observer.kept(&view.map(), identity.node));
+                let mut addresses = view.addresses();
+                let kept = observer.kept(&view.map(), identity.node);
                 addresses.remove(&identity.node);
                 let closed = links.close_others(&addresses, &*observer);
                 let wanted: Vec<NodeId> = links.early.borrow().keys().copied().collect();
@@ -358,7 +363,9 @@ impl Links {
         rng: Rng,
         tasks: &Tasks,
     ) {
-        let (outbox, up, end) = (Rc::new(Outbox::new(KEEP)), Rc::new(Cell::new(None)), CancellationToken::new());
+        let outbox = Rc::new(Outbox::new(KEEP));
+        let up = Rc::new(Cell::new(None));
+        let end = CancellationToken::new();
         let link = Link {
             links: self.clone(),
             is_watched,
@@ -490,7 +497,8 @@ impl Link {
 
     async fn introduce(&self, map: &ClusterMap) -> Result<(), LinkError> {
         if let Some(security) = &self.security {
-            let (stream, credentials) = (self.dial().await?, security.credentials());
+            let stream = self.dial().await?;
+            let credentials = security.credentials();
             match drachma_tls::connect(stream, &credentials, Some(self.node), Purpose::Peer).await {
                 Ok((stream, proof)) => {
                     self.check(security, &proof)?;
@@ -548,7 +556,8 @@ impl Link {
     }
 
     async fn connect_tls(&self, security: &Security) -> Result<Connected, LinkError> {
-        let (stream, credentials) = (self.dial().await?, security.credentials());
+        let stream = self.dial().await?;
+        let credentials = security.credentials();
         let (mut stream, proof) = drachma_tls::connect(stream, &credentials, Some(self.node), Purpose::Peer).await?;
         self.check(security, &proof)?;
         self.greet(&mut stream).await?;
@@ -609,7 +618,9 @@ impl Link {
 
     // The peer only ever sends a Goodbye on this connection, so this waits for its end.
     async fn last_word(&self, socket: &mut OwnedReadHalf) -> Result<std::convert::Infallible, ReadError> {
-        let (mut codec, mut received, mut buffer) = (FrameCodec::new(LIMIT_HELLO), BytesMut::new(), [0; 512]);
+        let mut codec = FrameCodec::new(LIMIT_HELLO);
+        let mut received = BytesMut::new();
+        let mut buffer = [0; 512];
         while let count @ 1.. = socket.read(&mut buffer).await? {
             let mut plain = Vec::new();
             match self.outbox.records() {
@@ -636,7 +647,8 @@ impl Link {
         if before == Some(up) || up && before.is_none() && !self.is_watched {
             return;
         }
-        let (node, peer) = (self.identity.node, self.node);
+        let node = self.identity.node;
+        let peer = self.node;
         // A link that stays down becomes a problem of the node, and only this line has the reason.
         match error {
             Some(why) => tracing::info!(%node, %peer, address = self.address, %why, "link down"),
@@ -659,7 +671,8 @@ mod tests {
     async fn writes(groups: u16) -> (u64, u64) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let (_input, output) = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap().into_split();
-        let (links, outbox) = (Rc::new(Links::new(KEEP, Bells::default(), Arc::default())), Rc::new(Outbox::new(KEEP)));
+        let links = Rc::new(Links::new(KEEP, Bells::default(), Arc::default()));
+        let outbox = Rc::new(Outbox::new(KEEP));
         outbox.attach(output, None);
         outbox.agree(frame::NEWEST);
         let (address, up, is_used) = Default::default();

@@ -148,7 +148,8 @@ fn a_link_is_opened_for_the_first_frame_and_closed_when_it_is_idle() {
     let limits = NodeLimits { link_idle: Span::from_millis(20), ..NodeLimits::default() };
     let node = TestNode::start_with(map, config(1, &nodes), limits, generous());
     let accept = || {
-        let (mut stream, mut out) = (peer.accept().unwrap().0, Vec::new());
+        let mut stream = peer.accept().unwrap().0;
+        let mut out = Vec::new();
         let welcome = Welcome { version: frame::NEWEST, cluster: CLUSTER, node: NodeId(2) };
         frame::encode(&mut out, frame::NEWEST, Kind::Welcome, 0, &welcome);
         stream.write_all(&out).unwrap();

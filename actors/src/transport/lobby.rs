@@ -92,7 +92,9 @@ impl Lobby {
             displaced.cancel();
         }
         lanes.last += 1;
-        let (key, number, displaced) = ((network(address), Stage::Silent), lanes.last, CancellationToken::new());
+        let key = (network(address), Stage::Silent);
+        let number = lanes.last;
+        let displaced = CancellationToken::new();
         lanes.insert(key, number, displaced.clone());
         Seat { lanes: self.lanes.clone(), key, number, displaced }
     }
@@ -140,8 +142,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_caller_whose_turn_has_come_survives_a_flood() {
-        let (lobby, address) = (Lobby::new(8), [10, 0, 0, 1].into());
-        let (mut first, mut flood) = (lobby.enter(address), Vec::new());
+        let lobby = Lobby::new(8);
+        let address = [10, 0, 0, 1].into();
+        let mut first = lobby.enter(address);
+        let mut flood = Vec::new();
         let arrive = async {
             for index in 0..100 {
                 flood.push(lobby.enter(address));

@@ -88,7 +88,8 @@ impl Place {
     pub(crate) fn audited(&self) -> Option<Proof> {
         let mut proof = self.proof.clone()?;
         if let Some((token, user)) = self.token.get().zip(self.grant.borrow().user()) {
-            (proof.names, proof.serial) = (vec![user.to_string()], format!("token {}", token.id()));
+            proof.names = vec![user.to_string()];
+            proof.serial = format!("token {}", token.id());
         }
         Some(proof)
     }

@@ -47,7 +47,8 @@ mod tests {
     #[tokio::test]
     async fn a_slow_lookup_serves_a_later_attempt_and_only_that_one() {
         let at = |port| Ok(vec![SocketAddr::from(([10, 0, 0, 1], port))]);
-        let (resolver, (answer, slow)) = (Resolver::default(), std::sync::mpsc::channel());
+        let resolver = Resolver::default();
+        let (answer, slow) = std::sync::mpsc::channel();
         let first = resolver.share(move || slow.recv().unwrap());
         assert!(tokio::time::timeout(Duration::ZERO, first).await.is_err());
         answer.send(at(1)).unwrap();

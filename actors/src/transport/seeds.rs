@@ -98,7 +98,8 @@ impl Seeker {
 
     async fn call(&self, address: SocketAddr, caller: Caller) -> Called {
         if let Some(security) = &self.security {
-            let (stream, credentials) = (TcpStream::connect(address).await?, security.credentials());
+            let stream = TcpStream::connect(address).await?;
+            let credentials = security.credentials();
             match drachma_tls::connect(stream, &credentials, None, Purpose::Peer).await {
                 Ok((stream, proof)) => {
                     let node = security.node_of(&proof).filter(|node| *node != self.identity.node);

@@ -330,7 +330,8 @@ fn one_client_more_than_the_limit_is_refused() {
 #[ignore = "gate: starts whole nodes"]
 fn the_client_that_is_idle_for_longest_gives_way_to_a_new_one() {
     let node = TestNode::parrot(NodeLimits { clients: 2, idle: Span(1), ..NodeLimits::default() });
-    let (mut first, mut second) = (node.client(), node.client());
+    let mut first = node.client();
+    let mut second = node.client();
     first.status();
     let mut third = node.client();
     assert_eq!(second.refusal(), Refusal::Overloaded);
@@ -463,7 +464,8 @@ fn a_client_with_too_much_unanswered_is_not_read() {
     let (tell, told) = mpsc::channel();
     let tell = Mutex::new(tell);
     let factory = Builds(move |_| {
-        let (tell, mut held) = (tell.lock().unwrap().clone(), Vec::new());
+        let tell = tell.lock().unwrap().clone();
+        let mut held = Vec::new();
         // Responds to none of the first ten requests before it receives one for account 99.
         let patient = acts(move |_, input, effects, _| {
             let Input::Request { origin, request, .. } = input else { return };

@@ -92,7 +92,8 @@ impl<'a> Tunnel<'a> {
 
     /// From the client to the other node.
     async fn outward(&self, mut client: impl AsyncRead + Unpin, mut target: impl AsyncWrite + Unpin) -> Option<()> {
-        let (mut received, mut plain) = (vec![0; CHUNK], Vec::new());
+        let mut received = vec![0; CHUNK];
+        let mut plain = Vec::new();
         loop {
             let count = client.read(&mut received).await.ok().filter(|count| *count > 0)?;
             let (bytes, is_closed) = match self.place.outbox.records() {
@@ -113,7 +114,8 @@ impl<'a> Tunnel<'a> {
 
     /// From the other node to the client.
     async fn homeward(&self, mut target: impl AsyncRead + Unpin) -> Option<()> {
-        let (mut received, outbox) = (vec![0; CHUNK], &self.place.outbox);
+        let mut received = vec![0; CHUNK];
+        let outbox = &self.place.outbox;
         loop {
             outbox.flush();
             while outbox.is_stuck() && !outbox.has_failed() {

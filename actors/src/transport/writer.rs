@@ -81,7 +81,8 @@ impl Outbox {
     pub(crate) fn detach(&self) {
         let mut state = self.state.borrow_mut();
         state.discard();
-        (state.socket, state.records) = (None, None);
+        state.socket = None;
+        state.records = None;
     }
 
     /// Whether there is a socket that has not failed.

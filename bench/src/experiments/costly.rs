@@ -70,7 +70,9 @@ enum Costly {
 }
 
 fn command(kind: CommandKind, count: usize, body: Vec<u8>) -> Call {
-    let (deadline, epoch, count) = (Span(u64::MAX), Epoch(1), count as u32);
+    let deadline = Span(u64::MAX);
+    let epoch = Epoch(1);
+    let count = count as u32;
     Call::Command(ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count, body: body.into() })
 }
 
@@ -81,7 +83,8 @@ impl Costly {
             Costly::Same(call) => return call.clone(),
             Costly::Transactions(kind, operations) => (*kind, operations),
         };
-        let (mut body, mut count) = (Vec::new(), 1);
+        let mut body = Vec::new();
+        let mut count = 1;
         if kind == CommandKind::TransactionsAtOnce {
             count = ((LIMIT_CLIENT - 1024) / (operations.len() + 20)).min(BATCH_LIMIT);
             encode_array_len(&mut body, count);
@@ -119,7 +122,8 @@ fn kinds(map: &ShardMap) -> ([Vec<Operation>; 2], Vec<(&'static str, Costly)>) {
     let with = |operation, count, last| [vec![operation; count], vec![last]].concat();
     let not_a_number = Operation::Add(Add { key: named("a"), delta: 1 });
     let appends = with(Operation::Append(put(named("a"), 0)), OPERATIONS_LIMIT - 1, not_a_number);
-    let (gets, far) = (vec![Operation::Get(named("a")); VALUES], Operation::Get(key(far)));
+    let gets = vec![Operation::Get(named("a")); VALUES];
+    let far = Operation::Get(key(far));
     let query = QueryCall { operations: gets.clone(), confirmed: true, deadline: Span(u64::MAX), epoch: Epoch(1) };
     let transfer = |id| Transfer {
         id: TransferId(u128::MAX - id as u128),
@@ -194,7 +198,8 @@ fn flood(
     options: &CostlyOptions,
 ) -> Result<u64, Failure> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let (mut tasks, end) = (JoinSet::new(), Instant::now() + options.duration);
+        let mut tasks = JoinSet::new();
+        let end = Instant::now() + options.duration;
         for number in 0..options.in_flight {
             let id = (period as u128) << 56 | (number as u128) << 32;
             tasks.spawn(send(connect(reach).await?, leader, costly.clone(), id, end));
@@ -209,7 +214,8 @@ pub(crate) async fn measure(options: &CostlyOptions) -> Outcome {
     let mut cluster = Cluster::of(&text, options.data.clone(), TlsMode::Required).await?;
     let reach = cluster.add_poster("greedy").await?;
     let operator = cluster.connect().await?;
-    let (greedy, (stored, kinds)) = (connect(&reach).await?, kinds(&operator.map().map));
+    let greedy = connect(&reach).await?;
+    let (stored, kinds) = kinds(&operator.map().map);
     for (id, operations) in (1..).zip(stored) {
         let transaction = Transaction::new(TransferId(id), Vec::new(), operations);
         let status = greedy.transact(&transaction, Some(ANSWER)).await.status;
@@ -217,7 +223,8 @@ pub(crate) async fn measure(options: &CostlyOptions) -> Outcome {
             return Err(Failure::failed(format!("cannot store the keys: {status:?}")));
         }
     }
-    let (load, mut tasks) = (Rc::new(RefCell::new(Load::new([1..=10_000, 10_001..=30_000]))), JoinSet::new());
+    let load = Rc::new(RefCell::new(Load::new([1..=10_000, 10_001..=30_000])));
+    let mut tasks = JoinSet::new();
     for set in 0..SETS.len() {
         tasks.spawn_local(singles(cluster.connect().await?, set, load.clone()));
     }
@@ -226,7 +233,9 @@ pub(crate) async fn measure(options: &CostlyOptions) -> Outcome {
     let mut periods = vec![("none", 0, options.duration)];
     for (name, costly) in kinds {
         let leader = leader(&operator).await?;
-        let (reach, options, period) = (reach.clone(), options.clone(), periods.len());
+        let reach = reach.clone();
+        let options = options.clone();
+        let period = periods.len();
         let begun = load.borrow_mut().begin_period();
         let taken = spawn_blocking(move || flood(&reach, leader, &costly, period, &options)).await;
         periods.push((name, taken.map_err(Failure::failed)??, begun.elapsed()));

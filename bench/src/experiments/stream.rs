@@ -110,13 +110,15 @@ impl StreamOptions {
 
 /// Runs this build and another one in turn. Each has its own nodes, commands and client library.
 async fn compare(options: &StreamOptions, other: &Path) -> Outcome {
-    let (programs, mut outputs) = ([std::env::current_exe()?, other.to_owned()], [Vec::new(), Vec::new()]);
+    let programs = [std::env::current_exe()?, other.to_owned()];
+    let mut outputs = [Vec::new(), Vec::new()];
     let words = options.of_one_run();
     for round in 1..=options.rounds {
         eprintln!("round {round} of {}", options.rounds);
         // Each build goes first in every second round.
         for turn in [round, round + 1].map(|it| it as usize % 2) {
-            let (program, mut run) = (programs[turn].display(), Command::new(&programs[turn]));
+            let program = programs[turn].display();
+            let mut run = Command::new(&programs[turn]);
             run.args(words.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
             let child = run.spawn().map_err(|error| Failure::usage(format!("{program}: {error}")))?;
             outputs[turn].push(output("bench stream", child).await?);
@@ -150,7 +152,8 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     if let Some(other) = &options.against {
         return compare(options, other).await;
     }
-    let (steady, temporary) = (options.load(Some(options.rate))?, temporary_directory()?);
+    let steady = options.load(Some(options.rate))?;
+    let temporary = temporary_directory()?;
     let data = |name| options.data.as_ref().map(|data| data.join(name));
     let [full, second, config] =
         ["backup", "second-backup", "restored.toml"].map(|name| data(name).unwrap_or(temporary.path().join(name)));
@@ -161,7 +164,8 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     let mut bench = Bench { cluster: &mut cluster, client, seed: 0 };
 
     line(format!("{:<44}{HEADER}", "latencies"))?;
-    let (subscriber, load) = (bench.cluster.connect().await?, bench.load(&steady).await?);
+    let subscriber = bench.cluster.connect().await?;
+    let load = bench.load(&steady).await?;
     let delays = subscribe(&subscriber, options.duration).await?;
     finish("clients beside a subscriber", load).await?;
     latencies("from a change's date to the subscriber", &delays, options.duration)?;
@@ -230,11 +234,14 @@ impl Bench<'_> {
         let changes = self.client.changes(from, ChangeFilter::LEDGER, None).await;
         let mut changes = changes.map_err(Failure::failed)?.read_ahead();
         changes.stop_at(Some(now(&self.client).await?));
-        let (before, begun, mut count) = (Spent::now(&self.client).await, Instant::now(), 0);
+        let before = Spent::now(&self.client).await;
+        let begun = Instant::now();
+        let mut count = 0;
         while let Some(window) = changes.next(Some(ANSWER)).await.map_err(Failure::failed)? {
             count += window.rows.len();
         }
-        let (seconds, cpu) = (begun.elapsed().as_secs_f64(), self.cpu_since(&before).await);
+        let seconds = begun.elapsed().as_secs_f64();
+        let cpu = self.cpu_since(&before).await;
         let rate = count as f64 / seconds;
         line(format!("{name}: {count} changes in {seconds:.2} s, {rate:.0}/s; {cpu}"))?;
         Ok(count)
@@ -242,7 +249,9 @@ impl Bench<'_> {
 
     /// Runs a command, and shows its time and resources.
     async fn command(&mut self, words: &str, paths: &[&Path]) -> Result<(), Failure> {
-        let (before, begun, mut last) = (Spent::now(&self.client).await, Instant::now(), Used::default());
+        let before = Spent::now(&self.client).await;
+        let begun = Instant::now();
+        let mut last = Used::default();
         let child = self.cluster.spawn(words, paths)?;
         let process = child.id().unwrap_or_default().to_string();
         let watch = async {
@@ -256,8 +265,10 @@ impl Bench<'_> {
             ended = output(words, child) => ended?,
             never = watch => never,
         };
-        let (seconds, others) = (begun.elapsed().as_secs_f64(), self.cpu_since(&before).await);
-        let (cpu, memory) = ((last.user + last.system) as f64 / 1e6, last.memory >> 20);
+        let seconds = begun.elapsed().as_secs_f64();
+        let others = self.cpu_since(&before).await;
+        let cpu = (last.user + last.system) as f64 / 1e6;
+        let memory = last.memory >> 20;
         Ok(line(format!("{words}: {seconds:.2} s, {memory} MiB, {cpu:.1} s of CPU; {others}"))?)
     }
 
@@ -269,10 +280,12 @@ impl Bench<'_> {
 
     /// Continues a backup, and shows how old its stored end gets once it has caught up.
     async fn follow(&mut self, backup: &Path, duration: Duration) -> Result<(), Failure> {
-        let (url, start) = (backup.display().to_string(), now(&self.client).await?);
+        let url = backup.display().to_string();
+        let start = now(&self.client).await?;
         let child = self.cluster.spawn("backup --follow", &[backup])?;
         let watch = async {
-            let (mut caught_up, mut worst) = (None::<Instant>, Duration::ZERO);
+            let mut caught_up = None::<Instant>;
+            let mut worst = Duration::ZERO;
             while caught_up.is_none_or(|it| it.elapsed() < duration) {
                 sleep(LOOK_AT_BACKUP).await;
                 let end = Backup::open(&url, None).await?.end();
@@ -305,7 +318,8 @@ fn age(date: Duration) -> Duration {
 async fn subscribe(client: &Client, duration: Duration) -> Result<Histogram<u64>, Failure> {
     let from = ChangeCursor::before(client.cluster(), now(client).await?);
     let mut changes = client.changes(from, ChangeFilter::LEDGER, None).await.map_err(Failure::failed)?;
-    let (begun, mut delays) = (Instant::now(), histogram());
+    let begun = Instant::now();
+    let mut delays = histogram();
     while begun.elapsed() < duration
         && let Some(window) = changes.next(Some(ANSWER)).await.map_err(Failure::failed)?
     {

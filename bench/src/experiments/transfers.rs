@@ -144,7 +144,8 @@ pub(crate) async fn singles(client: Client, set: usize, load: Shared) {
 /// Sends one transfer of a set.
 async fn single(client: &Client, set: usize, load: &Shared) {
     let transfer = load.borrow_mut().transfers[set].next();
-    let (period, begun) = (load.borrow().latencies.len().checked_sub(1), Instant::now());
+    let period = load.borrow().latencies.len().checked_sub(1);
+    let begun = Instant::now();
     let status = client.transfer(transfer, None).await.status;
     let mut load = load.borrow_mut();
     load.note(transfer, status);
@@ -156,7 +157,8 @@ async fn single(client: &Client, set: usize, load: &Shared) {
 /// Sends the requests of a payer, which count for a set, until the load is over or one has failed.
 pub(crate) async fn payments(mut payer: Payer, set: usize, load: Shared) {
     while !load.borrow().is_over {
-        let (period, begun) = (load.borrow().latencies.len().checked_sub(1), Instant::now());
+        let period = load.borrow().latencies.len().checked_sub(1);
+        let begun = Instant::now();
         let sent = payer.send().await;
         let mut load = load.borrow_mut();
         if let Some(period) = period {

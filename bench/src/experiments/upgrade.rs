@@ -89,12 +89,14 @@ pub(crate) async fn measure(options: &UpgradeOptions) -> Outcome {
 }
 
 async fn run(options: &UpgradeOptions) -> Outcome {
-    let (old, new) = (std::path::absolute(&options.old)?, std::path::absolute(&options.new)?);
+    let old = std::path::absolute(&options.old)?;
+    let new = std::path::absolute(&options.new)?;
     let processes = LocalOptions { executable: Some(old.clone()), free_ports: true, owned: false };
     let (mut cluster, _) = Cluster::with_http_as(processes, (3, 3, ACCOUNTS), options.data.clone()).await?;
     let client = cluster.connect().await?;
     let load = Rc::new(RefCell::new(Load::new(KINDS.map(|_| 1..=ACCOUNTS))));
-    let (books, mut clients) = (Books::new(client.clone()), JoinSet::new());
+    let books = Books::new(client.clone());
+    let mut clients = JoinSet::new();
     for (set, (_, work, is_local)) in KINDS.into_iter().enumerate() {
         let draw = draw(client.map().map, work, is_local);
         for _ in 0..options.clients {
@@ -103,7 +105,8 @@ async fn run(options: &UpgradeOptions) -> Outcome {
         }
     }
     sleep(REST).await;
-    let (steps, mut starts) = (steps(options.same_level), Vec::new());
+    let steps = steps(options.same_level);
+    let mut starts = Vec::new();
     for (name, step) in steps {
         remark(format!("step: {name}"));
         starts.push(load.borrow_mut().begin_period());
@@ -122,7 +125,8 @@ async fn run(options: &UpgradeOptions) -> Outcome {
             line(format!("{name:<18}{:>8.1}  {kind:<16}{row}", length.as_secs_f64()))?;
         }
     }
-    let (longest, limit) = (load.borrow().longest(), units::show(options.limit));
+    let longest = load.borrow().longest();
+    let limit = units::show(options.limit);
     line(format!("longest wait: {:.1} ms (limit: {limit})", longest.as_secs_f64() * 1e3))?;
     let exit = transfers::verdict(&client, &cluster, &load).await?;
     if longest > options.limit {

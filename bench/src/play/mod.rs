@@ -66,7 +66,8 @@ impl Stage {
         patience: Option<Duration>,
     ) -> Option<Done> {
         let operation = player.next()?;
-        let (kind, groups) = (kind_of(&operation), self.groups_of(client, &operation));
+        let kind = kind_of(&operation);
+        let groups = self.groups_of(client, &operation);
         let begun = Instant::now();
         let (answer, again) = execute(client, &operation, patience).await;
         let took = begun.elapsed();
@@ -81,7 +82,8 @@ impl Stage {
     async fn job(&self, player: &mut (dyn Jobs + Send), client: &Client, patience: Option<Duration>) -> Option<Done> {
         let job = player.next()?;
         let begun = Instant::now();
-        let (mut counts, mut flaw) = (OutcomeCounts::default(), None);
+        let mut counts = OutcomeCounts::default();
+        let mut flaw = None;
         let (kind, groups, ended) = match &job {
             Job::Query(reads) => {
                 let groups = self.distinct(client, reads.iter().flat_map(|read| read.subjects().into_iter().flatten()));

@@ -29,7 +29,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("{name}: committed{}", if receipt.replayed { " before" } else { "" });
     }
 
-    let (ledger, alice) = ("EUR".parse()?, "customer:alice".parse()?);
+    let ledger = "EUR".parse()?;
+    let alice = "customer:alice".parse()?;
     let statement = books.statement(&ledger, &alice, Period::default(), &Paging::default(), None).await?;
     for entry in statement.page.rows {
         println!("{} with {}, balance {}", entry.amount, entry.other, entry.balance);

@@ -10,7 +10,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let options = std::env::var("DRACHMA_ENDPOINTS").map_or_else(|_| Options::default(), Options::from);
     let client = Client::connect(options).await?;
 
-    let (debit, credit) = (AccountId(1), AccountId(2));
+    let debit = AccountId(1);
+    let credit = AccountId(2);
     println!("before: {} and {}", balance(&client, debit).await?, balance(&client, credit).await?);
 
     // The id ensures that the transfer happens only once. Store it with the payment; then you can resend the transfer

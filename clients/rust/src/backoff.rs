@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn a_request_that_waits_for_a_move_adds_little_to_the_wait() {
-        let (mut backoff, mut waited) = (Backoff::of_moves(), Duration::ZERO);
+        let mut backoff = Backoff::of_moves();
+        let mut waited = Duration::ZERO;
         while waited < Duration::from_millis(45) {
             waited += backoff.pause();
         }

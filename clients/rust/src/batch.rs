@@ -131,7 +131,8 @@ async fn all(inner: &Inner, transfers: &[Transfer], deadline: Option<Instant>) -
     let mut answers = vec![unknown; transfers.len()];
     let item = |index| Item { index, credit: None, attempts: 0, unavailable: false };
     let mut open: Vec<Item> = (0..transfers.len()).map(item).collect();
-    let (mut follower, mut running) = (Follower::new(), Vec::new());
+    let mut follower = Follower::new();
+    let mut running = Vec::new();
     // Each chunk follows a move on its own, so that none waits for another one's group.
     loop {
         let route = inner.router.route(accounts(transfers, &open));
@@ -221,7 +222,8 @@ async fn retry(
     is_large: bool,
 ) -> Report {
     let Chunk { group, kind, seen, mut items } = chunk;
-    let (routed, epoch) = (Routed { seen, accounts: accounts(transfers, &items) }, seen.epoch);
+    let routed = Routed { seen, accounts: accounts(transfers, &items) };
+    let epoch = seen.epoch;
     let needed: BTreeSet<GroupId> = items.iter().filter_map(|item| item.credit).chain([group]).collect();
     let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(&routed);
     if is_large {

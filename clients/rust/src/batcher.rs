@@ -254,8 +254,10 @@ impl<T: Batchable> Turn<T> {
     }
 
     async fn carry_out(&mut self) {
-        let (inner, mut waiting) = (&*self.inner, std::mem::take(&mut self.gathered));
-        let (group, kind) = (self.lane.home, T::kind(self.lane));
+        let inner = &*self.inner;
+        let mut waiting = std::mem::take(&mut self.gathered);
+        let group = self.lane.home;
+        let kind = T::kind(self.lane);
         let Some(seen) = waiting.iter().map(|waiting| waiting.seen).min_by_key(|seen| seen.version) else { return };
         let routed = Routed { seen, accounts: waiting.iter().flat_map(|waiting| waiting.item.accounts()).collect() };
         let command = command(inner, kind, seen.epoch, waiting.iter().map(|waiting| &waiting.item));
@@ -266,7 +268,8 @@ impl<T: Batchable> Turn<T> {
         let mut retries =
             RetryLoop::new(&inner.router, group, BTreeSet::from(self.lane.groups()), last).routed_by(&routed);
         let heard = retries.answer(&|deadline| Call::Command(ClientCommand { deadline, ..command.clone() })).await;
-        let (copies, mut late) = (Arc::new(retries.take_copies()), BTreeSet::new());
+        let copies = Arc::new(retries.take_copies());
+        let mut late = BTreeSet::new();
         if let AttemptResult::Answer(response) = &heard {
             late.extend(response.late());
             // The result of each request says whether that is true for it.
@@ -290,7 +293,8 @@ impl<T: Batchable> Turn<T> {
         let has_moved = results.iter().any(|done| done.result == TransferResult::Moved);
         let replies = results.into_iter().map(|done| attempts.reply::<T>(done));
         let replies = replies.chain(std::iter::repeat_with(|| attempts.unknown()));
-        let (mut patient, mut moved) = (BTreeMap::new(), Vec::new());
+        let mut patient = BTreeMap::new();
+        let mut moved = Vec::new();
         for ((index, Waiting { caller, .. }), reply) in (0..).zip(waiting).zip(replies) {
             if late.contains(&index) {
                 patient.insert(index, caller);

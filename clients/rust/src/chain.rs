@@ -150,7 +150,8 @@ mod tests {
     use super::*;
 
     fn member(id: u128, amount: u128, linked: bool) -> Linked {
-        let (debit, credit) = (AccountId(1), AccountId(2));
+        let debit = AccountId(1);
+        let credit = AccountId(2);
         let transfer =
             Transfer { id: TransferId(id), debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() };
         Linked { operation: Operation::Transfer(transfer), linked }

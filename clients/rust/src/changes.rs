@@ -299,7 +299,9 @@ impl Changes {
         while self.held.is_none() {
             // The cluster may have restarted on older disks (hazard B30).
             if self.reading.restart_if_disconnected(&self.fetcher.client) {
-                (self.is_proved, self.begun, self.ahead) = (false, Instant::now(), Ahead::default());
+                self.is_proved = false;
+                self.begun = Instant::now();
+                self.ahead = Ahead::default();
             }
             let has_ended = self.reading.reader.has_ended();
             // A new reader's first window mostly has the proof.

@@ -179,7 +179,8 @@ impl Connection {
         if flight.outbox.len() > BUDGET {
             return Err(SendError::Congested);
         }
-        let (start, correlation) = (flight.outbox.len(), flight.next);
+        let start = flight.outbox.len();
+        let correlation = flight.next;
         let sent = Instant::now();
         frame::encode(&mut flight.outbox, self.version, Kind::Request, correlation, request);
         if flight.outbox.len() - start > LIMIT_CLIENT {

@@ -31,7 +31,8 @@ impl Client {
     pub async fn trial_balance(&self, ledger: u32, deadline: Option<Duration>) -> Result<TrialBalance, Status> {
         let question = |cut, bookmark| CutQuestion::Sums(SumsQuestion { ledger, cut, bookmark });
         let accept = |answer| if let CutAnswer::Sums(it) = answer { Some(it) } else { None };
-        let (inner, until) = (&*self.inner, self.until(deadline));
+        let inner = &*self.inner;
+        let until = self.until(deadline);
         let (cut, parts) = between_moves(inner, until, || at_one_cut(inner, &question, accept, until)).await?;
         Ok(TrialBalance::of_groups(cut, parts))
     }
@@ -44,7 +45,8 @@ impl Client {
     pub async fn check(&self, deadline: Option<Duration>) -> Result<Check, Status> {
         let question = |cut, bookmark| CutQuestion::Check(CheckQuestion { cut, bookmark });
         let accept = |answer| if let CutAnswer::Check(it) = answer { Some(it) } else { None };
-        let (inner, until) = (&*self.inner, self.until(deadline));
+        let inner = &*self.inner;
+        let until = self.until(deadline);
         let (cut, parts) = between_moves(inner, until, || at_one_cut(inner, &question, accept, until)).await?;
         Ok(Check::of_groups(cut, parts))
     }
@@ -56,7 +58,8 @@ impl Client {
     /// As [`Client::trial_balance`].
     pub async fn cut(&self, date: Option<Date>, deadline: Option<Duration>) -> Result<Timestamp, Status> {
         let question = CutQuestion::Reach(Moment { date: date.unwrap_or_default(), ..Moment::default() });
-        let (inner, until) = (&*self.inner, self.until(deadline));
+        let inner = &*self.inner;
+        let until = self.until(deadline);
         between_moves(inner, until, || async { Ok(now(inner, &inner.router.route([]), &question, until).await?.0) })
             .await
     }
@@ -64,7 +67,8 @@ impl Client {
     /// Whether the cluster was created for a restore that has not finished. Requests for its missing shards time out. A group that does
     /// not respond in time does not count.
     pub async fn awaits_restore(&self, deadline: Option<Duration>) -> bool {
-        let (inner, until) = (&*self.inner, self.until(deadline));
+        let inner = &*self.inner;
+        let until = self.until(deadline);
         let route = &inner.router.route([]);
         let groups: BTreeSet<GroupId> = route.shards().owners.iter().copied().collect();
         let accept = |answer| if let CutAnswer::AwaitsRestore(it) = answer { Some(it) } else { None };

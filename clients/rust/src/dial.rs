@@ -181,7 +181,8 @@ impl Dialer {
 
 /// Turns a new connection into a stream to `node`.
 async fn ask_for_tunnel(outer: Greeted, node: NodeId) -> Result<(Reader, Writer), ReadError> {
-    let (Greeted { welcome, mut frames, mut writer }, mut out) = (outer, Vec::new());
+    let Greeted { welcome, mut frames, mut writer } = outer;
+    let mut out = Vec::new();
     frame::encode(&mut out, welcome.version, Kind::Tunnel, 0, &node);
     writer.write_all(&out).await?;
     writer.flush().await?;
@@ -234,7 +235,8 @@ mod tests {
     /// A node that welcomes every caller.
     async fn node(node: u16) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, mut out) = (listener.local_addr().unwrap(), Vec::new());
+        let address = listener.local_addr().unwrap();
+        let mut out = Vec::new();
         let welcome = Welcome { version: frame::NEWEST, cluster: ClusterId(1), node: NodeId(node) };
         frame::encode(&mut out, frame::NEWEST, Kind::Welcome, 0, &welcome);
         tokio::spawn(async move {
@@ -254,7 +256,8 @@ mod tests {
         let refusing = TcpSocket::new_v4().unwrap();
         refusing.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let sockets = vec![hanging.local_addr().unwrap(), refusing.local_addr().unwrap(), node(1).await, node(2).await];
-        let (dialer, accepted) = (Dialer::new(crate::router::hello(), None, &[]), AtomicBool::new(false));
+        let dialer = Dialer::new(crate::router::hello(), None, &[]);
+        let accepted = AtomicBool::new(false);
         let open = async |node| dialer.open_any(sockets.clone(), node, &accepted).await.map(|it| it.welcome.node);
         assert!(open(None).await.is_ok());
         assert_eq!(open(Some(NodeId(2))).await, Ok(NodeId(2)));

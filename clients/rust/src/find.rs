@@ -132,7 +132,8 @@ async fn find_once(inner: &Inner, id: TransferId, until: Option<Instant>) -> Res
             break answers;
         }
     };
-    let (mut found, mut silent) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut silent = None;
     for answer in answers {
         match answer {
             Ok(rows) => found.extend(rows),
@@ -211,7 +212,8 @@ mod tests {
                 transaction: None,
             }
         };
-        let (open, voided) = (Some(PendingState::Open), Some(PendingState::Voided));
+        let open = Some(PendingState::Open);
+        let voided = Some(PendingState::Voided);
         let found = vec![
             row(1, 5, Some(1), voided),
             row(2, 4, Some(8), None),

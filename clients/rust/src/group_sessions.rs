@@ -82,7 +82,8 @@ impl Sessions {
         (group, routed): (GroupId, &Routed),
         deadline: Option<Instant>,
     ) -> Result<Session, Miss> {
-        let (body, epoch) = (Bytes::from(to_vec(&self.id)), routed.seen.epoch);
+        let body = Bytes::from(to_vec(&self.id));
+        let epoch = routed.seen.epoch;
         let call = |deadline| {
             let body = body.clone();
             let kind = CommandKind::Register;
@@ -124,7 +125,8 @@ struct Report {
 pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Option<Instant>) -> Vec<Created> {
     let mut results = vec![Ok(CreateResult::Moved); accounts.len()];
     let mut open: Vec<(usize, NewAccount)> = accounts.iter().copied().enumerate().collect();
-    let (mut follower, mut running) = (Follower::new(), Vec::new());
+    let mut follower = Follower::new();
+    let mut running = Vec::new();
     // `Moved` from a group is never the result, however often it comes (hazard G17).
     loop {
         let route = inner.router.route(ids(&open));
@@ -176,11 +178,13 @@ fn split(route: &Route, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
 /// Resends a chunk until there is a response, or the deadline passes.
 async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Report {
     let Chunk { group, seen, items } = chunk;
-    let (routed, epoch) = (Routed { seen, accounts: ids(&items) }, seen.epoch);
+    let routed = Routed { seen, accounts: ids(&items) };
+    let epoch = seen.epoch;
     let mut body = Vec::with_capacity(8 + items.len() * 16);
     encode_array_len(&mut body, items.len());
     items.iter().for_each(|(_, account)| account.encode(&mut body));
-    let (body, count) = (Bytes::from(body), u32::try_from(items.len()).unwrap_or(u32::MAX));
+    let body = Bytes::from(body);
+    let count = u32::try_from(items.len()).unwrap_or(u32::MAX);
     let all = |result: Created, node| Report {
         results: items.iter().map(|(index, _)| (*index, result)).collect(),
         moved: Vec::new(),
@@ -199,7 +203,9 @@ async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Re
             Err(Miss::Over(status)) => return all(Err(status), None),
         };
         let call = |deadline| {
-            let (kind, session, body) = (CommandKind::CreateAccounts, Some(session), body.clone());
+            let kind = CommandKind::CreateAccounts;
+            let session = Some(session);
+            let body = body.clone();
             Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body })
         };
         match retries.answer(&call).await {

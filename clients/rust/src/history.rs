@@ -52,7 +52,8 @@ impl Recorder {
     /// Writes to `to`. Times are relative to this call.
     pub fn new(to: impl Write + Send + 'static) -> Recorder {
         let out = Mutex::new(Out { to: Box::new(to), failed: None });
-        let (clients, numbers) = (AtomicU64::new(0), AtomicU64::new(0));
+        let clients = AtomicU64::new(0);
+        let numbers = AtomicU64::new(0);
         Recorder(Arc::new(Shared { began: Instant::now(), clients, numbers, out }))
     }
 
@@ -116,7 +117,8 @@ impl Recording {
         let number = recorder.0.numbers.fetch_add(1, Ordering::Relaxed);
         let operation = Some(RecordedOperation { request, level });
         // Read the clock last, so that the recorded start is not after the actual one.
-        let (kind, start) = (LineKind::Invoke, recorder.now());
+        let kind = LineKind::Invoke;
+        let start = recorder.now();
         let line = HistoryLine { client, number, kind, operation, answer: None, start, end: None };
         recorder.line(&line);
         Begun { recorder, line }

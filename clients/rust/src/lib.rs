@@ -423,7 +423,9 @@ impl Client {
     /// Finds out which of these accounts have moved, as far as a node knows. Requests do not need this; it only saves them a detour.
     /// Does nothing if the client knows of no account move at all, or no node responds in time.
     pub async fn locate(&self, accounts: impl IntoIterator<Item = AccountId>, deadline: Option<Duration>) {
-        let (router, until, mut accounts) = (&self.inner.router, self.until(deadline), accounts.into_iter().peekable());
+        let router = &self.inner.router;
+        let until = self.until(deadline);
+        let mut accounts = accounts.into_iter().peekable();
         while router.has_guests() && accounts.peek().is_some() {
             let routed = router.route(accounts.by_ref().take(LOCATE_LIMIT)).routed;
             if within(until, router.refresh(&routed, None)).await.is_none() {
@@ -644,7 +646,8 @@ type Found = (MapDone, ClusterId, NodeId);
 async fn search(options: &Options, dialer: &Dialer, last: &mut ClientError) -> Option<Found> {
     let link = |endpoint: &String| Link::new(endpoint.clone(), dialer.clone(), None, Box::new(|_| {}));
     let links: Vec<Link> = options.endpoints.iter().map(link).collect();
-    let (mut backoff, mut patience) = (Backoff::of_requests(), FIRST_MAP);
+    let mut backoff = Backoff::of_requests();
+    let mut patience = FIRST_MAP;
     while !links.is_empty() {
         let asked = links.iter().map(|link| async move {
             let asked = timeout(patience, router::fetch_map(link, MapCall::default())).await;

@@ -103,7 +103,8 @@ pub(crate) mod tests {
     #[test]
     fn the_placement_group_is_followed_to_new_members_and_to_its_successor() {
         let with = |group, version, closed: &[GroupId]| {
-            let (group, version) = (GroupId(group), ReplicaId(version));
+            let group = GroupId(group);
+            let version = ReplicaId(version);
             let placement = Some(GroupNodes { group, nodes: vec![NodeId(1)], version, ..GroupNodes::default() });
             MapDone { placement, closed: closed.to_vec(), ..map() }
         };

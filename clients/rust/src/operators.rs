@@ -93,7 +93,8 @@ impl Client {
     /// # Errors
     /// If no node responds within `timeout`.
     pub async fn grant(&self, timeout: Duration) -> Result<Grant, ClientError> {
-        let (router, request) = (&self.inner.router, &Request { group: GroupId::NONE, call: Call::Grant(Nothing {}) });
+        let router = &self.inner.router;
+        let request = &Request { group: GroupId::NONE, call: Call::Grant(Nothing {}) };
         let asked = self.map().nodes.into_iter().map(|known| async move {
             match ask(&*router.operator_link(known.node)?, known.node, request).await {
                 Ok(Response::Grant(grant)) => Some(grant),
@@ -135,7 +136,8 @@ impl Client {
     /// The serving leader of a group, with its status; `None` if no node reports to be that within `timeout`. Does not
     /// wait for hanging nodes once a majority knows of no later leader.
     pub async fn leader(&self, group: GroupId, timeout: Duration) -> Option<(NodeId, LeaderStatus)> {
-        let (router, until) = (&self.inner.router, Instant::now() + timeout);
+        let router = &self.inner.router;
+        let until = Instant::now() + timeout;
         let voters = router.voters(group);
         if let Some(found) = self.leader_among(voters.clone(), group, timeout).await {
             return Some(found);
@@ -158,7 +160,9 @@ impl Client {
             (node, self.operator(node, group, call, timeout).await)
         };
         let mut running: Vec<_> = nodes.into_iter().map(ask).map(Box::pin).collect();
-        let (mut best, mut highest, mut answered) = (None::<(NodeId, LeaderStatus)>, Ballot::default(), 0);
+        let mut best = None::<(NodeId, LeaderStatus)>;
+        let mut highest = Ballot::default();
+        let mut answered = 0;
         while !running.is_empty() {
             let (node, Ok(OperatorAnswer::LeaderStatus(status))) = first(&mut running).await else { continue };
             answered += 1;

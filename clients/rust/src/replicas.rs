@@ -156,7 +156,8 @@ async fn ask(
     (after, settled): (Slot, bool),
     until: Option<Instant>,
 ) -> Option<Response> {
-    let (operations, epoch) = (operations.to_vec(), inner.router.map().0.map.epoch);
+    let operations = operations.to_vec();
+    let epoch = inner.router.map().0.map.epoch;
     let call = |deadline| Call::ReplicaRead(ReplicaReadCall { operations, after, settled, deadline, epoch });
     ask_node(inner, at, call, until).await
 }

@@ -73,7 +73,8 @@ pub(crate) fn today() -> Date {
 
 /// Runs a reporter until it has its result.
 async fn drive(inner: &Inner, mut reporter: Reporter, until: Option<Instant>) -> Result<Step, ReportFailure> {
-    let (mut backoff, mut replicas) = (Backoff::of_moves(), BTreeMap::<GroupId, NodeId>::new());
+    let mut backoff = Backoff::of_moves();
+    let mut replicas = BTreeMap::<GroupId, NodeId>::new();
     loop {
         let route = inner.router.route([]);
         let groups = Vec::from_iter(BTreeSet::from_iter(route.shards().owners.iter().copied()));
@@ -86,7 +87,8 @@ async fn drive(inner: &Inner, mut reporter: Reporter, until: Option<Instant>) ->
             let asked = questions
                 .iter()
                 .map(|(group, it)| ask(inner, &route, (*group, replicas.get(group).copied()), it, until));
-            let (mut answers, found) = (Vec::new(), join_all(Vec::from_iter(asked)).await);
+            let mut answers = Vec::new();
+            let found = join_all(Vec::from_iter(asked)).await;
             for ((group, _), found) in questions.iter().zip(found) {
                 let (answer, node) = found?.unzip();
                 replicas.extend(node.flatten().map(|node| (*group, node)));
@@ -126,7 +128,8 @@ async fn ask(
 /// The replicas of a group: the one that has answered last, the read-only members, the followers, and the leader. Otherwise all clients
 /// use the same order, so that only one replica keeps the names.
 fn in_turn(inner: &Inner, group: GroupId, last: Option<NodeId>) -> Vec<NodeId> {
-    let (mut nodes, voters) = (inner.router.readers(group), inner.router.nodes(group));
+    let mut nodes = inner.router.readers(group);
+    let voters = inner.router.nodes(group);
     let leader = inner.router.next(group, |_| false);
     nodes.sort_by_key(|node| (voters.contains(node), Some(*node) == leader, *node));
     inner.router.by_silence(&mut nodes);
@@ -183,7 +186,8 @@ async fn one_replica(
     call: &ReportCall,
     until: Option<Instant>,
 ) -> Option<Response> {
-    let (mut backoff, end) = (Backoff::of_requests(), Instant::now() + LAG_TIMEOUT);
+    let mut backoff = Backoff::of_requests();
+    let end = Instant::now() + LAG_TIMEOUT;
     loop {
         let response = replicas::ask_node(inner, at, |_| Call::Report(call.clone()), until).await?;
         let lags = matches!(&response, Response::Refused(refused) if refused.why == Why::Lagging);

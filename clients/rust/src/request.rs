@@ -429,7 +429,8 @@ impl<'a> RetryLoop<'a> {
         self.outstanding.clear();
         self.election = None;
         self.asked.clear();
-        (self.is_stuck, self.followed) = (false, None);
+        self.is_stuck = false;
+        self.followed = None;
         self.due = Instant::now() + pause;
     }
 
@@ -446,14 +447,17 @@ impl<'a> RetryLoop<'a> {
             return Event::Due;
         }
         let wake = self.deadline.map_or(self.due, |deadline| deadline.min(self.due));
-        let (router, group, followed) = (self.router, self.group, self.followed);
+        let router = self.router;
+        let group = self.group;
+        let followed = self.followed;
         let slow = self.outstanding.last().filter(|_| self.has_waited).map(|last| (last.node, last.begun));
         let succeeded = async move {
             let Some((node, begun)) = slow else { return pending().await };
             // Boxed, because futures are moved, and this one is rarely needed.
             Box::pin(router.successor(group, node, begun, followed)).await
         };
-        let (outstanding, attempts) = (&mut self.outstanding, &mut self.attempts);
+        let outstanding = &mut self.outstanding;
+        let attempts = &mut self.attempts;
         tokio::select! {
             biased;
             ended = poll_fn(|context| poll_tries(outstanding, attempts, context)) => Event::Ended(Box::new(ended)),
@@ -469,7 +473,8 @@ impl<'a> RetryLoop<'a> {
 
     /// Whether another attempt may be made now, concurrently with those in progress. If not, postpones it.
     fn may_ask(&mut self) -> bool {
-        let (now, silence) = (Instant::now(), self.silence());
+        let now = Instant::now();
+        let silence = self.silence();
         let Some(last) = self.outstanding.last_mut() else { return true };
         let patient = last.begun + self.patience;
         self.has_waited = true;

@@ -94,7 +94,8 @@ mod tests {
     #[test]
     fn a_question_names_its_own_accounts_first_and_the_rest_waits_for_the_next() {
         let many: Vec<AccountId> = (0..LOCATE_LIMIT as u128).map(AccountId).collect();
-        let (own, mut wanted) = ([AccountId(u128::MAX)], Wanted::default());
+        let own = [AccountId(u128::MAX)];
+        let mut wanted = Wanted::default();
         let question = wanted.add(&many);
         wanted.add(&own);
         assert_eq!(wanted.take(&own), [&many[..LOCATE_LIMIT - 1], &own].concat());

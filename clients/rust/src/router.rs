@@ -160,7 +160,8 @@ impl Router {
             next_look: Instant::now(),
             knows_more: None,
         };
-        let (refreshed, doubted) = (tokio::sync::Mutex::new(0), Notify::new());
+        let refreshed = tokio::sync::Mutex::new(0);
+        let doubted = Notify::new();
         let outages = Outages::default();
         let router = Router { state: Arc::new(Mutex::new(state)), dialer, outages, refreshed, doubted, endpoints };
         router.lay_links(&mut router.state());
@@ -464,7 +465,8 @@ impl Router {
 
     /// Whether it is time to [look](Router::look) for changes again. The caller then does so for all requests.
     pub(crate) fn may_look(&self) -> bool {
-        let (mut state, now) = (self.state(), Instant::now());
+        let mut state = self.state();
+        let now = Instant::now();
         let is_due = state.next_look <= now;
         if is_due {
             state.next_look = now + LOOK_EVERY;
@@ -474,7 +476,8 @@ impl Router {
 
     /// Asks whether a group that does not respond has lost shards or accounts, or has other members. Its own nodes are asked last.
     pub(crate) async fn look(&self, silent: GroupId) {
-        let (mut nodes, members) = (self.in_turn(), self.nodes(silent));
+        let mut nodes = self.in_turn();
+        let members = self.nodes(silent);
         nodes.sort_by_key(|node| members.contains(node));
         self.learn_from_any(nodes, &[]).await;
     }
@@ -616,7 +619,8 @@ pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<(MapDone, Cl
 /// The Hello of a client that does not know its cluster.
 pub(crate) fn hello() -> Hello {
     use drachma_types::wire::frame::VERSIONS;
-    let (lowest, highest) = (*VERSIONS.start(), *VERSIONS.end());
+    let lowest = *VERSIONS.start();
+    let highest = *VERSIONS.end();
     Hello {
         lowest,
         highest,

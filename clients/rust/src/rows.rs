@@ -79,7 +79,8 @@ impl Client {
         dated: Dated,
         deadline: Option<Duration>,
     ) -> Result<BalancesAt, Status> {
-        let (of, until) = (ListOf::BalanceAt((account, dated)), self.until(deadline));
+        let of = ListOf::BalanceAt((account, dated));
+        let until = self.until(deadline);
         let mut list = List { of, newest: true, since: None, until: date, from: None, limit: 1 };
         loop {
             // The list goes to the account's owner; no group has the number 0.
@@ -95,14 +96,17 @@ impl Client {
 
 /// One reply for each read; `Done` if no group can have its account.
 async fn read(inner: &Inner, reads: Vec<Operation>, until: Option<Instant>) -> Result<Vec<Reply>, Status> {
-    let (mut replies, mut follower) = (vec![None; reads.len()], Follower::new());
+    let mut replies = vec![None; reads.len()];
+    let mut follower = Follower::new();
     loop {
         let places: Vec<usize> = (0..reads.len()).filter(|at| replies[*at].is_none()).take(OPERATIONS_LIMIT).collect();
         if places.is_empty() {
             return Ok(replies.into_iter().flatten().collect());
         }
         let asked: Vec<Operation> = places.iter().map(|at| reads[*at].clone()).collect();
-        let (route, mut found, mut missed) = (route(inner, subjects_of(&asked)), vec![None; asked.len()], None);
+        let route = route(inner, subjects_of(&asked));
+        let mut found = vec![None; asked.len()];
+        let mut missed = None;
         let shares = shares(&route, &asked, &mut found);
         let answers = shares.iter().map(|(group, (_, share))| settled(inner, (*group, &route.routed), share, until));
         for ((indexes, _), answer) in shares.values().zip(join_all(answers).await) {

@@ -246,7 +246,9 @@ impl Session {
     ) -> Result<Option<(TransactionAnswer, bool)>, LevelError> {
         let router = &self.inner().router;
         let mut follower = Follower::new();
-        let (mut attempts, mut is_first, mut has_looked) = (0, true, false);
+        let mut attempts = 0;
+        let mut is_first = true;
+        let mut has_looked = false;
         loop {
             let route = route(self.inner(), subjects.iter().copied());
             let groups = used(&route, subjects.iter().copied());
@@ -286,7 +288,8 @@ impl Session {
         let sequence = inner.sequence.fetch_add(1, Ordering::Relaxed);
         let epoch = inner.router.map().0.map.epoch;
         let call = |deadline| {
-            let (kind, body) = (write.kind, write.body.clone());
+            let kind = write.kind;
+            let body = write.body.clone();
             let command = ClientCommand { kind, session: None, sequence, deadline, epoch, count: 1, body };
             Call::Write(WriteCall { level, command })
         };
@@ -365,10 +368,13 @@ impl Session {
         everywhere: bool,
         until: Option<Instant>,
     ) -> Option<BTreeMap<GroupId, Slot>> {
-        let (inner, mut follower) = (self.inner(), Follower::new());
+        let inner = self.inner();
+        let mut follower = Follower::new();
         loop {
-            let (has_guests, before) = (inner.router.has_guests(), route(inner, subjects.iter().copied()));
-            let (groups, before) = (used(&before, subjects.iter().copied()), &before);
+            let has_guests = inner.router.has_guests();
+            let before = route(inner, subjects.iter().copied());
+            let groups = used(&before, subjects.iter().copied());
+            let before = &before;
             let asked = groups.iter().map(|(group, shards)| async move {
                 if everywhere && has_guests {
                     confirm(inner, before, *group, until).await?;
@@ -526,7 +532,8 @@ impl Session {
         settled: bool,
         until: Option<Instant>,
     ) -> Result<replicas::ReplicaAnswer, Miss> {
-        let (inner, routed) = (self.inner(), &route.routed);
+        let inner = self.inner();
+        let routed = &route.routed;
         let shards = used(route, subjects_of(share)).remove(&group).unwrap_or_default();
         let (mut after, before) = self.known(|token| {
             let has_moved = settled && shards.iter().any(|shard| token.needs_position(*shard, group));

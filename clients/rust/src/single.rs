@@ -34,11 +34,13 @@ pub(crate) async fn ask<T>(
     accept: impl Fn(Response) -> Option<T>,
 ) -> Asked<T> {
     let mut follower = Follower::new();
-    let (mut attempts, mut is_in_doubt) = (0, false);
+    let mut attempts = 0;
+    let mut is_in_doubt = false;
     loop {
         let route = inner.router.route([account]);
         let Some(group) = route.owner_of(account) else { return Asked { result: None, attempts, is_in_doubt } };
-        let (routed, epoch) = (&route.routed, route.routed.seen.epoch);
+        let routed = &route.routed;
+        let epoch = route.routed.seen.epoch;
         let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(routed);
         let moved = loop {
             match retries.answer(&|remaining| call(remaining, epoch)).await {
@@ -59,7 +61,8 @@ pub(crate) async fn ask<T>(
                 }
                 AttemptResult::Refused(_) => retries.again(false),
                 AttemptResult::Over => {
-                    let (status, copies) = (retries.status(), retries.take_copies());
+                    let status = retries.status();
+                    let copies = retries.take_copies();
                     is_in_doubt |= status != Status::Denied || !Box::pin(copies.have_no_effect()).await;
                     return Asked { result: Some(Err(status)), attempts: attempts + retries.attempts(), is_in_doubt };
                 }

@@ -155,7 +155,8 @@ async fn alone(
     }
     let sequence = inner.sequence.fetch_add(1, Ordering::Relaxed);
     let mut follower = Follower::new();
-    let (mut attempts, mut is_first) = (sent.attempts, !sent.is_in_doubt);
+    let mut attempts = sent.attempts;
+    let mut is_first = !sent.is_in_doubt;
     loop {
         let route = route(inner, transaction.subjects());
         let first = transaction.txn(route.shards()).first;
@@ -163,7 +164,9 @@ async fn alone(
         let needed: BTreeSet<GroupId> =
             transaction.subjects().filter_map(|it| route.owner(it)).chain([group]).collect();
         let kind = if needed.len() > 1 { CommandKind::TransactionAcross } else { CommandKind::Transaction };
-        let (session, epoch, count) = (None, route.routed.seen.epoch, 1);
+        let session = None;
+        let epoch = route.routed.seen.epoch;
+        let count = 1;
         let call = |deadline| {
             Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body: body.clone() })
         };

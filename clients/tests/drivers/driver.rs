@@ -19,7 +19,8 @@ use tokio::task::JoinSet;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 1)]
 async fn main() {
-    let (mut clients, mut running) = (HashMap::new(), JoinSet::new());
+    let mut clients = HashMap::new();
+    let mut running = JoinSet::new();
     for line in std::io::stdin().lines() {
         let line: Value = serde_json::from_str(&line.unwrap()).unwrap();
         let identity = text(&line["identity"]);
@@ -32,7 +33,8 @@ async fn main() {
         let books = &clients[identity];
         if let Some(copies) = line["copies"].as_u64() {
             for index in 0..copies {
-                let (books, mut line) = (books.clone(), line.clone());
+                let books = books.clone();
+                let mut line = line.clone();
                 line["key"] = format!("{}{index}", text(&line["key"])).into();
                 running.spawn(async move { answer(&books, &line).await });
             }
@@ -88,7 +90,8 @@ fn items(value: &Value) -> impl Iterator<Item = &Value> {
 
 async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
     let Ok(name) = text(&line["key"]).parse() else { return Ok(json!({"outcome": "refused"})) };
-    let (body, of) = (&line["body"], text(&line["of"]).parse().unwrap());
+    let body = &line["body"];
+    let of = text(&line["of"]).parse().unwrap();
     let deadline = line["timeout_ms"].as_u64().map(Duration::from_millis);
     let each = || Amounts::Each(items(&body["amounts"]).map(|it| text(it).parse().unwrap()).collect());
     let amounts = if body["full"] == true { Amounts::Full } else { each() };
@@ -148,7 +151,8 @@ async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
 
 /// The rows of a list, read in pages of two.
 async fn all<R, F: Future<Output = Result<Page<R>, Error>>>(page: impl Fn(Paging) -> F) -> Result<Vec<R>, Error> {
-    let (mut rows, mut cursor) = (Vec::new(), None);
+    let mut rows = Vec::new();
+    let mut cursor = None;
     loop {
         let page = page(Paging { cursor, limit: 2 }).await?;
         rows.extend(page.rows);
@@ -164,7 +168,8 @@ fn read(rows: impl Iterator<Item = String>) -> Value {
 }
 
 async fn statement(books: &Books, ledger: &LedgerRef, account: &str) -> Result<Value, Error> {
-    let (account, period): (&AccountRef, _) = (&account.parse().unwrap(), Period::default());
+    let account: &AccountRef = &account.parse().unwrap();
+    let period = Period::default();
     let page = |paging| async move { books.statement(ledger, account, period, &paging, None).await.map(|it| it.page) };
     let (amounts, forced): (Vec<_>, Vec<_>) =
         all(page).await?.iter().map(|it| (it.amount.to_string(), it.forced)).unzip();
@@ -173,7 +178,8 @@ async fn statement(books: &Books, ledger: &LedgerRef, account: &str) -> Result<V
 
 async fn account(books: &Books, ledger: &LedgerRef, name: &str) -> Result<Value, Error> {
     let name: AccountRef = name.parse().unwrap();
-    let (it, metadata) = (books.account(ledger, &name, None).await?, books.metadata(ledger, &name, None).await?);
+    let it = books.account(ledger, &name, None).await?;
+    let metadata = books.metadata(ledger, &name, None).await?;
     let terms = format!("{} {} {}", it.frozen, cell(it.overdraft_limit), cell(it.spendable));
     Ok(read(once(terms).chain(metadata.pairs.iter().map(|(key, value)| format!("{key} {value}")))))
 }
@@ -221,7 +227,8 @@ async fn accounts(books: &Books, ledger: &LedgerRef, Selector { pattern, code }:
 }
 
 async fn events(books: &Books, line: &Value) -> Result<Value, Error> {
-    let (account, pattern) = (parsed(&line["query"]["account"]), parsed(&line["query"]["balances"]));
+    let account = parsed(&line["query"]["account"]);
+    let pattern = parsed(&line["query"]["balances"]);
     let filter = books.change_filter(&ledger(line), account.as_ref(), None).await?;
     let kinds = Vec::from_iter(items(&line["query"]["types"]).filter_map(parsed));
     let mut stream = books.events(parsed(&line["from"]).unwrap(), filter, None).await.unwrap().only(&kinds);

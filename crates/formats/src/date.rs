@@ -28,7 +28,8 @@ pub fn show(micros: u64) -> String {
     let mut text = b"0000-00-00T00:00:00.000000Z".to_vec();
     for (digits, mut number) in text.split_mut(|byte| *byte != b'0').zip(numbers) {
         for digit in digits.iter_mut().rev() {
-            (*digit, number) = (b'0' + (number % 10) as u8, number / 10);
+            *digit = b'0' + (number % 10) as u8;
+            number = number / 10;
         }
     }
     String::from_utf8(text).expect("it is ASCII")

@@ -77,7 +77,8 @@ impl PlanFile {
             let PlannedMove { account, from: OPEN, to: OPEN, host: Some(host) } = self.moves[index] else { continue };
             let unknown = || self.error(index, Column::Host, format!("there is no shard {host}"));
             let to = present.map.ownership(host).ok_or_else(unknown)?.owner;
-            (self.moves[index].from, self.moves[index].to) = (present.group_of(account).unwrap_or(to), to);
+            self.moves[index].from = present.group_of(account).unwrap_or(to);
+            self.moves[index].to = to;
         }
         Ok(())
     }
@@ -99,7 +100,10 @@ impl PlanFile {
 }
 
 fn lines(text: &str) -> Result<(Vec<PlannedMove>, Vec<usize>), Wrong> {
-    let (mut moves, mut starts, mut seen, mut start) = (Vec::new(), Vec::new(), BTreeMap::new(), 0);
+    let mut moves = Vec::new();
+    let mut starts = Vec::new();
+    let mut seen = BTreeMap::new();
+    let mut start = 0;
     for (number, whole) in (1_usize..).zip(text.split('\n')) {
         if let Some((at, _)) = words(text, start).next() {
             if moves.len() == PLAN_LIMIT {
@@ -171,7 +175,9 @@ pub fn write(comment: &str, moves: &[(PlannedMove, u64)]) -> String {
     for (PlannedMove { account, from, to, host }, transfers) in moves {
         let host = host.map_or_else(|| "-".to_owned(), |host| host.to_string());
         let group = |it: &GroupId| if (*from, *to) == (OPEN, OPEN) { "-".to_owned() } else { it.to_string() };
-        let (account, from, to) = (account.to_string(), group(from), group(to));
+        let account = account.to_string();
+        let from = group(from);
+        let to = group(to);
         let _ = writeln!(text, "{account:width$}  {from:4}  {to:4}  {host:5}  {transfers}");
     }
     text

@@ -177,7 +177,9 @@ mod tests {
     fn frames_come_out_whole_however_the_stream_is_cut() {
         let stream = stream(5);
         for size in [1, 2, 3, 19, 20, 21, 120, 700, stream.len()] {
-            let (mut codec, mut buffer, mut numbers) = (FrameCodec::new(LIMIT_HELLO), BytesMut::new(), Vec::new());
+            let mut codec = FrameCodec::new(LIMIT_HELLO);
+            let mut buffer = BytesMut::new();
+            let mut numbers = Vec::new();
             for piece in stream.chunks(size) {
                 buffer.extend_from_slice(piece);
                 while let Some(received) = codec.decode(&mut buffer).unwrap() {
@@ -210,7 +212,9 @@ mod tests {
     fn a_frame_that_the_end_cuts_off_is_the_end() {
         let mut stream = stream(2);
         stream.truncate(stream.len() - 1);
-        let (mut codec, mut buffer, mut bytes) = (FrameCodec::new(LIMIT_HELLO), BytesMut::new(), stream.reader());
+        let mut codec = FrameCodec::new(LIMIT_HELLO);
+        let mut buffer = BytesMut::new();
+        let mut bytes = stream.reader();
         assert_eq!(read_blocking(&mut bytes, &mut codec, &mut buffer).unwrap().correlation, 0);
         assert!(matches!(read_blocking(&mut bytes, &mut codec, &mut buffer), Err(ReadError::Closed)));
         assert!(matches!(codec.decode_eof(&mut buffer), Ok(None)));

@@ -139,7 +139,8 @@ mod tests {
     fn frames_come_out_whole_however_the_stream_is_cut() {
         let stream: Vec<u8> = (0..5).flat_map(|n| frame_of(300 + n as usize, n)).collect();
         for size in [1, 2, 3, 19, 20, 21, 299, 300, 301, 700, stream.len()] {
-            let (mut assembler, mut sink) = (Assembler::default(), collected());
+            let mut assembler = Assembler::default();
+            let mut sink = collected();
             for piece in stream.chunks(size) {
                 assembler.feed(piece, &mut sink).unwrap();
             }
@@ -151,7 +152,8 @@ mod tests {
 
     #[test]
     fn a_frame_at_the_limit_passes_and_one_byte_more_does_not() {
-        let (mut assembler, mut sink) = (Assembler::default(), collected());
+        let mut assembler = Assembler::default();
+        let mut sink = collected();
         assembler.feed(&frame_of(LIMIT_HELLO, 1), &mut sink).unwrap();
         assert_eq!(sink.frames.len(), 1);
         let over = frame_of(LIMIT_HELLO + 1, 2);
@@ -186,7 +188,8 @@ mod tests {
     fn no_stream_of_garbage_is_taken_for_long_or_panics() {
         for seed in 0..2000 {
             let mut rng = drachma_types::rng::Rng::new(seed);
-            let (mut assembler, mut sink) = (Assembler::default(), collected());
+            let mut assembler = Assembler::default();
+            let mut sink = collected();
             let refused = (0..40).any(|_| {
                 let piece: Vec<u8> = (0..rng.below(400)).map(|_| rng.next_u64() as u8).collect();
                 assembler.feed(&piece, &mut sink).is_err()

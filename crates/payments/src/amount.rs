@@ -70,7 +70,8 @@ impl Amount {
             return Err(format!("{self} has a point, but amounts in this ledger are whole numbers"));
         }
         if scale > 0 && self.places == 0 {
-            let (zeros, units) = ("0".repeat(scale.into()), Amount { places: scale, ..self });
+            let zeros = "0".repeat(scale.into());
+            let units = Amount { places: scale, ..self };
             return Err(format!(
                 "{self} needs a point in this ledger: write {self}.{zeros}, or {units} if it is in smallest units"
             ));
@@ -85,9 +86,11 @@ impl Amount {
 
     /// The digits and places without zeros at the end: the same for all spellings of a number.
     pub(crate) fn shortest(self) -> (u128, u8) {
-        let (mut digits, mut places) = (self.digits, self.places);
+        let mut digits = self.digits;
+        let mut places = self.places;
         while places > 0 && digits.is_multiple_of(10) {
-            (digits, places) = (digits / 10, places - 1);
+            digits = digits / 10;
+            places = places - 1;
         }
         (digits, places)
     }
@@ -116,7 +119,9 @@ impl fmt::Display for Amount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // From the last digit on, and in one piece: every receipt has amounts. Any scale fits, with `-0.` before it.
         let mut text = [0; u8::MAX as usize + 3];
-        let (mut start, mut rest, places) = (text.len(), self.digits, usize::from(self.places));
+        let mut start = text.len();
+        let mut rest = self.digits;
+        let places = usize::from(self.places);
         let mut prepend = |byte: u8| {
             start -= 1;
             text[start] = byte;
@@ -150,7 +155,8 @@ pub struct Sum {
 
 impl fmt::Display for Sum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (sign, places) = (if self.is_negative { "-" } else { "" }, usize::from(self.scale));
+        let sign = if self.is_negative { "-" } else { "" };
+        let places = usize::from(self.scale);
         let digits = format!("{:0>1$}", self.units.to_string(), places + 1);
         let (whole, fraction) = digits.split_at(digits.len() - places);
         write!(f, "{sign}{whole}{}{fraction}", if places > 0 { "." } else { "" })

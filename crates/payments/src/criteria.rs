@@ -130,7 +130,8 @@ impl Criteria {
     pub(crate) fn new(asked: &TransactionFilter, ledger: Option<&Ledger>) -> Result<Criteria, Error> {
         asked.check()?;
         let account = asked.account.as_ref().zip(ledger).map(|(account, ledger)| account.id(ledger.number));
-        let (text, reference) = (asked.text.as_deref(), asked.reference.as_deref());
+        let text = asked.text.as_deref();
+        let reference = asked.reference.as_deref();
         let texts = reference.into_iter().chain(text).chain(asked.metadata.values().map(String::as_str));
         let filter = RecordFilter {
             ledger: ledger.map(|ledger| ledger.number),

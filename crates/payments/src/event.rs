@@ -32,7 +32,8 @@ impl EventId {
     /// Receivers store these ids, so the derivation never changes.
     fn of(kind: &str, account: Option<AccountId>, txn: Option<TxnId>) -> EventId {
         // The home of a name depends on the layout, and its id is unique anyway.
-        let (id, first) = (txn.map(|txn| txn.id), txn.map(|txn| txn.first).filter(|first| !first.is_name_home()));
+        let id = txn.map(|txn| txn.id);
+        let first = txn.map(|txn| txn.first).filter(|first| !first.is_name_home());
         EventId(hash128(&to_vec(&Fields(&[&kind, &account, &id, &first]))))
     }
 }
@@ -238,7 +239,8 @@ impl Known {
 
     fn line(&self, effect: Effect, transfer: &Transfer) -> Line {
         let ledger = self.ledgers.by_number(transfer.ledger);
-        let (from, to) = (self.name(transfer.debit), self.name(transfer.credit));
+        let from = self.name(transfer.debit);
+        let to = self.name(transfer.credit);
         Line { amount: ledger.amount(transfer.amount), ledger, from, to, code: transfer.code, effect, forced: false }
     }
 }
@@ -296,7 +298,8 @@ impl Draft {
             }
             Draft::Updated(it) => {
                 let (raw, transaction) = *it;
-                let (ledger, name) = (known.ledgers.by_number(raw.updated.ledger), known.name(raw.updated.account));
+                let ledger = known.ledgers.by_number(raw.updated.ledger);
+                let name = known.name(raw.updated.account);
                 Happened::Updated { change: Box::new(TermsChange::of(&ledger, raw, transaction)), ledger, name }
             }
             Draft::Closed(Fence { ledger, before }, by) => {
@@ -419,7 +422,9 @@ impl EventBatch {
 
     /// What [`EventBatch::finish`] needs to know.
     pub fn needs(&self) -> Needs {
-        let (mut ledgers, mut names, mut records) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let mut ledgers = BTreeSet::new();
+        let mut names = BTreeSet::new();
+        let mut records = BTreeSet::new();
         let mut transfers = Vec::new();
         for (.., draft) in &self.drafts {
             match draft {
@@ -461,7 +466,9 @@ impl EventBatch {
 
 /// The events of a transaction besides its own: new accounts, changed ones, and expiries.
 fn transitions(rows: &[&Changed]) -> Vec<Draft> {
-    let (mut created, mut switched, mut expired) = (Vec::new(), BTreeMap::new(), Vec::new());
+    let mut created = Vec::new();
+    let mut switched = BTreeMap::new();
+    let mut expired = Vec::new();
     for row in rows {
         let Changed::Transition(transition) = row else { continue };
         match &**transition {
@@ -484,7 +491,8 @@ fn transitions(rows: &[&Changed]) -> Vec<Draft> {
 fn moves(rows: &[&Changed]) -> Vec<(Effect, Transfer)> {
     let content = |it: &Transfer| (it.debit, it.credit, it.amount);
     // A capture is also a posting, which comes after it, and must not count twice.
-    let (mut moves, mut captures) = (Vec::new(), BTreeMap::<_, Vec<usize>>::new());
+    let mut moves = Vec::new();
+    let mut captures = BTreeMap::<_, Vec<usize>>::new();
     for row in rows {
         match row {
             Changed::Transition(transition) => {

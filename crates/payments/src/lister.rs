@@ -121,7 +121,8 @@ impl Lister {
         if !(1..=PAGE_LIMIT).contains(&paging.limit) {
             return Err(Error::refused(Code::Invalid, format!("the limit must be 1 to {PAGE_LIMIT}")));
         }
-        let (mut criteria, mut start) = (Criteria::new(filter, ledger)?, before(Timestamp(u64::MAX)));
+        let mut criteria = Criteria::new(filter, ledger)?;
+        let mut start = before(Timestamp(u64::MAX));
         if let Some(cursor) = &paging.cursor {
             let fits = |(stored, (of, _)): &(Criteria, (ClusterId, Place))| {
                 *of == cluster && stored.is_valid() && (*stored == criteria || *filter == TransactionFilter::default())
@@ -129,7 +130,8 @@ impl Lister {
             let foreign =
                 || Error::refused(Code::Invalid, "the cursor belongs to another list, filter or cluster").at("cursor");
             let (stored, (_, place)) = cursor.open(Of::Transactions).filter(fits).ok_or_else(foreign)?;
-            (criteria, start) = (stored, place);
+            criteria = stored;
+            start = place;
         }
         Ok(Lister {
             cluster,
@@ -198,13 +200,16 @@ impl Lister {
         let now = |answer| if let Response::Cut(CutAnswer::Now(now)) = answer { Some(now) } else { None };
         let nows = Vec::from_iter(answers.into_iter().filter_map(now));
         let Some(cut) = cut_after(nows.iter(), self.whole.1) else { return ListStep::Remap };
-        (self.start, self.searched) = (self.start.min(before(cut)), self.searched.min(before(cut)));
+        self.start = self.start.min(before(cut));
+        self.searched = self.searched.min(before(cut));
         self.has_cut = true;
         self.ask_marks()
     }
 
     fn on_marks(&mut self, answers: Vec<Response>) -> Result<ListStep, StreamError> {
-        let (until, mut holdings, mut behind) = (end_of(self.searched), 0u64, Vec::new());
+        let until = end_of(self.searched);
+        let mut holdings = 0u64;
+        let mut behind = Vec::new();
         for ((id, group), answer) in self.groups.iter_mut().zip(answers) {
             let Response::Changes(ChangesAnswer::Mark(new)) = answer else { return Err(StreamError::Protocol) };
             // A mark stays true, so a stale replica does no harm.
@@ -252,7 +257,8 @@ impl Lister {
         let limit = self.limit.saturating_add(self.refuted).min(PAGE_LIMIT);
         let question = |(id, group): (&GroupId, &Group)| {
             let epoch = group.mark.filter(|_| group.searched > since)?.epoch;
-            let (filter, position) = (self.criteria.filter().clone(), group.position.clone());
+            let filter = self.criteria.filter().clone();
+            let position = group.position.clone();
             let question = RecordsQuestion { epoch, since, until, filter, limit, position };
             Some((*id, Question::Replica(ChangesCall::Records(question))))
         };
@@ -283,7 +289,8 @@ impl Lister {
             bytes -= self.found.pop_first().map_or(0, |(_, (_, bytes))| bytes);
         }
         let group = self.groups.entry(group).or_default();
-        (group.searched, group.position) = (page.searched, page.position);
+        group.searched = page.searched;
+        group.position = page.position;
         Ok(())
     }
 

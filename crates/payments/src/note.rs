@@ -144,8 +144,10 @@ impl Decode for Step {
             Ok(name) => Ok(Party::new(name, ledger)),
             Err(_) => Err(DecodeError::Expected("an account")),
         };
-        let (from, to) = (party()?, party()?);
-        let (amount, code) = (Decode::decode(reader)?, Decode::decode(reader)?);
+        let from = party()?;
+        let to = party()?;
+        let amount = Decode::decode(reader)?;
+        let code = Decode::decode(reader)?;
         Ok(Step { effect, ledger, from, to, amount, code, leg: Decode::decode(reader)?, slot: Decode::decode(reader)? })
     }
 }
@@ -200,10 +202,13 @@ impl Note {
 
     fn operation(&self, name: &TxnName, step: &Step, user_data_128: u128) -> Option<Operation> {
         let Step { ledger, amount, code, .. } = *step;
-        let (debit, credit, effective_at) = (step.from.id, step.to.id, self.effective_at.unwrap_or_default());
+        let debit = step.from.id;
+        let credit = step.to.id;
+        let effective_at = self.effective_at.unwrap_or_default();
         let transfer =
             Transfer { debit, credit, amount, ledger, code, user_data_128, effective_at, ..Transfer::default() };
-        let (earlier, id) = (parts(&self.kind).1, TransferId(0));
+        let earlier = parts(&self.kind).1;
+        let id = TransferId(0);
         Some(match step.effect {
             Effect::Captured | Effect::Released if step.slot == NOT_HELD => return None,
             Effect::Captured if amount > 0 => Operation::Post(PostPending {
@@ -234,7 +239,8 @@ impl Note {
     /// Whether the steps fit the kind. Otherwise a step could claim an amount that no operation has moved.
     fn is_consistent(&self) -> bool {
         let own = self.own();
-        let (derived, first) = (parts(&self.kind).2, self.steps.len() - own.len());
+        let derived = parts(&self.kind).2;
+        let first = self.steps.len() - own.len();
         let effect = if self.hold.is_some() { Effect::Held } else { Effect::Posted };
         let is_derived =
             |step: &Step| Some(step.effect) == derived && (step.slot != NOT_HELD || step.amount == 0 || self.is_doomed);
@@ -250,8 +256,10 @@ impl Note {
 impl Encode for Note {
     fn encode(&self, out: &mut Vec<u8>) {
         let Note { digest, kind, steps, hold, reference, metadata, effective_at, is_doomed, culprit } = self;
-        let ((tag, of, _), metadata) = (parts(kind), Vec::from_iter(metadata));
-        let (digest, hold) = (Bin(digest), seconds(*hold));
+        let (tag, of, _) = parts(kind);
+        let metadata = Vec::from_iter(metadata);
+        let digest = Bin(digest);
+        let hold = seconds(*hold);
         Fields(&[&VERSION, &digest, &tag, &of, steps, &hold, reference, &metadata, effective_at, is_doomed, culprit])
             .encode(out);
     }

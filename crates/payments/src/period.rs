@@ -221,7 +221,8 @@ impl TotalsKeeper {
 
     fn on_chart(&mut self, value: Option<&Value>) -> Result<PeriodStep<bool>, Error> {
         let Some(chart) = stored_chart(value)? else { return Ok(Break(Ok(false))) };
-        let (until, dates) = (Some(self.closing.before), Dated::Effective);
+        let until = Some(self.closing.before);
+        let dates = Dated::Effective;
         let request = ReportRequest { until, dates, ..ReportRequest::new(By::Chart) };
         let sums = request.sums(self.closing.ledger, Some(&chart))?;
         self.key = Some(KeptTotals::key(self.closing, &sums.grouping.chart));

@@ -188,7 +188,8 @@ impl Plan {
 
     /// Adds the steps of a capture, release or reversal.
     fn derive(&mut self, original: &Stored, amounts: Option<&[Amount]>, ledgers: &Ledgers) -> Result<(), Error> {
-        let (effect, of) = (parts(&self.note.kind).2.expect("only payments have no original"), &original.record.name);
+        let effect = parts(&self.note.kind).2.expect("only payments have no original");
+        let of = &original.record.name;
         let (steps, reason) = if effect == Effect::Reversed {
             self.slots = original.reversible().map(|(leg, step)| Slots::new(of, leg, step)).collect();
             let back = |(leg, it): (u32, &Step)| Step {
@@ -231,8 +232,10 @@ impl Plan {
         let effect = if payment.hold.is_some() { Effect::Held } else { Effect::Posted };
         for (index, it) in payment.transfers.iter().enumerate() {
             let bad = |detail| bad_amount(format!("/transfers/{index}/amount"))(detail);
-            let ((ledger, scale), leg) = (ledgers.terms(&it.ledger), self.note.steps.len());
-            let (from, to) = (Party::new(it.from.clone(), ledger), Party::new(it.to.clone(), ledger));
+            let (ledger, scale) = ledgers.terms(&it.ledger);
+            let leg = self.note.steps.len();
+            let from = Party::new(it.from.clone(), ledger);
+            let to = Party::new(it.to.clone(), ledger);
             let amount = match it.amount {
                 Quantity::Exactly(amount) => amount.units(scale).map_err(bad)?,
                 Quantity::Sweep if self.sweeps().any(|account| account == from.id) => {
@@ -273,7 +276,8 @@ impl Plan {
     fn digest(&self, payment: &Payment, amounts: Option<&[Amount]>) -> [u8; 32] {
         let (tag, of, _) = parts(&self.note.kind);
         let amounts: Option<Vec<(u128, u8)>> = amounts.map(|amounts| amounts.iter().map(|it| it.shortest()).collect());
-        let (hold, metadata) = (seconds(payment.hold), Vec::from_iter(&payment.metadata));
+        let hold = seconds(payment.hold);
+        let metadata = Vec::from_iter(&payment.metadata);
         let Plan { creations, conditions, writes, .. } = self;
         let rest = [
             &tag as &dyn Encode,
@@ -325,7 +329,8 @@ impl Plan {
             self.doom.or(self.reverse(&mut note.steps, &facts.slots)).or(self.sweep(&mut note.steps, &facts.swept)?);
         let mut transaction = Transaction::default();
         if let Some((reason, step)) = doom {
-            (note.is_doomed, note.culprit) = (true, step.map(|step| step as u32));
+            note.is_doomed = true;
+            note.culprit = step.map(|step| step as u32);
             transaction.conditions.push(Condition::Never(reason));
         } else {
             let moves = note.operations(&self.name).into_iter().map(|(_, operation)| operation);
@@ -361,7 +366,8 @@ impl Plan {
         let mut doom = None;
         for (index, (step, slots)) in steps.iter_mut().zip(slots).enumerate() {
             let left = slots.cap.saturating_sub(slots.reversed);
-            (step.slot, step.amount) = (slots.next, if self.is_full_reversal { left } else { step.amount });
+            step.slot = slots.next;
+            step.amount = if self.is_full_reversal { left } else { step.amount };
             if step.amount > left {
                 doom.get_or_insert((Reason::ExceedsReversible, Some(index)));
             } else if step.amount > 0 && slots.count >= REVERSALS_LIMIT {

@@ -150,7 +150,8 @@ impl Report {
         mut sums: BTreeMap<LineKey, LineSums>,
         complete: bool,
     ) -> Report {
-        let (chart, is_by_chart) = (chart.map_or(&[][..], Chart::lines), request.by == By::Chart);
+        let chart = chart.map_or(&[][..], Chart::lines);
+        let is_by_chart = request.by == By::Chart;
         let only = chart.iter().find(|it| Some(&it.label) == request.line.as_ref()).map(|it| it.kind);
         // An account that is created later must not change a past report (hazard R8).
         sums.retain(|_, it| !it.during.is_zero() || (request.balances && !it.before.is_zero()));
@@ -233,10 +234,12 @@ mod tests {
             ("rent", [0, 0, 50, 0]),
             ("suspense", [0, 0, 0, 5]),
         ];
-        let (grouping, mut sums) = (request.grouping(Some(&chart())).unwrap(), BTreeMap::<_, LineSums>::new());
+        let grouping = request.grouping(Some(&chart())).unwrap();
+        let mut sums = BTreeMap::<_, LineSums>::new();
         for (name, amounts) in accounts {
             let Some(key) = grouping.line_of(Some(name), 0) else { continue };
-            let (line, [a, b, c, d]) = (sums.entry(key.owned()).or_default(), amounts.map(Into::into));
+            let line = sums.entry(key.owned()).or_default();
+            let [a, b, c, d] = amounts.map(Into::into);
             line.before += Turnover { debits: a, credits: b };
             line.during += Turnover { debits: c, credits: d };
         }

@@ -278,7 +278,9 @@ impl Leg {
     /// # Errors
     /// The expected form of a malformed argument.
     pub fn sweep(ledger: &str, from: &str, to: &str) -> Result<Leg, String> {
-        let (ledger, from, to) = (ledger.parse()?, from.parse()?, to.parse()?);
+        let ledger = ledger.parse()?;
+        let from = from.parse()?;
+        let to = to.parse()?;
         Ok(Leg { ledger, from, to, amount: Quantity::Sweep, code: 1, force: false })
     }
 }

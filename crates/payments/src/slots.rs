@@ -38,7 +38,9 @@ pub(crate) struct Slots {
 
 impl Slots {
     pub(crate) fn new(payment: &TxnName, leg: u32, step: &Step) -> Slots {
-        let (debit, credit, cap) = (step.to.id, step.from.id, step.amount);
+        let debit = step.to.id;
+        let credit = step.from.id;
+        let cap = step.amount;
         Slots { payment: payment.clone(), leg, debit, credit, cap, reversed: 0, count: 0, next: 0, by: Vec::new() }
     }
 

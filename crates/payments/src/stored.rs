@@ -23,7 +23,8 @@ pub fn reference(record: Record) -> Option<String> {
 pub fn title(reply: RecordReply) -> Option<Title> {
     let RecordReply::Found(record, _) = reply else { return None };
     let stored = Stored::from(*record);
-    let (forced, Stored { record, note }) = (stored.forced(), stored);
+    let forced = stored.forced();
+    let Stored { record, note } = stored;
     let (reference, metadata) = note.map(|note| (note.reference, note.metadata)).unwrap_or_default();
     Some(Title { name: record.name, reference, metadata, forced })
 }
@@ -193,7 +194,8 @@ impl Stored {
         let Some(name_of) = self.changes().next().map(|_| self.names()) else { return Vec::new() };
         let update = |it: &Update| {
             let ledger = ledgers.by_number(it.ledger);
-            let (frozen, overdraft_limit) = (it.frozen, it.overdraft_limit.map(|units| ledger.amount(units)));
+            let frozen = it.frozen;
+            let overdraft_limit = it.overdraft_limit.map(|units| ledger.amount(units));
             AccountUpdate { frozen, overdraft_limit, ..AccountUpdate::new((&ledger).into(), name_of(it.account)) }
         };
         self.changes().map(update).collect()
@@ -202,7 +204,8 @@ impl Stored {
     pub(crate) fn lines(&self, ledgers: &Ledgers) -> Vec<Line> {
         let forced = self.forced();
         let line = |effect, ledger, (payer, from, to): (AccountId, _, _), amount, code| {
-            let (ledger, forced) = (ledgers.by_number(ledger), effect != Effect::Released && forced.contains(&payer));
+            let ledger = ledgers.by_number(ledger);
+            let forced = effect != Effect::Released && forced.contains(&payer);
             Line { amount: ledger.amount(amount), ledger, from, to, code, effect, forced }
         };
         if let Some(note) = &self.note {
@@ -224,7 +227,8 @@ impl Stored {
     /// Translates the engine's blame into the terms of the request.
     fn culprit(&self) -> Culprit {
         let Outcome::Rejected(reason) = self.record.decision.outcome else { return Culprit::default() };
-        let (blame, name_of) = (self.record.decision.blame, self.names());
+        let blame = self.record.decision.blame;
+        let name_of = self.names();
         let account = if let Some(Blame::Account(id)) = blame { Some(id) } else { None };
         let unplaced = Culprit { account: account.map(&name_of), ..Culprit::default() };
         let Some(note) = &self.note else { return unplaced };

@@ -226,7 +226,8 @@ fn a_receipt_names_each_of_many_created_accounts() {
 
 #[test]
 fn a_receipt_shows_the_request_with_the_scale_of_each_ledger() {
-    let (payment, record) = (everything(), || made("a", &everything(), None));
+    let payment = everything();
+    let record = || made("a", &everything(), None);
     assert_eq!(record().record.operations.len(), 4, "a transfer of zero is not sent");
     assert_eq!(
         shown(record()),
@@ -261,7 +262,10 @@ fn h4_every_spelling_is_a_replay_and_every_other_change_a_conflict() {
         &|it| it.reference = None,
         &|it| it.metadata.clear(),
         &|it| it.effective_at = None,
-        &|it| (it.effective_at, it.hold) = (None, Some(Hold::Forever)),
+        &|it| {
+            it.effective_at = None;
+            it.hold = Some(Hold::Forever);
+        },
     ];
     for (index, change) in changes.into_iter().enumerate() {
         assert!(!is_replay(change), "change {index}");
@@ -347,7 +351,8 @@ fn h8_reversals_share_slots_and_never_exceed_their_payment() {
     let after = |name, amounts, earlier: &[&Transaction]| {
         sent(&plan(name, &reverse("p", amounts), Some(&paid)), |facts| earlier.iter().for_each(|it| see(facts, it)))
     };
-    let (first, racing) = (after("r1", "15.00 0.00", &[]), after("r2", "15.00 0.00", &[]));
+    let first = after("r1", "15.00 0.00", &[]);
+    let racing = after("r2", "15.00 0.00", &[]);
     assert_eq!(first.operations, racing.operations, "both want the same slot");
     assert_eq!(first.conditions, [Condition::Committed(parse("p"))]);
     assert_eq!(receipt(stored(&first)).reference.as_deref(), Some("inv-88"));
@@ -393,8 +398,8 @@ fn h23_only_posted_transfers_are_reversed() {
 
 #[test]
 fn a_rejection_points_at_its_part_of_the_request() {
-    let (transaction, id) =
-        (sent(&plan("a", &everything(), None), |_| {}), |name| parse::<AccountName>(name).account(978));
+    let transaction = sent(&plan("a", &everything(), None), |_| {});
+    let id = |name| parse::<AccountName>(name).account(978);
     for (reason, blame, expected) in [
         (Reason::ExceedsCredits, Blame::Account(id("bob")), "exceeds_credits /transfers/2 bob"),
         (Reason::Closed, Blame::Account(id("bob")), "closed /transfers/0 bob"),
@@ -452,7 +457,8 @@ fn a_cursor_is_only_accepted_whole_and_by_its_list() {
 /// Records are kept for good, and other clients must replay them. So no existing vector may ever change.
 #[test]
 fn the_vectors_are_current() {
-    let (mut records, mut transactions) = (BTreeMap::<&str, Stored>::new(), Vec::new());
+    let mut records = BTreeMap::<&str, Stored>::new();
+    let mut transactions = Vec::new();
     let mut earlier = None;
     let release = Payment { action: Action::Release { of: parse("capture") }, ..pay("alice fees 0.50") };
     let alice = AccountUpdate {
@@ -511,7 +517,8 @@ fn every_client_forms_the_same_names_with_a_home() {
     let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/tests/names.json")).unwrap();
     let vectors: serde_json::Value = serde_json::from_str(&text).unwrap();
     for case in vectors["formed"].as_array().unwrap() {
-        let (name, account) = (case["name"].as_str().unwrap().parse(), case["account"].as_str().unwrap().parse());
+        let name = case["name"].as_str().unwrap().parse();
+        let account = case["account"].as_str().unwrap().parse();
         let ledger = u32::try_from(case["ledger"].as_u64().unwrap()).unwrap();
         let formed = name.ok().zip(account.ok()).and_then(|(name, account)| with_home(&name, ledger, &account).ok());
         assert_eq!(formed.as_ref().map(TxnName::as_str), case["result"].as_str(), "{case}");

@@ -15,7 +15,8 @@ pub(crate) fn check(payment: &Payment) -> Result<(), Error> {
     if let Some(index) = payment.transfers.iter().position(|leg| leg.force && payment.hold.is_some()) {
         return Err(invalid(format_args!("/transfers/{index}/force"), "a hold cannot be forced; post the transfer"));
     }
-    let (mut pairs, mut bytes) = (0, 0);
+    let mut pairs = 0;
+    let mut bytes = 0;
     for (index, AccountUpdate { frozen, overdraft_limit, metadata, .. }) in payment.update.iter().enumerate() {
         if frozen.is_none() && overdraft_limit.is_none() && metadata.is_empty() {
             return Err(invalid(format_args!("/update/{index}"), "an update needs a freeze, a limit or metadata"));
@@ -37,7 +38,8 @@ pub(crate) fn check(payment: &Payment) -> Result<(), Error> {
 /// The operations for a payment that has passed [`check`], and has these steps: an `Update` for each entry of its `update`, in order;
 /// one for each other forced payer; and the writes of metadata.
 pub(crate) fn operations(payment: &Payment, steps: &[Step], ledgers: &Ledgers) -> Result<Vec<Operation>, Error> {
-    let (mut updates, mut writes) = (Vec::<Update>::new(), Vec::new());
+    let mut updates = Vec::<Update>::new();
+    let mut writes = Vec::new();
     for (index, it) in payment.update.iter().enumerate() {
         let (ledger, scale) = ledgers.terms(&it.ledger);
         let account = it.account.id(ledger);

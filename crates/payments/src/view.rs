@@ -123,10 +123,12 @@ pub struct Account {
 impl Account {
     /// A raw account with its name, in the scale of its ledger.
     pub fn of(ledger: Ledger, name: AccountRef, raw: model::Account) -> Account {
-        let (balance, available) =
-            (Amount::signed(raw.balance(), ledger.scale), Amount::signed(raw.available(), ledger.scale));
-        let (held, incoming) = (ledger.amount(raw.debits_pending), ledger.amount(raw.credits_pending));
-        let (rule, Terms { frozen, overdraft_limit }) = (Rule::of(raw.flags), Terms::of(&ledger, raw.terms));
+        let balance = Amount::signed(raw.balance(), ledger.scale);
+        let available = Amount::signed(raw.available(), ledger.scale);
+        let held = ledger.amount(raw.debits_pending);
+        let incoming = ledger.amount(raw.credits_pending);
+        let rule = Rule::of(raw.flags);
+        let Terms { frozen, overdraft_limit } = Terms::of(&ledger, raw.terms);
         let [overdraft_limit, spendable] = [overdraft_limit, Amount::signed(raw.spendable(), ledger.scale)]
             .map(|amount| (rule == Rule::NoOverdraft).then_some(amount));
         Account { ledger, name, rule, balance, available, held, incoming, frozen, overdraft_limit, spendable, raw }
@@ -460,7 +462,8 @@ impl TrialBalance {
             credits: sum(it.credits),
             balance: Sum { is_negative: it.credits < it.debits, ..sum(it.credits.abs_diff(it.debits)) },
         };
-        let (codes, total) = (found.codes.iter().map(|it| (it.code, sums(it))).collect(), sums(&found.total()));
+        let codes = found.codes.iter().map(|it| (it.code, sums(it))).collect();
+        let total = sums(&found.total());
         TrialBalance { ledger, codes, total }
     }
 }

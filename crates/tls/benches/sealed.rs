@@ -16,9 +16,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (near, far) = tokio::io::duplex(1 << 16);
     let accept = async { Incoming::read(far).await?.accept(&node).await };
     let ((client, _), (server, _)) = tokio::try_join!(connect(near, &node, None, Purpose::Peer), accept)?;
-    let (mut sender, mut receiver) = (Records::new(client.into_inner().1), Records::new(server.into_inner().1));
+    let mut sender = Records::new(client.into_inner().1);
+    let mut receiver = Records::new(server.into_inner().1);
 
-    let (mut sealed, mut plain, begun) = (Vec::new(), Vec::new(), Instant::now());
+    let mut sealed = Vec::new();
+    let mut plain = Vec::new();
+    let begun = Instant::now();
     for _ in 0..rounds {
         plain.clear();
         while plain.len() < frame.len() {

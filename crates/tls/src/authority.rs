@@ -98,6 +98,7 @@ fn params(title: &str, names: Vec<String>, days: u16) -> Result<CertificateParam
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name.push(DnType::CommonName, title);
     // Valid since yesterday, for machines whose clocks are behind.
-    (params.not_before, params.not_after) = (in_days(-1), in_days(days.into()));
+    params.not_before = in_days(-1);
+    params.not_after = in_days(days.into());
     Ok(params)
 }

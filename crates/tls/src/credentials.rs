@@ -97,7 +97,9 @@ impl Credentials {
     /// # Errors
     /// What the certificate lacks.
     pub fn of_node(self, node: NodeId, domain: &Domain) -> Result<Credentials, String> {
-        let (own, name, any) = (self.certificate(), domain.node(node), domain.any_node());
+        let own = self.certificate();
+        let name = domain.node(node);
+        let any = domain.any_node();
         let nodes = own.names.iter().filter_map(|name| domain.node_of(name));
         if !nodes.eq([node]) || !own.names.contains(&any) {
             return Err(format!("the certificate needs the DNS names {name} and {any}, but has {:?}", own.names));
@@ -170,7 +172,8 @@ impl Credentials {
         let chain = connection.peer_certificates().filter(|_| !connection.is_handshaking())?;
         let mut chain = chain.iter().map(Certificate::parse).collect::<Result<Vec<_>, _>>().ok()?.into_iter();
         let own = chain.next()?;
-        let (due, Certificate { names, serial, begins, expires, issuer, .. }) = (own.due(), own);
+        let due = own.due();
+        let Certificate { names, serial, begins, expires, issuer, .. } = own;
         let issuers: Vec<_> =
             chain.filter(|other| !other.is_root()).map(|other| other.issuer).chain([issuer]).collect();
         let signers = self.authorities.iter().filter(|authority| issuers.contains(&authority.subject));

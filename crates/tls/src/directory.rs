@@ -143,7 +143,8 @@ impl Directory {
     /// # Errors
     /// Those of `edit`; or if the file is invalid, or a file operation fails.
     pub fn edit<T>(&self, edit: impl FnOnce(&mut AccessText) -> Result<T, FileError>) -> Result<T, FileError> {
-        let (_lock, mut access) = (self.lock()?, self.read_access()?);
+        let _lock = self.lock()?;
+        let mut access = self.read_access()?;
         let result = edit(&mut access)?;
         files::write(&self.access(), access.text()).map(|()| result)
     }
@@ -213,13 +214,15 @@ impl Directory {
     }
 
     fn issue_user(&self, access: &AccessText, name: &UserName, days: u16) -> Result<PathBuf, FileError> {
-        let (certified, file) = (access.certified_name(name)?, self.identity(name));
+        let certified = access.certified_name(name)?;
+        let file = self.identity(name);
         let text = self.authority(&file)?.user(&self.domain, certified, days);
         save(file, text)
     }
 
     fn authority(&self, wanted: &Path) -> Result<Authority, FileError> {
-        let (key, certificates) = (self.authority_key(), self.identity("ca"));
+        let key = self.authority_key();
+        let certificates = self.identity("ca");
         if !key.exists() {
             let advice = "create it where the CA's key is kept, and copy it here";
             return Err(FileError::new(wanted, format!("cannot create it without {}: {advice}", key.display())));

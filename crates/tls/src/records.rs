@@ -55,7 +55,8 @@ impl Records {
             let count = chunk.len();
             plain.extend_from_slice(chunk);
             reader.consume(count);
-            (self.held, self.is_closed) = (0, count == 0);
+            self.held = 0;
+            self.is_closed = count == 0;
         }
     }
 

@@ -24,7 +24,8 @@ type Pipe = tokio::io::DuplexStream;
 
 /// Connects the user `pay` to n1. Returns the user's side, the node's side, and what the node has learned.
 async fn connected() -> (ClientStream<Pipe>, (Pipe, Records), Proof) {
-    let (authority, domain) = (Authority::generate().unwrap(), Domain::default());
+    let authority = Authority::generate().unwrap();
+    let domain = Domain::default();
     let user = Credentials::parse(&authority.user(&domain, "pay.user.drachma", 1).unwrap()).unwrap();
     let node = Credentials::parse(&authority.node(&domain, NodeId(1), 1).unwrap()).unwrap();
     let (near, far) = tokio::io::duplex(1 << 20);
@@ -89,7 +90,8 @@ fn a_key_belongs_to_the_user_alone_or_to_root_and_a_group() {
 
 #[test]
 fn an_identity_file_needs_all_its_parts() {
-    let (authority, domain) = (Authority::generate().unwrap(), Domain::default());
+    let authority = Authority::generate().unwrap();
+    let domain = Domain::default();
     let text = authority.node(&domain, NodeId(1), 1).unwrap();
     let of_node = |text: &str| Credentials::parse(text)?.of_node(NodeId(1), &domain);
     assert!(of_node(&text).is_ok() && of_node(&text.replace('\n', "\r\n")).is_ok());
@@ -101,7 +103,8 @@ fn an_identity_file_needs_all_its_parts() {
 #[tokio::test]
 async fn a_truncated_response_is_no_response() {
     let (mut client, (mut pipe, mut records), _) = connected().await;
-    let (mut sealed, mut received) = (Vec::new(), Vec::new());
+    let mut sealed = Vec::new();
+    let mut received = Vec::new();
     records.seal(b"committed").unwrap();
     records.send(&mut sealed).unwrap();
     tokio::io::copy(&mut &sealed[..sealed.len() - 1], &mut pipe).await.unwrap();
@@ -114,7 +117,9 @@ async fn data_arrives_whole_through_a_socket_that_accepts_little() {
     let (client, (_, mut sender), _) = connected().await;
     let mut receiver = Records::new(client.into_inner().1);
     let data: Vec<u8> = (0..150_000u32).flat_map(u32::to_le_bytes).collect();
-    let (mut taken, mut received, mut socket) = (0, Vec::new(), [0; 5_003]);
+    let mut taken = 0;
+    let mut received = Vec::new();
+    let mut socket = [0; 5_003];
     while taken < data.len() || sender.unsent() > 0 {
         taken += sender.seal(&data[taken..]).unwrap();
         let count = sender.send(&mut &mut socket[..]).unwrap();
@@ -126,7 +131,8 @@ async fn data_arrives_whole_through_a_socket_that_accepts_little() {
 
 #[test]
 fn tokens_are_added_and_removed_without_losing_anything_else_in_the_file() {
-    let (user, [first, second]) = ("pay".parse().unwrap(), [(); 2].map(|()| Token::generate().unwrap().digest()));
+    let user = "pay".parse().unwrap();
+    let [first, second] = [(); 2].map(|()| Token::generate().unwrap().digest());
     for written in
         [USER.replace("'pay'", "'pay' # ours"), format!("{USER}tokens = [ # none yet\n]\n"), USER.replace('\n', "\r\n")]
     {
@@ -181,8 +187,10 @@ fn rules(file: &str) -> Rules {
 
 #[tokio::test]
 async fn d20_beside_a_list_the_file_only_revokes_and_rescues() {
-    let ((.., proof), token) = (connected().await, Token::generate().unwrap().digest());
-    let (user, revoked) = (format!("{USER}tokens = ['{token}']\n"), format!("revoked = ['{}']\n", proof.serial));
+    let (.., proof) = connected().await;
+    let token = Token::generate().unwrap().digest();
+    let user = format!("{USER}tokens = ['{token}']\n");
+    let revoked = format!("revoked = ['{}']\n", proof.serial);
     let admits = |rules: Rules| [rules.identify(&proof).is_ok(), rules.bearer(token).is_some()];
     let with = |file: &str, list: &str| rules(file).with_list(list.to_owned()).unwrap();
     assert_eq!(admits(with("", &user)), [true; 2]);
@@ -201,8 +209,10 @@ async fn d20_beside_a_list_the_file_only_revokes_and_rescues() {
 
 #[tokio::test]
 async fn d22_a_change_must_leave_its_caller_an_admin() {
-    let ((.., proof), token) = (connected().await, Token::generate().unwrap().digest());
-    let (admin, other) = (USER.replace("poster", "admin"), USER.replace("poster", "admin").replace("pay", "other"));
+    let (.., proof) = connected().await;
+    let token = Token::generate().unwrap().digest();
+    let admin = USER.replace("poster", "admin");
+    let other = USER.replace("poster", "admin").replace("pay", "other");
     let with_token = format!("{admin}tokens = ['{token}']\n");
     let now = rules("").with_list(with_token.clone()).unwrap();
     let mut front = proof.clone();

@@ -75,8 +75,11 @@ pub struct Row {
 impl Row {
     /// An event of this kind without further data.
     pub fn new(at: u64, sort: Sort, place: impl ToString, name: impl ToString) -> Row {
-        let (place, name) = (place.to_string(), name.to_string());
-        let (to, detail, request) = (String::new(), String::new(), String::new());
+        let place = place.to_string();
+        let name = name.to_string();
+        let to = String::new();
+        let detail = String::new();
+        let request = String::new();
         Row { at, sort, place, name, to, number: 0, words: Words::default(), detail, request }
     }
 

@@ -30,7 +30,8 @@ impl Rng {
     pub fn next_u64(&mut self) -> u64 {
         let [a, b, c, d] = self.state;
         let result = b.wrapping_mul(5).rotate_left(7).wrapping_mul(9);
-        let (c2, d2) = (c ^ a, d ^ b);
+        let c2 = c ^ a;
+        let d2 = d ^ b;
         self.state = [a ^ d2, b ^ c2, c2 ^ (b << 17), d2.rotate_left(45)];
         result
     }
@@ -71,7 +72,9 @@ mod tests {
 
     #[test]
     fn a_seed_determines_the_stream() {
-        let (mut a, mut b, mut c) = (Rng::new(7), Rng::new(7), Rng::new(8));
+        let mut a = Rng::new(7);
+        let mut b = Rng::new(7);
+        let mut c = Rng::new(8);
         let draws: Vec<u64> = (0..100).map(|_| a.next_u64()).collect();
         assert_eq!(draws, (0..100).map(|_| b.next_u64()).collect::<Vec<_>>());
         assert_ne!(draws, (0..100).map(|_| c.next_u64()).collect::<Vec<_>>());

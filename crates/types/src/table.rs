@@ -76,7 +76,8 @@ impl<K: Eq + Hash, V> Table<K, V> {
     where
         V: Default,
     {
-        let (hasher, hash) = (&self.hasher, self.hasher.hash_one(&key));
+        let hasher = &self.hasher;
+        let hash = self.hasher.hash_one(&key);
         let part = self.part(hash);
         let entry = self.parts[part].entry(hash, |row| row.0 == key, |row| hasher.hash_one(&row.0));
         let new = || {

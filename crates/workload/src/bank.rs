@@ -40,7 +40,8 @@ impl Settings {
 
     /// The accounts to create, including the source.
     pub fn opening(&self) -> Vec<NewAccount> {
-        let (ledger, code) = (self.ledger, self.code);
+        let ledger = self.ledger;
+        let code = self.code;
         let limited = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
         let own = self.accounts.iter().map(|id| NewAccount {
             id: *id,
@@ -55,7 +56,8 @@ impl Settings {
     /// The transfers that fund the accounts, as equally as possible; the first ones get one more.
     pub fn funding(&self) -> Vec<Transfer> {
         let count = self.accounts.len() as u128;
-        let (each, more) = (self.total / count, self.total % count);
+        let each = self.total / count;
+        let more = self.total % count;
         let fund = |(index, account): (usize, &AccountId)| Transfer {
             id: TransferId(self.first_id + index as u128),
             debit: self.source,

@@ -28,7 +28,8 @@ pub struct Communities {
 impl Communities {
     /// Forms the communities at random.
     pub fn new(settings: Settings, seed: u64) -> Communities {
-        let (mut rng, mut members) = (Rng::new(seed), Vec::from_iter(1..=settings.accounts));
+        let mut rng = Rng::new(seed);
+        let mut members = Vec::from_iter(1..=settings.accounts);
         rng.shuffle(&mut members);
         Communities { settings, members: members.into(), rng }
     }

@@ -105,7 +105,8 @@ fn successor(reply: Option<&Reply>) -> Option<u64> {
 /// # Errors
 /// Where the ring is broken.
 pub fn check(settings: &Settings, replies: &[Reply]) -> Result<(), String> {
-    let (mut at, mut seen) = (0, vec![false; settings.length as usize]);
+    let mut at = 0;
+    let mut seen = vec![false; settings.length as usize];
     for step in 0..settings.length {
         if std::mem::replace(&mut seen[at as usize], true) {
             return Err(format!("the ring closes after {step} of {} keys, at {:?}", settings.length, settings.key(at)));
@@ -142,7 +143,9 @@ mod tests {
 
     /// Several clients on one store, which ignores conditions unless `checked`.
     fn run(seed: u64, checked: bool) -> (Result<(), String>, usize) {
-        let (settings, mut store, mut committed) = (settings(), BTreeMap::new(), 0);
+        let settings = settings();
+        let mut store = BTreeMap::new();
+        let mut committed = 0;
         settings.opening(3).iter().for_each(|piece| write(&mut store, piece));
         assert_eq!(check(&settings, &all(&settings, &store)), Ok(()));
         let mut clients: Vec<Cycle> = (0..4).map(|n| Cycle::new(settings.clone(), seed * 10 + n)).collect();

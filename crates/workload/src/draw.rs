@@ -42,7 +42,8 @@ impl Zipfian {
     pub fn new(items: u64) -> Zipfian {
         assert!(items > 0, "there are items");
         let mut sums = Vec::with_capacity(items as usize);
-        let (mut sum, mut logarithm) = (0.0, 0.0);
+        let mut sum = 0.0;
+        let mut logarithm = 0.0;
         for rank in 1..=items {
             if rank > 1 {
                 logarithm += log_of_step(rank);
@@ -65,7 +66,8 @@ impl Zipfian {
 /// `rank^-0.99`, computed as `rank^0.01 / rank`.
 fn weight(rank: u64, logarithm: f64) -> f64 {
     let exponent = (1.0 - THETA) * logarithm;
-    let (mut term, mut power) = (1.0, 1.0);
+    let mut term = 1.0;
+    let mut power = 1.0;
     for n in 1..16 {
         term *= exponent / f64::from(n);
         power += term;
@@ -76,7 +78,9 @@ fn weight(rank: u64, logarithm: f64) -> f64 {
 /// `ln(rank) - ln(rank - 1)`, by the series of the inverse hyperbolic tangent.
 fn log_of_step(rank: u64) -> f64 {
     let x = 1.0 / (2 * rank - 1) as f64;
-    let (mut power, mut sum, mut divisor) = (x, 0.0, 1.0);
+    let mut power = x;
+    let mut sum = 0.0;
+    let mut divisor = 1.0;
     while power > 1e-18 {
         sum += power / divisor;
         power *= x * x;
@@ -119,7 +123,8 @@ mod tests {
     use super::*;
 
     fn shares(items: u64, draws: u64, mut draw: impl FnMut(&mut Rng) -> u64) -> Vec<f64> {
-        let (mut rng, mut counts) = (Rng::new(5), vec![0u64; items as usize]);
+        let mut rng = Rng::new(5);
+        let mut counts = vec![0u64; items as usize];
         (0..draws).for_each(|_| counts[draw(&mut rng) as usize] += 1);
         counts.into_iter().map(|count| count as f64 * 100.0 / draws as f64).collect()
     }
@@ -171,7 +176,8 @@ mod tests {
 
     #[test]
     fn one_item_is_always_drawn() {
-        let (zipfian, mut rng) = (Zipfian::new(1), Rng::new(1));
+        let zipfian = Zipfian::new(1);
+        let mut rng = Rng::new(1);
         assert!((0..100).all(|_| zipfian.draw(&mut rng) == 0 && scrambled_zipfian(&mut rng, 1) == 0));
     }
 }

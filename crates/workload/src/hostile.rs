@@ -71,7 +71,10 @@ pub fn accounts() -> [(NewAccount, AccountName); RULES.len()] {
         let name: AccountName = format!("{index:@<width$}").parse().expect("a valid name");
         let plain =
             NewAccount { id: name.account(LEDGER), ledger: LEDGER, flags: RULES[index], ..NewAccount::default() };
-        let (code, user_data_128, user_data_64, user_data_32) = (u16::MAX, u128::MAX, u64::MAX, u32::MAX);
+        let code = u16::MAX;
+        let user_data_128 = u128::MAX;
+        let user_data_64 = u64::MAX;
+        let user_data_32 = u32::MAX;
         (
             if index % 2 == 0 {
                 NewAccount { code, user_data_128, user_data_64, user_data_32, ..plain }
@@ -152,7 +155,8 @@ impl<'a> Hostile<'a> {
                 vec![self.twins(Operation::Transfer(victim), victim)]
             }
             5..8 => {
-                let (id, transfer) = (self.id(), self.extreme_transfer());
+                let id = self.id();
+                let transfer = self.extreme_transfer();
                 let hold = self.hold(Transfer { id, ..transfer });
                 vec![Request::Transaction(self.transaction(vec![hold]))]
             }
@@ -163,21 +167,25 @@ impl<'a> Hostile<'a> {
                 vec![Request::Transaction(transaction)]
             }
             10 => {
-                let (new, transfer) = (self.id().0, self.extreme_transfer());
-                let (id, known) = (TransferId(self.pick(&[new, new, 0, 1, u128::MAX])), transfer.credit.0);
+                let new = self.id().0;
+                let transfer = self.extreme_transfer();
+                let id = TransferId(self.pick(&[new, new, 0, 1, u128::MAX]));
+                let known = transfer.credit.0;
                 let credit = AccountId(self.pick(&[known, known, known, 0, 1 << 100, u128::MAX]));
                 let single = Transfer { id, credit, ..transfer };
                 vec![if self.once_in(4) { Request::Cancel(TxnId::from(&single)) } else { Request::Transfer(single) }]
             }
             11 => {
-                let (name, note) = (self.name(), self.forged_note().into());
+                let name = self.name();
+                let note = self.forged_note().into();
                 let conditions = Vec::from_iter(self.once_in(2).then_some(Condition::Never(Reason::Overflow)));
                 let transaction = Transaction::new(TransferId(0), conditions, Vec::new());
                 vec![Request::Transaction(transaction.named(Naming { name, ledgers: vec![LEDGER], note }))]
             }
             _ => {
                 // Opened more often than closed, and perhaps paid in the same transaction.
-                let (account, leg) = (self.accounts[2].0.id, Operation::Transfer(self.transfer()));
+                let account = self.accounts[2].0.id;
+                let leg = Operation::Transfer(self.transfer());
                 let switch = if self.once_in(3) { Operation::Close(account) } else { Operation::Open(account) };
                 vec![Request::Transaction(self.transaction(vec![switch, leg]))]
             }
@@ -231,7 +239,8 @@ impl<'a> Hostile<'a> {
 
     /// An ordinary transfer without an id.
     fn transfer(&mut self) -> Transfer {
-        let ([debit, credit], amount) = (self.pair(0), 1 + self.below(3) as u128);
+        let [debit, credit] = self.pair(0);
+        let amount = 1 + self.below(3) as u128;
         Transfer { debit, credit, amount, ledger: LEDGER, code: 1, ..Transfer::default() }
     }
 
@@ -246,7 +255,9 @@ impl<'a> Hostile<'a> {
             transfer.effective_at = Date(self.pick(&[1, last, last, last + 1, BEYOND.0, 1 << 63, u64::MAX]));
         }
         let ones = self.pick(&[0, u128::MAX]);
-        let (code, user_data_64, user_data_32) = (ones as u16, ones as u64, ones as u32);
+        let code = ones as u16;
+        let user_data_64 = ones as u64;
+        let user_data_32 = ones as u32;
         Transfer { code, user_data_128: ones, user_data_64, user_data_32, ..transfer }
     }
 
@@ -258,7 +269,8 @@ impl<'a> Hostile<'a> {
 
     /// A new name: short, of the maximum length, or with a home.
     fn name(&mut self) -> TxnName {
-        let (TransferId(id), home) = (self.id(), 1 + self.below(RULES.len() - 1));
+        let TransferId(id) = self.id();
+        let home = 1 + self.below(RULES.len() - 1);
         let name = match self.below(3) {
             0 => format!("{id:x}"),
             1 => format!("{id:=<LONGEST_NAME$x}"),
@@ -270,10 +282,12 @@ impl<'a> Hostile<'a> {
     /// The note of a payment that its client has doomed. That has no operations, so the engine bounds nothing that the note claims.
     fn forged_note(&mut self) -> Vec<u8> {
         let text = self.pick(&["", "\0", "\\.\r\n\"", "=1+1\u{1b}[2K\u{202e}"]).repeat(self.pick(&[1, 300]));
-        let (seconds, culprit) =
-            (self.pick(&[None, Some(0), Some(u32::MAX)]), self.pick(&[None, Some(0), Some(u32::MAX)]));
-        let (effect, ledger) = (1 + u8::from(seconds.is_some()), self.pick(&[LEDGER, LEDGER, 0]));
-        let (mut note, kind) = (Vec::new(), self.pick(&[1u8, 1, 2, 3, 4]));
+        let seconds = self.pick(&[None, Some(0), Some(u32::MAX)]);
+        let culprit = self.pick(&[None, Some(0), Some(u32::MAX)]);
+        let effect = 1 + u8::from(seconds.is_some());
+        let ledger = self.pick(&[LEDGER, LEDGER, 0]);
+        let mut note = Vec::new();
+        let kind = self.pick(&[1u8, 1, 2, 3, 4]);
         let mut array = |count, fields: &[&dyn Encode]| {
             encode_array_len(&mut note, count);
             fields.iter().for_each(|field| field.encode(&mut note));
@@ -304,11 +318,13 @@ impl<'a> Hostile<'a> {
 
     /// Adds a condition or a key.
     fn decorate(&mut self, transaction: &mut Transaction) {
-        let ([account, _], magnitude) = (self.pair(0), self.pick(&[0, u128::MAX]));
+        let [account, _] = self.pair(0);
+        let magnitude = self.pick(&[0, u128::MAX]);
         let balance = Balance { negative: self.once_in(2), magnitude };
         let key: &'static [u8] = self.pick(&[&[0][..], b"/", &[0xff; KEY_LIMIT]]);
         let value: &'static [u8] = self.pick(&[&[][..], &[0], b"\\.\r\n\"\xff"]);
-        let (key, value) = (Key::new(key).expect("a valid key"), Value::new(value).expect("a short value"));
+        let key = Key::new(key).expect("a valid key");
+        let value = Value::new(value).expect("a short value");
         match self.below(6) {
             0 => transaction.conditions.push(Condition::AvailableAtLeast(BalanceIs { account, balance })),
             1 => transaction.conditions.push(Condition::HeldAtMost(HeldIs { account, amount: magnitude })),
@@ -331,7 +347,8 @@ impl<'a> Hostile<'a> {
     /// A transaction of an operation without an id, which posts `victim`, and of another one with its derived id.
     fn twins(&mut self, operation: Operation, victim: Transfer) -> Request {
         let twin = if self.once_in(5) { self.transfer() } else { self.imitation(victim) };
-        let (mut operations, place) = (vec![operation], self.below(2));
+        let mut operations = vec![operation];
+        let place = self.below(2);
         operations.insert(place, Operation::Transfer(twin));
         let mut transaction = self.transaction(operations);
         let twin = Transfer { id: transaction.txn(self.map).posting(1 - place), ..twin };
@@ -382,7 +399,8 @@ mod tests {
         let mut rng = Rng::new(1);
         let mut below = |bound| rng.below(bound);
         let mut hostile = Hostile::new(&map, 1, &mut below);
-        let (mut requests, mut excesses) = (vec![hostile.opening()], BTreeSet::new());
+        let mut requests = vec![hostile.opening()];
+        let mut excesses = BTreeSet::new();
         (0..300).for_each(|_| requests.extend(hostile.draw()));
         while let Some(request) = requests.pop() {
             let (Request::Honest(transaction) | Request::Transaction(transaction)) = request else { continue };

@@ -42,7 +42,8 @@ impl Settings {
 
     /// The accounts to create, including `outside`.
     pub fn opening(&self) -> Vec<NewAccount> {
-        let (ledger, code) = (self.ledger, self.code);
+        let ledger = self.ledger;
+        let code = self.code;
         let limited = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
         let own = self.accounts.iter().map(|id| NewAccount {
             id: *id,

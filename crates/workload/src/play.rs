@@ -137,7 +137,8 @@ impl Play {
             Name::Ledger => Play::Ledger(ledger::Settings::new(own(FEW.into()), AccountId(OWN))),
             Name::Cycle => Play::Cycle(cycle::Settings { length: FEW, prefix: "ring".to_owned() }),
             Name::Ycsb => {
-                let (mix, prefix) = (ycsb::Mix::A, "ycsb".to_owned());
+                let mix = ycsb::Mix::A;
+                let prefix = "ycsb".to_owned();
                 Play::Ycsb(ycsb::Settings { mix, records: FEW, parts: 3, clients: 1, client: 0, prefix })
             }
             Name::Tpcb => Play::Tpcb(tpcb::Settings { accounts: 100, ..tpcb::Settings::new(3, 15) }),

@@ -200,8 +200,10 @@ impl Smallbank {
 
     fn job(&mut self, plan: Plan) -> Job {
         let settings = &self.settings;
-        let (savings, checking) = (settings.savings(plan.from), settings.checking(plan.from));
-        let (mut conditions, mut transfers) = (Vec::new(), Vec::new());
+        let savings = settings.savings(plan.from);
+        let checking = settings.checking(plan.from);
+        let mut conditions = Vec::new();
+        let mut transfers = Vec::new();
         match (plan.kind, plan.seen) {
             (Kind::Balance, _) | (Kind::Amalgamate | Kind::WriteCheck, None) => return self.both(plan.from),
             (Kind::DepositChecking, _) => transfers.push(settings.transfer(settings.cash(), checking, DEPOSIT)),
@@ -368,7 +370,9 @@ mod tests {
         let settings = settings();
         let mut bank = open(&settings);
         let mut clients: Vec<Smallbank> = (0..3).map(|seed| Smallbank::new(settings.clone(), seed)).collect();
-        let (mut counts, mut stale, mut rng) = ([0u64; 6], 0, Rng::new(8));
+        let mut counts = [0u64; 6];
+        let mut stale = 0;
+        let mut rng = Rng::new(8);
         while counts.iter().sum::<u64>() < 6000 {
             let client = &mut clients[rng.below(3) as usize];
             let is_new = client.plan.is_none();

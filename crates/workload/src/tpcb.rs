@@ -70,11 +70,13 @@ impl Tpcb {
 
 impl Jobs for Tpcb {
     fn next(&mut self) -> Option<Job> {
-        let (settings, rng) = (&self.settings, &mut self.rng);
+        let settings = &self.settings;
+        let rng = &mut self.rng;
         let branch = rng.below(settings.branches);
         let remote = settings.branches > 1 && rng.chance(settings.remote_percent);
         let home = if remote { (branch + 1 + rng.below(settings.branches - 1)) % settings.branches } else { branch };
-        let (teller, account) = (rng.below(settings.tellers), rng.below(settings.accounts));
+        let teller = rng.below(settings.tellers);
+        let account = rng.below(settings.accounts);
         let delta = rng.below(2 * LARGEST as u64 + 1) as i64 - LARGEST;
         let add = |key| Operation::Add(Add { key, delta });
         let row = settings.key(branch, &format!("h/{:032x}", rng.next_u128()));
@@ -143,7 +145,9 @@ mod tests {
     #[test]
     fn the_four_sums_are_equal_after_whole_transactions_and_differ_after_a_part_of_one() {
         let mut stream = Tpcb::new(Settings { accounts: 50, ..Settings::new(3, 15) }, 7);
-        let (mut store, mut remote, mut deltas) = (BTreeMap::<Key, i64>::new(), 0u64, Vec::new());
+        let mut store = BTreeMap::<Key, i64>::new();
+        let mut remote = 0u64;
+        let mut deltas = Vec::new();
         for _ in 0..5000 {
             let Some(Job::Transact(transaction)) = stream.next() else { panic!("transactions without end") };
             assert_eq!((transaction.fault(), transaction.operations.len()), (None, 4));

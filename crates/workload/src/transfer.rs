@@ -143,7 +143,9 @@ impl Transfers {
     #[must_use]
     pub fn another(&self, seed: u64, first_id: u128) -> Transfers {
         let settings = Settings { first_id, ..self.settings.clone() };
-        let (map, zipfian, rng) = (self.map.clone(), self.zipfian.clone(), Rng::new(seed));
+        let map = self.map.clone();
+        let zipfian = self.zipfian.clone();
+        let rng = Rng::new(seed);
         Transfers { settings, map, rng, zipfian, made: 0, time: 0, newest: 0, fresh: None }
     }
 
@@ -274,7 +276,8 @@ impl Transfers {
 
 impl Workload for Transfers {
     fn next(&mut self) -> Option<Operation> {
-        let (reads, batch) = (self.settings.reads_percent, self.settings.batch);
+        let reads = self.settings.reads_percent;
+        let batch = self.settings.batch;
         let reads = reads > 0 && self.rng.chance(reads);
         Some(if reads { Operation::Read(self.account()) } else { Operation::Transfers(self.batch(batch)) })
     }

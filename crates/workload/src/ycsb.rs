@@ -79,7 +79,8 @@ pub struct Settings {
 impl Settings {
     /// The key of a field.
     pub fn key(&self, record: u64, field: u64) -> Key {
-        let (part, place) = (record % self.parts, record / self.parts);
+        let part = record % self.parts;
+        let place = record / self.parts;
         key(format!("{}{part}/{place:016x}.{field}", self.prefix))
     }
 
@@ -168,7 +169,8 @@ impl Jobs for Ycsb {
                 self.update(record)
             }
             Kind::Scan => {
-                let (record, records) = (self.record(), 1 + self.rng.below(SCAN));
+                let record = self.record();
+                let records = 1 + self.rng.below(SCAN);
                 Job::Query(vec![self.settings.read(record, records)])
             }
             Kind::ReadModifyWrite => {
@@ -233,7 +235,8 @@ mod tests {
                 let [Operation::Scan(scan)] = &reads[..] else { panic!("{reads:?}") };
                 let rows = store.range(&scan.from..).filter(|(key, _)| scan.covers(key)).take(scan.limit as usize);
                 let rows: Vec<_> = rows.map(|(key, value)| (key.clone(), value.clone())).collect();
-                let (count, reply) = (rows.len(), Reply::Rows(Rows { rows, next: None }));
+                let count = rows.len();
+                let reply = Reply::Rows(Rows { rows, next: None });
                 assert_eq!(check(settings, &reply), Ok(()));
                 (Ended::Replies(vec![reply]), Some(count))
             }
@@ -249,7 +252,8 @@ mod tests {
 
     fn run(mix: Mix) -> [u64; 2] {
         let settings = settings(mix);
-        let (mut store, mut rng) = (BTreeMap::new(), Rng::new(1));
+        let mut store = BTreeMap::new();
+        let mut rng = Rng::new(1);
         for record in 0..settings.records {
             carry_out(
                 &settings,

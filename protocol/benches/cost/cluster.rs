@@ -92,7 +92,8 @@ impl Cluster {
                 add(RoleKind::Replica, Box::new(replica(index, genesis)));
             }
         }
-        let (inbox, awake) = (VecDeque::new(), BTreeSet::new());
+        let inbox = VecDeque::new();
+        let awake = BTreeSet::new();
         let mut cluster = Cluster { roles, leaders: BTreeMap::new(), now: Time(0), inbox, awake, committed: 0 };
         while cluster.leaders.len() < groups.len() {
             cluster.now = cluster.now + Span::from_millis(5);

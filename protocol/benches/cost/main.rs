@@ -56,7 +56,8 @@ impl Source {
         self.next += 1;
         let debit = self.rng.below(ACCOUNTS) + 1;
         let credit = debit % ACCOUNTS + 1;
-        let (debit, credit) = (AccountId(debit.into()), AccountId(credit.into()));
+        let debit = AccountId(debit.into());
+        let credit = AccountId(credit.into());
         Transfer { id: TransferId(self.next), debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
     }
 
@@ -124,7 +125,8 @@ fn apply(rounds: usize, commands: usize, transfers: usize) -> usize {
 /// Two groups that prepare and end a bundle of transfers from one to the other.
 fn bundles(rounds: usize) -> usize {
     let mut ledgers = [GROUP, OTHER].map(|group| Ledger::new(1, &genesis_of(group, 2)));
-    let (mut source, mut outputs) = (Source::new(), Vec::new());
+    let mut source = Source::new();
+    let mut outputs = Vec::new();
     for number in 0..rounds as u64 {
         let transfer = |source: &mut Source| {
             let transfer = source.transfer();
@@ -159,9 +161,12 @@ fn append(rounds: usize) -> usize {
     let from = address(NodeId(2), RoleKind::Leader);
     let start = Slot(0);
     let sync = Synchronise { ballot, from: start, start, entries: Vec::new(), last: true, chosen: start, life: 1 };
-    let (accepted, incarnation, reached) = (Ballot::default(), Incarnation(2), Some(start));
+    let accepted = Ballot::default();
+    let incarnation = Incarnation(2);
+    let reached = Some(start);
     let prepare = Prepare { ballot, accepted, length: start, chosen: start, incarnation, reached, question: 1 };
-    let (mut now, mut appended) = (Time(0), 0);
+    let mut now = Time(0);
+    let mut appended = 0;
     let mut step = |replica: &mut Replica, message| {
         now = now + Span(1);
         replica.step(now, Input::Message { from, message: Message::Paxos(message) }, &mut effects);

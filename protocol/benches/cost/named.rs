@@ -33,7 +33,8 @@ pub(crate) struct Shape {
 /// Groups that commit such payments.
 pub(crate) fn pay(rounds: usize, Shape { groups, legs, is_tagged }: Shape) -> usize {
     let all = [GROUP, OTHER][..groups].to_vec();
-    let (map, mut cluster) = (genesis_of(GROUP, groups as u64).map, Cluster::new(all.clone()));
+    let map = genesis_of(GROUP, groups as u64).map;
+    let mut cluster = Cluster::new(all.clone());
     let parties = [0, 1, 2, 3].map(|party| {
         let group = all[party / 2 % groups];
         let names = (0..).map(|number: u32| format!("party-{party}:{number}").parse().expect("it is valid"));

@@ -53,7 +53,8 @@ pub(super) fn propose(observer: &Observer, situation: &Situation<'_>, outlook: &
     let load = |(_, state): &Measured<'_>| state.period.mean(|it| it.load);
     let mean = groups.iter().map(load).sum::<f64>() / groups.len() as f64;
     let busiest = *groups.iter().max_by(|one, two| load(one).total_cmp(&load(two)))?;
-    let (source, period) = (busiest.0.group, &busiest.1.period);
+    let source = busiest.0.group;
+    let period = &busiest.1.period;
     let is_overloaded = period.lowest(|it| it.busy) >= policy.get(Setting::BusyAbove) as f64
         && period.lowest(|it| it.load) * 100.0 > mean * policy.get(Setting::SkewAbove) as f64;
     outlook.overloaded = is_overloaded.then_some(source);
@@ -120,7 +121,8 @@ fn move_shards(
 ) -> Result<(Vec<(ShardId, GroupId)>, String), String> {
     let source = fact.group;
     unrest(observer, (fact, state), situation).map_or(Ok(()), Err)?;
-    let (mut targets, mut refusal) = (Vec::new(), None);
+    let mut targets = Vec::new();
+    let mut refusal = None;
     for (other, other_state) in groups.iter().copied().filter(|(other, _)| other.group != source) {
         let is_weaker = other.voters.len() < fact.voters.len();
         let weakness = is_weaker.then(|| format!("{} has fewer voters than {source}", other.group));
@@ -151,7 +153,8 @@ fn move_shards(
     }
     let Some(unhindered) = search(&state.shards, &|_, _| true) else {
         return Err(hot_account(&state.period, source).or(refusal).unwrap_or_else(|| {
-            let ([.., most], gain) = (SHARD_LIMITS, LEAST_GAIN * 100.0);
+            let [.., most] = SHARD_LIMITS;
+            let gain = LEAST_GAIN * 100.0;
             format!(
                 "no {most} shards lower its load by {gain:.0} %; try `drachma shard balance` or `drachma reshard plan`"
             )

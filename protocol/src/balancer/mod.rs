@@ -104,7 +104,8 @@ pub fn assess(observer: &Observer, situation: &Situation<'_>) -> (Outlook, Optio
     let map = situation.map;
     let crowding =
         |fact: &GroupFact| Some(Crowding { group: fact.group, zone: map.majority_zone(&fact.voters)?.to_owned() });
-    let (groups, crowded) = (balance::figures(observer, situation), map.open_groups().filter_map(crowding).collect());
+    let groups = balance::figures(observer, situation);
+    let crowded = map.open_groups().filter_map(crowding).collect();
     let mut outlook = Outlook { groups, crowded, ..Outlook::default() };
     let repair = repair::propose(observer, situation, &mut outlook);
     let mode = situation.policy.balance();

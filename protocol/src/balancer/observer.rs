@@ -118,7 +118,8 @@ impl Observer {
     /// Discards the measured load, because an event has changed it, or may have (hazard P10).
     pub fn restart_periods(&mut self) {
         for state in self.groups.values_mut() {
-            (state.period, state.continues) = (Period::default(), false);
+            state.period = Period::default();
+            state.continues = false;
         }
     }
 
@@ -132,8 +133,11 @@ impl Observer {
             (Some(_), gap) => report.uptime.min(Span(state.up.0.saturating_add(gap.0))),
             (None, _) => report.uptime,
         };
-        (state.heard, state.reported, state.disk) = (now, Some(now), report.disk);
-        (state.known_level, state.is_disk_failing) = (report.known_level, report.is_disk_failing);
+        state.heard = now;
+        state.reported = Some(now);
+        state.disk = report.disk;
+        state.known_level = report.known_level;
+        state.is_disk_failing = report.is_disk_failing;
         for report in report.groups.iter().take(GROUPS_PER_NODE_LIMIT + 1) {
             let may_lead = |fact: &&GroupFact| {
                 fact.stage == GroupStage::Open && fact.voters.contains(&from) && !fact.witnesses.contains(&from)

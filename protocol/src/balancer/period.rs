@@ -37,7 +37,8 @@ impl Slice {
         let pairs: Vec<_> = load.pairs.iter().copied().filter(|(own, _)| is_own(own)).collect();
         let across = pairs.iter().filter(|(_, other)| !is_own(other)).count() as f64 / pairs.len().max(1) as f64;
         let rate = load.operations as f64 * 1e6 / load.span.0.max(1) as f64;
-        let (busy, hottest) = (report.busy.min(100).into(), load.hottest);
+        let busy = report.busy.min(100).into();
+        let hottest = load.hottest;
         Slice { span, busy, rate, load: rate * (1.0 + across * (SIDE_COST - 1.0)), pairs, hottest }
     }
 
@@ -48,7 +49,8 @@ impl Slice {
             *mean += (value - *mean) * share;
         }
         if next.pairs.len() >= self.pairs.len() {
-            (self.pairs, self.hottest) = (next.pairs, next.hottest);
+            self.pairs = next.pairs;
+            self.hottest = next.hottest;
         }
     }
 }

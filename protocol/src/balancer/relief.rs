@@ -93,9 +93,11 @@ impl Relief {
         let mut targets: Vec<Target> = targets.iter().copied().filter(|it| has_room(it.group, 0)).collect();
         targets.sort_by(|one, two| one.load.total_cmp(&two.load));
         targets.truncate(TARGETS);
-        let (load, candidates) = (period.lowest(|it| it.load), candidates(period, (source, shards), &targets, map));
+        let load = period.lowest(|it| it.load);
+        let candidates = candidates(period, (source, shards), &targets, map);
         let mut search = Search { load, candidates, targets: targets.into_iter().map(|it| (it, None)).collect() };
-        let (mut moves, least) = (Vec::new(), load * LEAST_WORTH);
+        let mut moves = Vec::new();
+        let least = load * LEAST_WORTH;
         while search.load >= search.highest()
             && let Some(step) = search.best(limit - moves.len(), has_room).filter(|step| step.worth > least)
         {
@@ -131,10 +133,12 @@ fn candidates(
     let weight = |size: &ShardSize| weights[usize::from(size.shard.0)];
     let mut busiest: Vec<ShardSize> = shards.iter().copied().filter(|size| weight(size) > 0.0).collect();
     busiest.sort_by(|one, two| weight(two).total_cmp(&weight(one)));
-    let (mut index, mut all) = (vec![None; map.owners.len()], Vec::new());
+    let mut index = vec![None; map.owners.len()];
+    let mut all = Vec::new();
     for size in busiest.into_iter().take(CANDIDATES) {
         index[usize::from(size.shard.0)] = Some(all.len());
-        let (with_target, with) = ([0.0; TARGETS], [0.0; CANDIDATES]);
+        let with_target = [0.0; TARGETS];
+        let with = [0.0; CANDIDATES];
         all.push(Candidate { size, within: 0.0, outside: 0.0, with_source: 0.0, with_target, with, has_moved: false });
     }
     for (one, two, weight) in samples() {
@@ -169,7 +173,9 @@ impl Search {
         let left = || (0..self.candidates.len()).filter(|at| !self.candidates[*at].has_moved);
         let mut best: Option<Step> = None;
         for seed in left() {
-            let (mut members, mut next, mut pull) = (Vec::new(), Some(seed), [0.0; CANDIDATES]);
+            let mut members = Vec::new();
+            let mut next = Some(seed);
+            let mut pull = [0.0; CANDIDATES];
             // The operations between two members.
             let mut between = 0.0;
             while let Some(member) = next.filter(|_| members.len() < room) {
@@ -209,7 +215,9 @@ impl Search {
 
     fn take(&mut self, step: &Step) {
         let (target, bytes) = &mut self.targets[step.target];
-        (self.load, target.load, *bytes) = (step.source_load, step.target_load, Some(step.bytes));
+        self.load = step.source_load;
+        target.load = step.target_load;
+        *bytes = Some(step.bytes);
         for member in &step.members {
             self.candidates[*member].has_moved = true;
             for other in &mut self.candidates {

@@ -29,7 +29,8 @@ pub(super) fn propose(observer: &Observer, situation: &Situation<'_>, outlook: &
     let in_use: BTreeSet<NodeId> = map.open_groups().flat_map(members).collect();
     let silent: Vec<NodeId> = in_use.iter().copied().filter(|node| observer.is_silent(*node, situation)).collect();
     let is_outage = silent.len() > (in_use.len() / 10).max(1);
-    let (dead_after, mut proposal) = (policy.span(Setting::DeadAfter), None);
+    let dead_after = policy.span(Setting::DeadAfter);
+    let mut proposal = None;
     let all_dead: Vec<NodeId> = silent.iter().copied().filter(|node| is_dead(observer, *node, situation)).collect();
     let is_failing = |node: &&NodeId| {
         observer.is_failing(**node) && !all_dead.contains(node) && !situation.maintenance.contains(node)

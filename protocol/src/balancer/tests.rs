@@ -148,7 +148,8 @@ impl Cluster {
     }
 
     fn group_report(&mut self, group: GroupId) -> GroupReport {
-        let (transfers, mut sum) = (self.transfers_of(group), 0.0);
+        let transfers = self.transfers_of(group);
+        let mut sum = 0.0;
         let add = |(.., rate): &(ShardId, ShardId, f64)| {
             sum += rate;
             sum
@@ -206,7 +207,8 @@ impl Cluster {
 
     /// Lets time pass. Returns the actions of that time.
     fn run(&mut self, seconds: u64) -> Vec<Action> {
-        let (end, before) = (self.seconds + seconds, self.done.len());
+        let end = self.seconds + seconds;
+        let before = self.done.len();
         while self.seconds < end {
             self.seconds += self.policy.get(Setting::ReportEvery) / SECOND;
             for node in self.with(|observer, situation| observer.poll(situation)) {
@@ -247,7 +249,8 @@ impl Cluster {
 
     fn move_shard(&mut self, shard: ShardId, to: GroupId) {
         let at = usize::from(shard.0);
-        (self.shards.owners[at], self.shards.terms[at]) = (to, Term(self.shards.terms[at].0 + 1));
+        self.shards.owners[at] = to;
+        self.shards.terms[at] = Term(self.shards.terms[at].0 + 1);
     }
 
     /// The shards of all events, each with its second and its target.
@@ -301,7 +304,9 @@ fn a_group_with_most_shards_is_relieved_although_partners_are_random() {
 
 #[test]
 fn advice_is_what_on_would_do_and_changes_nothing() {
-    let (mut on, mut advised, mut off) = (Cluster::skewed(), Cluster::skewed(), Cluster::skewed());
+    let mut on = Cluster::skewed();
+    let mut advised = Cluster::skewed();
+    let mut off = Cluster::skewed();
     advised.policy.set(Setting::Balance, 1);
     off.policy.set(Setting::Balance, 0);
     let actions = on.run(MINUTE + 5);
@@ -371,7 +376,8 @@ fn p8_bursts_idle_groups_and_small_gains_move_nothing() {
 #[test]
 fn p8_a_hot_account_is_named_and_not_passed_around() {
     let mut cluster = Cluster::new();
-    (cluster.traffic, cluster.hottest) = (vec![(0, 0, 900.0), (3, 3, 20.0)], Some((AccountId(42), 384)));
+    cluster.traffic = vec![(0, 0, 900.0), (3, 3, 20.0)];
+    cluster.hottest = Some((AccountId(42), 384));
     assert_eq!(cluster.run(5 * MINUTE), []);
     assert_eq!(cluster.obstacle(), "account 42 is in 75 % of the operations of g1, which no move divides");
 }
@@ -438,7 +444,8 @@ fn p11_no_copy_fills_a_disk() {
         cluster.with(|observer, situation| observer.overflow(&ids([8, 9]), situation))
     });
     assert_eq!(overflows, [None, Some("the disk of n9 is 91 % full; disk_cancel is 90 %".to_owned())]);
-    (cluster.observer, cluster.down) = (Observer::default(), ids([9]));
+    cluster.observer = Observer::default();
+    cluster.down = ids([9]);
     cluster.run(5);
     let now = Time(cluster.seconds * SECOND);
     let awaited = [now, now + Span(SECOND)].map(|now| cluster.observer.awaits(now).is_some());
@@ -503,7 +510,8 @@ fn a_spare_must_know_the_format_level_of_its_groups() {
         let mut cluster = Cluster::new();
         cluster.map.groups.iter_mut().for_each(|fact| fact.level = level);
         cluster.disks.insert(NodeId(10), 40);
-        (cluster.down, cluster.old) = (ids([6]), old);
+        cluster.down = ids([6]);
+        cluster.old = old;
         (cluster.run(11 * MINUTE), cluster)
     };
     assert_eq!(repair(FORMAT, ids([10, 11])).0, replace(6, 11));
@@ -541,7 +549,10 @@ fn p13_one_observer_a_reboot_or_maintenance_is_no_death() {
     let faults: [fn(&mut Cluster); 4] = [
         |cluster| cluster.cut_from_placer = ids([5]),
         |cluster| cluster.cut_from_leaders = ids([5]),
-        |cluster| (cluster.down, cluster.maintenance) = (ids([5]), ids([5])),
+        |cluster| {
+            cluster.down = ids([5]);
+            cluster.maintenance = ids([5]);
+        },
         |cluster| {
             for down in [ids([5]), Vec::new(), ids([5]), Vec::new()] {
                 cluster.down = down;
@@ -605,7 +616,8 @@ fn p14_no_step_puts_a_majority_into_one_zone() {
 fn p15_repair_neither_waits_for_other_events_nor_shares_the_switch_of_balancing() {
     let mut cluster = Cluster::new();
     cluster.policy.set(Setting::Balance, 0);
-    (cluster.down, cluster.has_events) = (ids([5]), true);
+    cluster.down = ids([5]);
+    cluster.has_events = true;
     assert_eq!(cluster.run(11 * MINUTE), replace(5, 10));
     let mut cluster = Cluster::skewed();
     cluster.policy.set(Setting::Repair, 0);
@@ -633,7 +645,8 @@ fn a_failing_disk_is_replaced_at_once_by_the_rules_for_dead_nodes() {
 #[test]
 fn a_repair_is_not_submitted_twice_nor_at_once_after_it_was_cancelled() {
     let mut cluster = Cluster::new();
-    (cluster.down, cluster.replaced) = (ids([5]), ids([5]));
+    cluster.down = ids([5]);
+    cluster.replaced = ids([5]);
     assert!(cluster.run(20 * MINUTE).is_empty() && cluster.dead() == [(5, "")]);
     cluster.replaced.clear();
     assert_eq!((cluster.run(9 * MINUTE), cluster.run(2 * MINUTE)), (vec![], replace(5, 10)));
@@ -642,7 +655,8 @@ fn a_repair_is_not_submitted_twice_nor_at_once_after_it_was_cancelled() {
 #[test]
 fn a_repair_that_has_failed_halfway_continues_with_its_spare() {
     let mut cluster = Cluster::new();
-    (cluster.down, cluster.spares) = (ids([6]), ids([11]));
+    cluster.down = ids([6]);
+    cluster.spares = ids([11]);
     cluster.map.groups.iter_mut().filter(|fact| fact.group == G2).for_each(|fact| fact.voters = ids([4, 5, 11]));
     assert_eq!(cluster.run(11 * MINUTE), [], "n11 is in use");
     cluster.unfinished.insert((NodeId(6), NodeId(11)));

@@ -68,13 +68,15 @@ impl<T: Clone> Fifo<T> {
 
     /// Appends a row of about this size; returns its number.
     pub(crate) fn push(&mut self, row: T, bytes: usize) -> u64 {
-        let (number, is_full) = (self.numbers.end, |(_, last): &(u64, Chunk<T>)| last.rows().len() >= SEGMENT_ROWS);
+        let number = self.numbers.end;
+        let is_full = |(_, last): &(u64, Chunk<T>)| last.rows().len() >= SEGMENT_ROWS;
         if self.segments.back().is_none_or(is_full) || self.last_bytes >= SEGMENT_BYTES {
             self.segments.push_back((number, Chunk::with_capacity(1)));
             self.last_bytes = 0;
         }
         self.segments.back_mut().expect("there is a segment").1.own().push(row);
-        (self.last_bytes, self.numbers.end) = (self.last_bytes + bytes, number + 1);
+        self.last_bytes = self.last_bytes + bytes;
+        self.numbers.end = number + 1;
         number
     }
 
@@ -107,7 +109,8 @@ mod tests {
 
     #[test]
     fn rows_keep_their_numbers_and_a_frozen_copy_does_not_change() {
-        let (mut fifo, mut copies) = (Fifo::starting_at(7), Vec::new());
+        let mut fifo = Fifo::starting_at(7);
+        let mut copies = Vec::new();
         for number in 7..1000 {
             assert_eq!(fifo.push(number, if number % 90 == 0 { SEGMENT_BYTES } else { 1 }), number);
             // It is empty at times, and has several segments at others.

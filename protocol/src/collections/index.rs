@@ -130,7 +130,8 @@ mod tests {
     #[test]
     fn what_was_added_is_found_and_nothing_else() {
         fn check<const BITS: u32>(rows: u64, parts: usize) {
-            let (key, mut index) = (|row: u64| row * 7, Index::<BITS>::new(5, parts));
+            let key = |row: u64| row * 7;
+            let mut index = Index::<BITS>::new(5, parts);
             let find = |index: &Index<BITS>, of: u64| index.find(&of, |row| key(row) == of);
             for row in 0..rows {
                 assert_eq!(find(&index, key(row)), None, "{row} of {rows}");

@@ -75,16 +75,20 @@ mod tests {
     #[test]
     fn it_agrees_with_an_ordered_map_while_it_grows_and_shrinks() {
         let key = |number: u32| u64::from(number) * 37 % 101;
-        let (mut ordered, mut map, mut rng) = (Ordered::default(), BTreeMap::new(), Rng::new(1));
+        let mut ordered = Ordered::default();
+        let mut map = BTreeMap::new();
+        let mut rng = Rng::new(1);
         for step in 0..4_000 {
-            let (number, grows) = (rng.below(101) as u32, step % 2_000 < 500);
+            let number = rng.below(101) as u32;
+            let grows = step % 2_000 < 500;
             if map.remove(&key(number)).is_some() {
                 ordered.remove(number, key);
             } else if grows {
                 map.insert(key(number), number);
                 ordered.insert(number, key);
             }
-            let (first, last) = (rng.below(103), rng.below(103));
+            let first = rng.below(103);
+            let last = rng.below(103);
             let wanted = map.iter().filter(|(key, _)| (first..=last).contains(*key)).map(|(_, number)| *number);
             assert!(ordered.between((first, last), key).eq(wanted.clone()), "step {step}");
             assert!(ordered.between((first, last), key).rev().eq(wanted.rev()), "step {step}");

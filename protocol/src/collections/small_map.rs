@@ -123,7 +123,8 @@ mod tests {
     fn it_does_what_a_tree_does_with_few_entries_and_with_many() {
         for seed in 0..200 {
             let mut rng = Rng::new(seed);
-            let (mut small, mut tree) = (SmallMap::default(), BTreeMap::new());
+            let mut small = SmallMap::default();
+            let mut tree = BTreeMap::new();
             let keys = rng.below(4 * FEW as u64) + 1;
             for step in 0..200 {
                 let key = rng.below(keys);

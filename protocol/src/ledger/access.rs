@@ -177,7 +177,8 @@ impl<'a> Access<'a> {
     /// Checks the accounts whose ids a transaction uses.
     fn owners(self, txn: TxnId, transaction: &Transaction) -> Result<(), Barred> {
         let owner = transaction.name().map_or_else(|| transaction.writes().then_some(txn.first), raw_home);
-        let (mut owners, mut created) = (Vec::from_iter(owner), Vec::new());
+        let mut owners = Vec::from_iter(owner);
+        let mut created = Vec::new();
         for operation in &transaction.operations {
             if let Operation::Post(PostPending { credit, .. }) | Operation::Void(VoidPending { credit, .. }) = operation
             {

@@ -65,7 +65,8 @@ impl Copies {
     pub fn lacking(&mut self, restore: &mut Restore) -> Result<Vec<ShardMessage>, Obstacle> {
         let mut messages = Vec::new();
         for piece in restore.pieces() {
-            let (shard, is_last) = (piece.stream.id.shard, piece.seal.is_some());
+            let shard = piece.stream.id.shard;
+            let is_last = piece.seal.is_some();
             let Some(copy) = self.copies.get(&shard) else { continue };
             self.sealed.extend(is_last.then(|| Piece { rows: Bytes::new(), ..piece.clone() }));
             if piece.number >= copy.pieces {

@@ -76,8 +76,12 @@ impl Meter {
     pub(crate) fn take(&mut self, now: Time, locate: impl Fn(AccountId) -> Option<Place>) -> Measurement {
         let span = self.since.replace(now).map_or(Span(0), |since| now.since(since));
         let operations = self.counted - self.left;
-        (self.left, self.counted, self.gap) = (1, 1, 1);
-        let (mut pairs, mut partners, mut counts) = (Vec::new(), Vec::new(), BTreeMap::<AccountId, u32>::new());
+        self.left = 1;
+        self.counted = 1;
+        self.gap = 1;
+        let mut pairs = Vec::new();
+        let mut partners = Vec::new();
+        let mut counts = BTreeMap::<AccountId, u32>::new();
         for sample in self.samples.drain(..) {
             let (one, two) = match sample {
                 Sample::Accounts(one, two) => (one, two),

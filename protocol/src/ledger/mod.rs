@@ -142,7 +142,8 @@ pub(crate) fn decode_ahead<'a>(
     least: usize,
     entry_at: impl Fn(Slot) -> Option<&'a Bytes>,
 ) -> Option<StorageTask> {
-    let (applied, begun) = (ledger.applied(), usize::from(ledger.is_busy()));
+    let applied = ledger.applied();
+    let begun = usize::from(ledger.is_busy());
     ledger.lookahead.free(applied).or_else(|| ledger.lookahead.decode(applied.plus(begun), least, entry_at))
 }
 
@@ -198,7 +199,8 @@ impl Ledger {
     /// If no entry was begun.
     pub fn apply(&mut self, budget: usize, outputs: &mut Vec<Output>) -> bool {
         let mut entry = self.entry.take().expect("no entry was begun");
-        let (mut done, before) = (0, reads());
+        let mut done = 0;
+        let before = reads();
         while !self.state.history.awaits_pages() && (done == 0 || self.last_work < budget) {
             done += 1;
             history::prefetch::set_applying(&mut self.state.history, true);

@@ -53,7 +53,8 @@ pub(super) struct Replies {
 
 impl Replies {
     pub(super) fn new(seed: u64) -> Replies {
-        let (index, rows) = (Table::new(seed, 64), Fifo::default());
+        let index = Table::new(seed, 64);
+        let rows = Fifo::default();
         Replies { index, rows, newest: Date(0), overtaken: BTreeSet::new(), bytes: 0, sum: 0 }
     }
 
@@ -66,11 +67,13 @@ impl Replies {
     }
 
     fn push(&mut self, row: StoredReplies) {
-        let (txn, bytes) = (row.txn, row.bytes());
+        let txn = row.txn;
+        let bytes = row.bytes();
         if row.at < self.newest && !row.replies.is_empty() {
             self.overtaken.insert((row.at, self.end()));
         }
-        (self.bytes, self.newest) = (self.bytes + bytes, self.newest.max(row.at));
+        self.bytes = self.bytes + bytes;
+        self.newest = self.newest.max(row.at);
         self.sum = self.sum.wrapping_add(row.hash());
         let number = self.rows.push(row, bytes);
         assert!(self.index.insert(txn, number).is_none(), "a transaction commits only once");
@@ -113,9 +116,11 @@ impl Replies {
         let Some((at, number)) = self.overtaken.first().copied().filter(|(at, _)| *at <= until) else { return false };
         self.overtaken.remove(&(at, number));
         let row = self.rows.get_mut(number).expect("only stored rows are overtaken");
-        (self.bytes, self.sum) = (self.bytes - row.bytes(), self.sum.wrapping_sub(row.hash()));
+        self.bytes = self.bytes - row.bytes();
+        self.sum = self.sum.wrapping_sub(row.hash());
         row.replies = Vec::new();
-        (self.bytes, self.sum) = (self.bytes + row.bytes(), self.sum.wrapping_add(row.hash()));
+        self.bytes = self.bytes + row.bytes();
+        self.sum = self.sum.wrapping_add(row.hash());
         true
     }
 
@@ -190,7 +195,8 @@ mod tests {
     }
 
     fn reloaded(replies: &mut Replies) -> Replies {
-        let (snapshot, mut loaded) = (replies.snapshot(), Replies::new(2));
+        let snapshot = replies.snapshot();
+        let mut loaded = Replies::new(2);
         let rows = snapshot.0.numbers().filter_map(|number| snapshot.0.get(number));
         rows.for_each(|row| loaded.load(row.clone()).expect("a row"));
         assert_eq!((loaded.sum(), loaded.bytes), (replies.sum(), replies.bytes));
@@ -200,7 +206,8 @@ mod tests {
     #[test]
     fn replies_expire_by_their_dates_in_any_order_and_also_after_a_snapshot() {
         let date = |number: u64| Date(1 + number + number * 37 % 101);
-        let (mut own, mut loaded) = (Replies::new(1), Replies::new(1));
+        let mut own = Replies::new(1);
+        let mut loaded = Replies::new(1);
         for number in 0..300 {
             for replies in [&mut own, &mut loaded] {
                 replies.keep(txn(number.into()), &[Reply::Length(number)], date(number));

@@ -155,7 +155,8 @@ impl Restore {
     fn add_posting(&mut self, &Posting { transfer, sides, kind }: &Posting, stamp: Stamp) {
         let transaction = (kind == PostingKind::Within).then_some(stamp.txn);
         let whole = Posted { transfer, sides, posted_at: stamp.date, transaction };
-        let (named, lead) = (kind == PostingKind::Alone, stamp.moment().lead());
+        let named = kind == PostingKind::Alone;
+        let lead = stamp.moment().lead();
         for shard in self.shards_of([transfer.debit, transfer.credit]) {
             let Some(posted) = with_sides(whole, self.is_in(shard)) else { continue };
             self.push(shard, stamp.by, &ShardRow::Posted(PostedRow { posted, named, by: stamp.by, stay: 0, lead }));
@@ -283,7 +284,8 @@ impl Restore {
     fn finish(&mut self, shard: ShardId, seal: Option<Seal>) {
         let lane = &mut self.lanes[usize::from(shard.0)];
         let Lane { pieces: number, hash, rows, users: _ } = std::mem::take(lane);
-        (lane.pieces, lane.hash) = (number + 1, xxh3_64_with_seed(&rows, hash));
+        lane.pieces = number + 1;
+        lane.hash = xxh3_64_with_seed(&rows, hash);
         let history = HistoryCursor { posted: lane.hash, ..HistoryCursor::default() };
         self.ready.push(Piece {
             stream: Restore::offer(shard).stream,
@@ -329,7 +331,8 @@ fn balance_rows<'a>(
     stamp: Stamp,
 ) -> Vec<BalanceRow> {
     let is_separate = |it: &Change| matches!(&it.what, Changed::Posted(it) if it.kind != PostingKind::Within);
-    let (mut legs, within) = (Vec::new(), Some(stamp.txn).filter(|_| !transaction.iter().any(is_separate)));
+    let mut legs = Vec::new();
+    let within = Some(stamp.txn).filter(|_| !transaction.iter().any(is_separate));
     for (transfer, [reserved, released, posted]) in movements(transaction) {
         for (account, is_debit) in [(transfer.debit, true), (transfer.credit, false)] {
             let Some(account) = after(account).filter(|it| it.flags.has(Flags::HISTORY)) else { continue };
@@ -340,7 +343,9 @@ fn balance_rows<'a>(
         let is_limited = change.is_debit != account.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
         (account.id, is_limited, change.released == 0)
     });
-    let (mut rows, at, lead) = (Vec::new(), stamp.date, stamp.moment().lead());
+    let mut rows = Vec::new();
+    let at = stamp.date;
+    let lead = stamp.moment().lead();
     for legs in legs.chunk_by(|one, other| one.0.id == other.0.id) {
         let Account { id: account, debits_pending, debits_posted, credits_pending, credits_posted, .. } = *legs[0].0;
         let transfer = TransferId(0);

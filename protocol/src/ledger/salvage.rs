@@ -110,7 +110,8 @@ fn before(
 }
 
 fn prepared(state: &LedgerState, held: &Participation) -> Doubt {
-    let (scope, transaction) = (held.scope(&state.shards), held.action.transaction());
+    let scope = held.scope(&state.shards);
+    let transaction = held.action.transaction();
     let examined = transaction.map(|it| evaluate_prepared(scope, it)).unwrap_or_default();
     Doubt {
         txn: held.txn,
@@ -183,7 +184,8 @@ impl<'a> Remains<'a> {
     pub(crate) fn stage(self) -> Stage {
         let LedgerState { clock, commits, moves, .. } = self.0;
         let holding = |(it, arrival): (ShardView<'_>, _)| {
-            let (guests, away) = (it.guests.clone(), it.away().collect());
+            let guests = it.guests.clone();
+            let away = it.away().collect();
             Holding { shard: it.id, arrival, guests, away }
         };
         let held = commits.participations().filter(|held| held.waiting.is_none()).map(|held| prepared(self.0, held));
@@ -238,7 +240,8 @@ impl<'a> Remains<'a> {
         from: HistoryCursor,
         mut each: impl FnMut(SalvagedRow, u64, bool) -> Result<(), E>,
     ) -> Result<Vec<LostRows>, E> {
-        let (state, history) = (self.0, &self.0.history);
+        let state = self.0;
+        let history = &self.0.history;
         let mut lost = all(Log::Posted, history.posted(), from.posted, &mut each, |_, row| {
             Some((of_posted(state, &row, row.posted).into(), row.stay))
         })?;
@@ -268,7 +271,8 @@ fn all<T: Clone + Decode + Encode + Indexed, E>(
     each: &mut impl FnMut(SalvagedRow, u64, bool) -> Result<(), E>,
     convert: impl Fn(u64, T) -> Option<(SalvagedRow, u64)>,
 ) -> Result<Vec<LostRows>, E> {
-    let (mut scan, mut holes) = (Scan::<T>::new(log.stored()), Vec::<LostRows>::new());
+    let mut scan = Scan::<T>::new(log.stored());
+    let mut holes = Vec::<LostRows>::new();
     let mut last_lost = None;
     for position in 0..log.len() {
         let mut known = None;
@@ -280,7 +284,11 @@ fn all<T: Clone + Decode + Encode + Indexed, E>(
         let (from, to) = known.map_or_else(|| log.index().timestamps_of(position), |at| (at, at));
         let follows = last_lost.replace(position).is_some_and(|last| last + 1 == position);
         match holes.last_mut().filter(|_| follows) {
-            Some(last) => (last.count, last.from, last.to) = (last.count + 1, last.from.min(from), last.to.max(to)),
+            Some(last) => {
+                last.count = last.count + 1;
+                last.from = last.from.min(from);
+                last.to = last.to.max(to);
+            }
             None => holes.push(LostRows { what: name.name().to_owned(), count: 1, from, to }),
         }
     }

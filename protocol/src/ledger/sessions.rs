@@ -300,8 +300,11 @@ impl Rows for SessionsSnapshot {
 impl Decode for State {
     fn decode(reader: &mut Reader<'_>) -> Result<State, DecodeError> {
         reader.array_of(6)?;
-        let (session, owner, used) = (Session::decode(reader)?, UserNumber::decode(reader)?, LogTime::decode(reader)?);
-        let (waiting, highest) = (u32::decode(reader)?, u64::decode(reader)?);
+        let session = Session::decode(reader)?;
+        let owner = UserNumber::decode(reader)?;
+        let used = LogTime::decode(reader)?;
+        let waiting = u32::decode(reader)?;
+        let highest = u64::decode(reader)?;
         let answers: Vec<(u64, Vec<CreateResult>)> = Vec::decode(reader)?;
         let results = answers.iter().map(|(_, results)| results.len()).sum();
         Ok(State { session, owner, used, waiting, highest, answers: Arc::new(answers.into_iter().collect()), results })

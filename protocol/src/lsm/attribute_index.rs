@@ -136,7 +136,8 @@ impl Spans {
             return;
         }
         self.all.copy_within(at..self.len, at + 1);
-        (self.all[at], self.len) = ((timestamp, timestamp), self.len + 1);
+        self.all[at] = (timestamp, timestamp);
+        self.len = self.len + 1;
         let gap = |at: &usize| self.all[*at].0.0.saturating_sub(self.all[*at - 1].1.0);
         if let Some(at) = (1..self.len).min_by_key(gap).filter(|_| self.len > Spans::LIMIT) {
             self.all[at - 1].1 = self.all[at].1;
@@ -197,7 +198,8 @@ impl Dates {
 
     fn add(&mut self, row: &impl Indexed) {
         let with = |(first, last): (Date, Date), date| (first.min(date), last.max(date));
-        (self.posted, self.effective) = (with(self.posted, row.date()), with(self.effective, row.effective()));
+        self.posted = with(self.posted, row.date());
+        self.effective = with(self.effective, row.effective());
         row.timestamp().into_iter().for_each(|timestamp| self.timestamps.add(timestamp));
     }
 
@@ -272,7 +274,8 @@ impl AttributeIndex {
 
     /// Adds the row at `position`, which must be greater than all others; `None` for a gap.
     pub(crate) fn enter(&mut self, position: u64, row: Option<&impl Indexed>) {
-        let (run, row_of_run) = (position as usize / self.run, position as usize % self.run);
+        let run = position as usize / self.run;
+        let row_of_run = position as usize % self.run;
         while self.flushed.len() * CHUNKS + self.runs.len() < run {
             let mut full = std::mem::take(&mut self.open);
             full.sort_unstable();
@@ -624,8 +627,10 @@ mod tests {
     }
 
     fn pages_of(index: &AttributeIndex, wanted: Wanted<u64>, looks: usize) -> Vec<u64> {
-        let (newest, limit) = (wanted.newest, wanted.limit);
-        let (mut found, mut left) = (Vec::new(), wanted.positions.clone());
+        let newest = wanted.newest;
+        let limit = wanted.limit;
+        let mut found = Vec::new();
+        let mut left = wanted.positions.clone();
         loop {
             let mut allowed = looks;
             let page = index.find(Wanted { positions: left.clone(), ..wanted.clone() }, &mut allowed, row);
@@ -676,7 +681,8 @@ mod tests {
                 assert_eq!(pages_of(&index, wanted, LOOKS), expected, "{dates:?}");
             }
         }
-        let (mut looks, dates) = (LOOKS, Date(0)..=Date(93));
+        let mut looks = LOOKS;
+        let dates = Date(0)..=Date(93);
         index.find(
             Wanted { of: 3, ledgers: None, dated: Dated::Posted, positions: 0..ROWS, dates, newest: false, limit: 3 },
             &mut looks,

@@ -82,7 +82,8 @@ mod tests {
 
     #[test]
     fn it_forgets_nothing_and_is_seldom_wrong() {
-        let (hasher, ids) = (FixedState::with_seed(1), 100_000u64);
+        let hasher = FixedState::with_seed(1);
+        let ids = 100_000u64;
         let mut filter = Filter::with_bits(12 * ids as usize);
         (0..ids).for_each(|id| filter.add(hasher.hash_one(id)));
         assert!((0..ids).all(|id| filter.may_have(hasher.hash_one(id))));

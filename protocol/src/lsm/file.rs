@@ -279,7 +279,8 @@ impl Pages {
     /// version.
     pub(super) fn open<T: Decode>(file: Arc<dyn RowFile>) -> Option<(Pages, T)> {
         let index = read_index(&*file).or_else(|| read_index(&*file));
-        let (size, index) = (file.size(), index?);
+        let size = file.size();
+        let index = index?;
         let (ends, is_packed, leads) = from_stored(&index[INDEX_HEAD..]).ok()?;
         let pages = Pages::new(file, ends, size, is_packed);
         Some((pages, leads))
@@ -649,7 +650,8 @@ mod tests {
     fn a_file_of_millions_of_pages_is_opened_and_scrubbed() {
         // The array of page ends exceeds the limit for arrays in messages.
         let pages = written(&vec![&b""[..]; (1 << 21) + 1], false);
-        let (file, start) = (pages.file(), *pages.ends().last().unwrap());
+        let file = pages.file();
+        let start = *pages.ends().last().unwrap();
         assert!(Pages::open::<u64>(file.clone()).is_some_and(|(again, _)| again.ends() == pages.ends()));
         assert!(
             page_ends(file.number(), start, &read_index(&**file).unwrap()).is_some_and(|ends| ends == pages.ends())

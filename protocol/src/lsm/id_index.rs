@@ -100,8 +100,11 @@ impl Run {
         Filters { hasher, bits }: &Filters,
         mut writer: PageWriter<'_, D>,
     ) -> Result<Run, D::Error> {
-        let (mut filter, mut fences, mut page) = (Filter::with_bits(room * bits), Vec::new(), Vec::new());
-        let (mut len, mut last) = (0, TxnId::default());
+        let mut filter = Filter::with_bits(room * bits);
+        let mut fences = Vec::new();
+        let mut page = Vec::new();
+        let mut len = 0;
+        let mut last = TxnId::default();
         for place in ids {
             if page.len() >= PAGE * ROW && place.0 != last {
                 writer.push(&page)?;
@@ -113,7 +116,8 @@ impl Run {
             let hash = hasher.hash_one(place.0);
             planted!(Bug::FilterForgets => if !hash.is_multiple_of(16) { filter.add(hash) }, else filter.add(hash));
             encode(&place, &mut page);
-            (len, last) = (len + 1, place.0);
+            len = len + 1;
+            last = place.0;
         }
         if !page.is_empty() {
             writer.push(&page)?;
@@ -314,7 +318,9 @@ impl IdIndex {
     /// Replaces all runs by others with the same ids, and abandons a merge of the old ones.
     pub(super) fn replace_runs(&mut self, runs: Vec<Arc<Run>>) {
         self.last = runs.iter().map(|run| run.last).max().unwrap_or_default();
-        (self.runs, self.may_merge, self.jobs[1]) = (runs, true, None);
+        self.runs = runs;
+        self.may_merge = true;
+        self.jobs[1] = None;
         self.forget_absent();
     }
 
@@ -429,7 +435,8 @@ impl IdIndex {
         }
         let hash = self.filters.hasher.hash_one(txn);
         let mut found = self.find_in_tables(hash);
-        let (in_tables, runs) = (found.len(), if txn <= self.last { &self.runs[..] } else { &[] });
+        let in_tables = found.len();
+        let runs = if txn <= self.last { &self.runs[..] } else { &[] };
         for run in runs {
             let Some(page) = run.page_of(txn, hash) else { continue };
             find_in_page(txn, pins.add(&run.pages, page)?, &mut found);
@@ -453,7 +460,8 @@ impl IdIndex {
 
     /// Adds the id of the newest row.
     pub(super) fn insert(&mut self, txn: TxnId, position: u64) {
-        let (table, row) = (position as usize / self.together, position as usize % self.together);
+        let table = position as usize / self.together;
+        let row = position as usize % self.together;
         while self.written + self.tables.len() < table {
             let full = self.open.take().unwrap_or_else(|| self::table(self.seed, self.together));
             self.tables.push_back(Arc::new(full));
@@ -504,7 +512,8 @@ impl IdIndex {
     /// Starts writing a run again, without the entries of some rows.
     pub(super) fn purge(&mut self, run: Arc<Run>, stale: Arc<Positions>) -> Arc<Job<Compaction>> {
         assert!(!self.is_merging(), "a run is replaced once");
-        let (filters, stale) = (self.filters.clone(), Some(stale));
+        let filters = self.filters.clone();
+        let stale = Some(stale);
         let job = Job::new(Compaction { filters, batches: Vec::new(), runs: vec![run], stale, is_packed: true });
         self.jobs[1].insert(job).clone()
     }
@@ -597,7 +606,8 @@ mod tests {
 
     #[test]
     fn a_run_with_the_pages_of_hundreds_of_millions_of_ids_is_opened() {
-        let (pages, last) = (1 << 20, TxnId::default());
+        let pages = 1 << 20;
+        let last = TxnId::default();
         let leads =
             Leads { fences: vec![last; pages], last, len: (pages * PAGE) as u64, filter: Filter::full().to_bytes() };
         let file = PageWriter::new(&mut MemoryDevice::default(), true).unwrap().finish(&leads).unwrap();
@@ -627,7 +637,8 @@ mod tests {
         fn find(&mut self, txn: TxnId) -> Option<u64> {
             let find = |ids: &IdIndex| ids.find(txn).into_iter().find(|at| self.ids[*at as usize] == txn);
             let found = find(&self.index);
-            let (mut pins, mut read) = (Pins::default(), Vec::new());
+            let mut pins = Pins::default();
+            let mut read = Vec::new();
             while let Err(PageRef(pages, page, _)) = self.index.prefetch(txn, &mut pins) {
                 read.push(pages.read_ahead(page).unwrap());
             }
@@ -770,7 +781,8 @@ mod tests {
             world.add(1, n * 4_001 % ALL); // Out of order, so that runs are merged.
             world.flush(0);
         }
-        let (found, runs) = (world.index.flushed_with(TransferId(1), 0).len(), world.index.runs.len());
+        let found = world.index.flushed_with(TransferId(1), 0).len();
+        let runs = world.index.runs.len();
         assert!(found >= SHARED && found <= runs * SHARED && found < world.ids.len(), "{found} in {runs} runs");
     }
 }

@@ -91,7 +91,8 @@ impl Runnable for RebuildAttributes {
     type Output = Arc<FlushedAttributes>;
 
     fn run<D: RowDevice>(&self, device: &mut D) -> Result<Arc<FlushedAttributes>, D::Error> {
-        let (mut index, rows) = (AttributeIndex::new(self.seed, self.chunk), self.chunk * CHUNKS);
+        let mut index = AttributeIndex::new(self.seed, self.chunk);
+        let rows = self.chunk * CHUNKS;
         read_rows(&self.rows, rows, |at, row| (self.enter)(&mut index, at as u64, Some(row)));
         (self.enter)(&mut index, rows as u64, None);
         let runs = index.full().expect("the position after a batch ends its last run");
@@ -162,7 +163,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     pub(crate) fn layout(&self) -> Vec<FileLayout> {
         let layout = |(part, pages): (Part, &Pages)| {
-            let (number, rows) = (pages.file().number(), self.positions(part));
+            let number = pages.file().number();
+            let rows = self.positions(part);
             FileLayout { part, number, rows, is_packed: pages.is_packed(), ends: pages.ends().to_vec() }
         };
         self.files().map(layout).collect()
@@ -191,14 +193,16 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let mut all = Vec::new();
         for (part, pages) in self.files().filter(|(_, pages)| pages.is_damaged()) {
-            let (batch, is_unreadable) = (self.positions(part), pages.has_holes());
+            let batch = self.positions(part);
+            let is_unreadable = pages.has_holes();
             let count = if matches!(part, Part::Rows(_)) { self.kept.chunk * CHUNKS / PAGE } else { 0 };
             let holes = pages.holes(count);
             if holes.is_empty() {
                 all.push(Finding { part, rows: 0..0, dates: Date(0)..=Date(0), is_unreadable, is_lost: false });
             }
             for adjacent in holes.chunk_by(|one, next| (one.0 + 1, one.1) == *next) {
-                let (first, is_lost) = (batch.start + (adjacent[0].0 * PAGE) as u64, adjacent[0].1);
+                let first = batch.start + (adjacent[0].0 * PAGE) as u64;
+                let is_lost = adjacent[0].1;
                 let rows = first..first + (adjacent.len() * PAGE) as u64;
                 all.push(Finding { part, dates: self.index.dates_of(&rows), rows, is_unreadable, is_lost });
             }
@@ -210,7 +214,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     pub(crate) fn next_rebuild(&mut self) -> Option<StorageTask> {
         if self.damaged().is_empty() {
             // A merge has replaced the damaged run. A later rebuild would take the job's result for the first table (hazard D25).
-            (self.damage.runs, self.damage.next_run) = (Vec::new(), None);
+            self.damage.runs = Vec::new();
+            self.damage.next_run = None;
             return None;
         }
         self.next_attributes().or_else(|| self.next_run())
@@ -225,14 +230,17 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         let enter = |index: &mut AttributeIndex, position, row: Option<&[u8]>| {
             index.enter(position, row.and_then(|row| Stored::<T>::of(row).row()).as_ref());
         };
-        let (rows, seed, chunk) = (self.kept.flushed[batch].clone(), self.seed, self.kept.chunk);
+        let rows = self.kept.flushed[batch].clone();
+        let seed = self.seed;
+        let chunk = self.kept.chunk;
         let job = Job::new(RebuildAttributes { batch, rows, seed, chunk, enter });
         Some(StorageTask(Work::Attributes(self.damage.attributes.insert(job).clone())))
     }
 
     fn next_run(&mut self) -> Option<StorageTask> {
         self.damage.run()?;
-        let (table, rows) = (self.damage.runs.len(), self.kept.chunk * CHUNKS);
+        let table = self.damage.runs.len();
+        let rows = self.kept.chunk * CHUNKS;
         if self.damage.next_run.is_some() || !self.places.runs().iter().any(|run| run.pages().has_holes()) {
             return None;
         }

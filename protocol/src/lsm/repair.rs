@@ -52,7 +52,8 @@ impl StoredRows {
     /// A task that reads the pages of the chunk at `first`, for another replica. A hole is an empty page. The pages end early if the
     /// rows do.
     pub(crate) fn lend(&self, first: u64) -> (StorageTask, Scanned<Vec<Bytes>>) {
-        let (rows, pages) = (self.clone(), pages_per_chunk(self));
+        let rows = self.clone();
+        let pages = pages_per_chunk(self);
         let first = usize::try_from(first).ok().filter(|first| first.is_multiple_of(pages * PAGE));
         let numbers = first.map_or(0..0, |first| first / PAGE..(first / PAGE + pages).min(self.len() / PAGE));
         StorageTask::scan(Priority::Urgent, move || numbers.clone().map(|number| rows.copy_page(number)).collect())
@@ -60,7 +61,8 @@ impl StoredRows {
 
     /// A task that finds out whether the page of a row is a hole; `None` if its file is known to be damaged.
     pub(crate) fn probe(&self, position: u64) -> Option<StorageTask> {
-        let (position, batch) = (usize::try_from(position).unwrap_or(usize::MAX), self.chunk * CHUNKS);
+        let position = usize::try_from(position).unwrap_or(usize::MAX);
+        let batch = self.chunk * CHUNKS;
         let file = self.flushed.get(position / batch).cloned();
         let is_known = file.as_ref().is_some_and(|pages| pages.is_damaged());
         let read = move || file.as_ref().is_some_and(|pages| pages.read(position % batch / PAGE).is_some());
@@ -73,7 +75,8 @@ impl StoredRows {
             return pages.read(number % per_batch).map(|page| Bytes::copy_from_slice(&page)).unwrap_or_default();
         }
         let rows = (number * PAGE..(number + 1) * PAGE).filter_map(|position| self.read(position, <[u8]>::to_vec));
-        let (rows, mut page) = (rows.collect::<Vec<_>>(), Vec::new());
+        let rows = rows.collect::<Vec<_>>();
+        let mut page = Vec::new();
         encode_page(rows.iter().map(Vec::as_slice), &mut page);
         page.into()
     }
@@ -131,7 +134,8 @@ impl Patch {
     /// in its gaps stopped counting (hazard D3). Returns `None` if this file has no such chunk.
     pub(crate) fn offer(&mut self, first: u64, copy: &[Bytes], takes_gaps: bool) -> Option<Use> {
         let pages = self.chunks().find(|pages| self.position(pages.start) == first)?;
-        let (own, plain) = (&mut self.pages[pages.clone()], &mut self.plain[pages]);
+        let own = &mut self.pages[pages.clone()];
+        let plain = &mut self.plain[pages];
         if !own.contains(&None) {
             return Some(Use::Filled);
         }
@@ -229,8 +233,10 @@ impl Patching {
 impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// A task that reads what is left of a batch's file. It tries known holes again, because a disk error may pass.
     pub(crate) fn begin_repair(&self, batch: usize) -> (StorageTask, Scanned<Patch>) {
-        let (file, rows) = (self.kept.flushed[batch].clone(), self.kept.chunk * CHUNKS);
-        let (first, per_chunk) = ((batch * rows) as u64, pages_per_chunk(&self.kept));
+        let file = self.kept.flushed[batch].clone();
+        let rows = self.kept.chunk * CHUNKS;
+        let first = (batch * rows) as u64;
+        let per_chunk = pages_per_chunk(&self.kept);
         let is_row: fn(&[u8]) -> bool = |row| from_slice::<Stored<T>>(row).is_ok();
         StorageTask::scan(Priority::Normal, move || {
             let copy = |number| file.read(number).map(|page| Bytes::copy_from_slice(&page));

@@ -234,7 +234,8 @@ impl<'a, T: Clone + Decode> Scan<'a, T> {
 
     /// The same without keeping a copy.
     pub(crate) fn once(&mut self, position: u64) -> Option<T> {
-        let (at, batch) = (position as usize, self.rows.chunk * CHUNKS);
+        let at = position as usize;
+        let batch = self.rows.chunk * CHUNKS;
         let stored = match self.rows.flushed.get(at / batch) {
             None => self.rows.read(at, Stored::of)?,
             Some(pages) => {
@@ -304,7 +305,8 @@ wire_struct!(Sums { digest, named });
 
 impl Sums {
     pub(crate) fn add(&mut self, other: Sums) {
-        (self.digest, self.named) = (self.digest.wrapping_add(other.digest), self.named.wrapping_add(other.named));
+        self.digest = self.digest.wrapping_add(other.digest);
+        self.named = self.named.wrapping_add(other.named);
     }
 }
 
@@ -341,7 +343,8 @@ impl LinkedFiles {
         if position >= self.rows() {
             return;
         }
-        let (batch, first) = (position / self.batch, (position % self.batch) as usize);
+        let batch = position / self.batch;
+        let first = (position % self.batch) as usize;
         let Some((pages, _)) = open(self.batches[batch as usize].0).and_then(Pages::open::<u64>) else { return };
         for number in first / PAGE..self.batch as usize / PAGE {
             let Some(page) = pages.read(number) else { return };
@@ -429,7 +432,9 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// Reopens a log whose first rows are in linked files. `parts` must be the same as when they were written.
     pub(crate) fn open(links: &LinkedFiles, parts: usize, open: Opener<'_>) -> Result<RowLog<T>, OtherVersion> {
-        let (mut rows, mut attributes, mut runs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut attributes = Vec::new();
+        let mut runs = Vec::new();
         for (of_rows, of_attributes) in &links.batches {
             rows.push(open_file(*of_rows, open, |file| Some(Pages::open::<u64>(file)?.0), |pages| pages)?);
             attributes.push(open_file(*of_attributes, open, FlushedAttributes::open, FlushedAttributes::unusable)?);
@@ -451,7 +456,9 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         self.kept.flushed = rows;
         self.places.open(self.kept.len() / self.places.together(), runs);
         self.index.open(attributes);
-        (self.sums, self.sums_of_chunks, self.sums_of_runs) = (sums, sums, sums);
+        self.sums = sums;
+        self.sums_of_chunks = sums;
+        self.sums_of_runs = sums;
         self
     }
 
@@ -524,9 +531,11 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
                 Some(_) => {}
             }
         }
-        let (id, from) = (to_vec(&id), from.max(in_memory));
+        let id = to_vec(&id);
+        let from = from.max(in_memory);
         for (chunk_rows, first) in full.iter().map(|rows| &**rows).chain([last]).zip((in_memory..).step_by(*chunk)) {
-            let (start, end) = (from.saturating_sub(first) as usize, chunk_rows.ends.len());
+            let start = from.saturating_sub(first) as usize;
+            let end = chunk_rows.ends.len();
             if start >= end {
                 continue;
             }
@@ -650,8 +659,10 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// If the new snapshot could not be written because of a hole, only the linked files are kept.
     pub(crate) fn keep_full_chunks(&mut self) {
         if self.has_unlinked_holes() {
-            let (linked, runs) = (self.linked(), self.places.runs().to_vec());
-            let (rows, attributes) = (self.kept.flushed[..linked].to_vec(), self.index.flushed()[..linked].to_vec());
+            let linked = self.linked();
+            let runs = self.places.runs().to_vec();
+            let rows = self.kept.flushed[..linked].to_vec();
+            let attributes = self.index.flushed()[..linked].to_vec();
             let empty = RowLog::new(self.seed, self.kept.chunk / ROWS_PER_PART);
             *self = empty.with_files(rows, attributes, runs, self.sums_of_runs);
         }
@@ -659,7 +670,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             self.kept.last = RowBlock::default();
             self.index.drop_open_run();
         }
-        (self.sums, self.sweep) = (self.sums_of_chunks, None);
+        self.sums = self.sums_of_chunks;
+        self.sweep = None;
     }
 
     /// Skips a row of a snapshot.
@@ -685,11 +697,13 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// Captures the current rows for a snapshot, which links the files of all rows whose ids are in runs, damaged
     /// or not (hazard D26).
     pub(crate) fn snapshot(&self) -> RowsSnapshot {
-        let (batch, linked) = (self.kept.chunk * CHUNKS, self.linked());
+        let batch = self.kept.chunk * CHUNKS;
+        let linked = self.linked();
         if linked == 0 {
             return RowsSnapshot { kept: self.kept.clone(), links: LinkedFiles::default(), files: Vec::new() };
         }
-        let (rows, attributes) = (&self.kept.flushed[..linked], &self.index.flushed()[..linked]);
+        let rows = &self.kept.flushed[..linked];
+        let attributes = &self.index.flushed()[..linked];
         let batches = rows.iter().zip(attributes).map(|(rows, attributes)| (rows.file(), attributes.pages().file()));
         let runs = self.places.runs().iter().map(|run| run.pages().file());
         let links = LinkedFiles {
@@ -735,7 +749,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             self.kept.flushed.push(rows);
             self.kept.full.drain(..CHUNKS);
             self.index.add_flushed(attributes);
-            (self.flush, has_changed) = (None, true);
+            self.flush = None;
+            has_changed = true;
         }
         let before = self.places.written();
         has_changed |= self.places.take_merged();
@@ -813,7 +828,8 @@ mod tests {
     fn check(log: &RowLog<Row>, rows: u64) {
         assert!(log.rows(0..u64::MAX).map(|(_, row)| row).eq((0..rows).map(row)), "{rows} rows");
         for newest in [false, true] {
-            let (of, dates) = (3, Date(0)..=Date(rows));
+            let of = 3;
+            let dates = Date(0)..=Date(rows);
             let wanted = Wanted {
                 of,
                 ledgers: None,
@@ -830,7 +846,8 @@ mod tests {
             }
             assert_eq!((found.rows, found.next), (wanted, None), "{rows} rows, newest first: {newest}");
         }
-        let (mut bytes, snapshot) = (Vec::new(), log.snapshot());
+        let mut bytes = Vec::new();
+        let snapshot = log.snapshot();
         (0..snapshot.len()).for_each(|row| snapshot.encode(row, &mut bytes));
         let rest = snapshot.links.rows()..rows;
         assert_eq!(bytes, rest.flat_map(|at| to_vec(&row(at))).collect::<Vec<_>>());
@@ -869,7 +886,8 @@ mod tests {
     fn rows_are_the_same_before_during_and_after_a_flush() {
         let batch = (ROWS_PER_PART * CHUNKS) as u64;
         let mut log = RowLog::new(1, 1);
-        let (mut flush, mut device): (Vec<StorageTask>, _) = (Vec::new(), MemoryDevice::default());
+        let mut flush: Vec<StorageTask> = Vec::new();
+        let mut device = MemoryDevice::default();
         for position in 0..batch * 4 {
             log.push(&row(position), position.into());
             if position % 50 == 0 {

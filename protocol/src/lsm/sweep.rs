@@ -118,7 +118,8 @@ impl SweepBatch {
 
     /// The chunk with this number after the sweep.
     fn sweep(&self, number: usize, chunk: &RowBlock, swept: &mut Swept) -> Arc<RowBlock> {
-        let (mut sums, mut kept) = (Sums::default(), Vec::with_capacity(self.chunk));
+        let mut sums = Sums::default();
+        let mut kept = Vec::with_capacity(self.chunk);
         for (row, at) in chunk.rows().zip((number * self.chunk) as u64..) {
             let judged = (self.judge)(self.first + at, row);
             swept.rows += usize::from(matches!(judged, Stored::Row(_)));
@@ -135,7 +136,8 @@ impl SweepBatch {
                 Stored::Row(_) => {}
             }
         }
-        let (mut block, mut sums) = (RowBlock::default(), Some(sums));
+        let mut block = RowBlock::default();
+        let mut sums = Some(sums);
         for row in kept {
             match row {
                 Some(row) => block.push_encoded(row),
@@ -228,7 +230,8 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
     }
 
     fn sweep_batch(&self, sweep: &mut Sweep, judge: Judge) -> SweepStep {
-        let (chunk, number) = (self.kept.chunk, sweep.batch);
+        let chunk = self.kept.chunk;
+        let number = sweep.batch;
         let first = (number * CHUNKS * chunk) as u64;
         let batch = match (self.kept.flushed.get(number), self.first_chunk(number)) {
             (Some(rows), _) if rows.has_lost_pages() => {
@@ -267,7 +270,8 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
             pages.bytes() <= room && !pages.is_damaged() && !sweep.purged.contains(&pages.file().number())
         };
         let run = self.places.runs().iter().find(|run| is_next(run.pages()))?.clone();
-        let (number, bytes) = (run.pages().file().number(), run.pages().bytes());
+        let number = run.pages().file().number();
+        let bytes = run.pages().bytes();
         let job = self.places.purge(run, sweep.stale.clone());
         sweep.running = Some(Running::Purge(job.clone(), number, bytes));
         Some(SweepStep::Run(StorageTask(Work::Compaction(job))))
@@ -386,7 +390,8 @@ mod tests {
 
     /// Loads a snapshot of `log` into a log that has its first rows.
     fn fetched(log: &RowLog<Row>, known: u64) -> RowLog<Row> {
-        let (mut other, snapshot) = (RowLog::new(2, log.kept.chunk / super::super::ROWS_PER_PART), log.snapshot());
+        let mut other = RowLog::new(2, log.kept.chunk / super::super::ROWS_PER_PART);
+        let snapshot = log.snapshot();
         (0..known).for_each(|_| push(&mut other));
         other.keep_full_chunks();
         let mut open = |number| snapshot.files.iter().find(|file| file.number() == number).cloned();
@@ -408,7 +413,9 @@ mod tests {
     fn a_sweep_removes_what_it_may_and_keeps_positions_indexes_and_sums() {
         let rules: [fn(u64) -> bool; 2] = [|at| at % 3 == 1, |at| at % 3 != 0];
         for seed in 0..6 {
-            let (mut log, mut rng, mut device) = (RowLog::new(1, 1), Rng::new(seed), MemoryDevice::default());
+            let mut log = RowLog::new(1, 1);
+            let mut rng = Rng::new(seed);
+            let mut device = MemoryDevice::default();
             (0..300 + 150 * seed).for_each(|_| push(&mut log));
             for is_removed in rules {
                 let end = log.len() / 4 * 4;
@@ -420,7 +427,8 @@ mod tests {
                 }
                 // The last batch may have too few rows to be worth it.
                 assert!(log.rows(0..end / 64 * 64).all(|(position, _)| !is_removed(position)), "seed {seed}");
-                let (positions, dates) = (0..log.len(), Date(0)..=Date(u64::MAX));
+                let positions = 0..log.len();
+                let dates = Date(0)..=Date(u64::MAX);
                 let wanted = Wanted {
                     of: 2,
                     ledgers: None,
@@ -443,7 +451,9 @@ mod tests {
     fn d5_a_swept_chunk_comes_whole_from_one_replica_and_any_other_page_by_page() {
         // A chunk has two pages. Each log lacks one of the first chunk's, or none.
         let log = |is_removed: fn(u64) -> bool, hole: Option<usize>| {
-            let (mut log, mut rng, mut device) = (RowLog::new(1, 32), Rng::new(1), MemoryDevice::default());
+            let mut log = RowLog::new(1, 32);
+            let mut rng = Rng::new(1);
+            let mut device = MemoryDevice::default();
             (0..2_049).for_each(|_| push(&mut log));
             log.next_task().unwrap().carry_out(&mut device).unwrap();
             log.collect_finished();
@@ -467,10 +477,13 @@ mod tests {
         .into_iter()
         .enumerate()
         {
-            let (mut own, mut device) = (own, MemoryDevice::after(100));
-            let ((read, patch), (lend, copy)) = (own.begin_repair(0), peer.stored().lend(0));
+            let mut own = own;
+            let mut device = MemoryDevice::after(100);
+            let (read, patch) = own.begin_repair(0);
+            let (lend, copy) = peer.stored().lend(0);
             [read, lend].iter().for_each(|task| task.carry_out(&mut device).unwrap());
-            let (mut patch, copy) = (patch.get().unwrap().clone().unwrap(), copy.get().unwrap().clone().unwrap());
+            let mut patch = patch.get().unwrap().clone().unwrap();
+            let copy = copy.get().unwrap().clone().unwrap();
             let swapped = [copy[1].clone(), copy[0].clone()];
             assert!(case != 2 || patch.offer(0, &swapped, true) == Some(Use::Invalid), "other rows are refused");
             assert_eq!(patch.offer(0, &copy, true), Some(expected), "case {case}");
@@ -516,7 +529,9 @@ mod tests {
 
     #[test]
     fn files_shrink_with_their_indexes_unless_too_little_is_removed() {
-        let (mut log, mut rng, mut device) = (RowLog::new(1, 8), Rng::new(1), MemoryDevice::default());
+        let mut log = RowLog::new(1, 8);
+        let mut rng = Rng::new(1);
+        let mut device = MemoryDevice::default();
         (0..8_200).for_each(|_| push(&mut log));
         while let Some(task) = log.next_task() {
             task.carry_out(&mut device).unwrap();

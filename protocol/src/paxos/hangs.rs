@@ -28,7 +28,8 @@ fn l7_a_leader_whose_history_hangs_on_its_disk_steps_down() {
 #[test]
 fn l7_a_leader_that_waits_for_a_page_for_ever_is_followed() {
     let mut group = Group::new(3);
-    let (n2, n3) = (NodeId(2), NodeId(3));
+    let n2 = NodeId(2);
+    let n3 = NodeId(3);
     let send = |group: &mut Group, ids| {
         group.hand_in(N1, RoleKind::Leader, Call::Command(commands(ids)));
         group.command("run 500");
@@ -44,7 +45,8 @@ fn l7_a_leader_that_waits_for_a_page_for_ever_is_followed() {
     group.command("run 1500");
     assert_eq!((group.leads(N1), group.leads(n2) || group.leads(n3)), (false, true));
     ["history n1 go", "run 500"].into_iter().for_each(|line| group.command(line));
-    let (one, other) = (group.applied(N1), group.applied(n2));
+    let one = group.applied(N1);
+    let other = group.applied(n2);
     assert_eq!(one, other, "the entry continued where it had stopped");
 }
 

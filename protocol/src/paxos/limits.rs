@@ -37,13 +37,16 @@ fn holds(most: usize, call: &Call) {
 
 #[test]
 fn questions_how_far_a_group_is_are_bounded() {
-    let (everywhere, deadline, epoch) = (false, Span::from_millis(1_000), Epoch(1));
+    let everywhere = false;
+    let deadline = Span::from_millis(1_000);
+    let epoch = Epoch(1);
     holds(65_536, &Call::Position(PositionCall { everywhere, deadline, epoch }));
 }
 
 #[test]
 fn a_user_leaves_half_of_each_queue_of_a_leader_to_the_others() {
-    let (deadline, epoch) = (Span::from_millis(1_000), Epoch(1));
+    let deadline = Span::from_millis(1_000);
+    let epoch = Epoch(1);
     let [greedy, modest] =
         ["greedy", "modest"].map(|user| Grant::new(user.parse().unwrap(), &[UserRole::Reader], None, None).unwrap());
     for (node, call) in [
@@ -64,7 +67,8 @@ fn a_user_leaves_half_of_each_queue_of_a_leader_to_the_others() {
 fn commands_that_wait_for_a_place_in_the_log_are_bounded() {
     // With their envelopes, 16 of these are just below 16 MiB.
     let body = Bytes::from(vec![0xc1; 1024 * 1024 - 64]);
-    let (kind, deadline) = (CommandKind::Transfers, Span::from_millis(1_000));
+    let kind = CommandKind::Transfers;
+    let deadline = Span::from_millis(1_000);
     holds(
         16,
         &Call::Command(ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body }),
@@ -87,7 +91,8 @@ fn nothing_is_proposed_while_the_own_replica_has_enough_to_apply() {
 fn large_entries_that_have_waited_leave_one_after_the_other() {
     let mut group = Group::new(1);
     ["quiet", "run 1000"].into_iter().for_each(|line| group.command(line));
-    let (kind, deadline) = (CommandKind::Transfers, Span::from_millis(1_000));
+    let kind = CommandKind::Transfers;
+    let deadline = Span::from_millis(1_000);
     let body = Bytes::from(vec![0xc1; 300 * 1024]);
     let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
     (0..6).for_each(|_| group.hand_in(N1, RoleKind::Leader, Call::Command(command.clone())));

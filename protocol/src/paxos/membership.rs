@@ -256,7 +256,8 @@ mod tests {
 
     #[test]
     fn s24_a_candidate_does_not_win_before_it_has_applied_what_is_chosen() {
-        let (n2, lines) = (NodeId(2), ["quiet", "run 300", "crash n1", "link n1 down", "time 5", "deliver n2 n3"]);
+        let n2 = NodeId(2);
+        let lines = ["quiet", "run 300", "crash n1", "link n1 down", "time 5", "deliver n2 n3"];
         for is_behind in [false, true] {
             let mut group = Group::new(3);
             lines.into_iter().chain(["deliver n3 n2", "deliver n2 n3 Prepare"]).for_each(|line| group.command(line));

@@ -95,7 +95,8 @@ mod tests {
     #[test]
     fn only_less_than_was_acknowledged_before_the_promise_is_suspicious() {
         let mut memory = Memory::default();
-        let (replica, own) = (ReplicaId(2), (ballot(3), Slot(20)));
+        let replica = ReplicaId(2);
+        let own = (ballot(3), Slot(20));
         memory.note(replica, (ballot(3), Slot(10)));
         memory.note(replica, (ballot(3), Slot(9)));
         let contradicts = |promised, reached| memory.contradicts(replica, ballot(promised), reached, own);

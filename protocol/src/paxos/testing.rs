@@ -370,7 +370,8 @@ impl Group {
         let down = !self.nodes.get(&to.node).is_some_and(|node| node.up);
         let mark = if cut || dead || down { " (lost)" } else { "" };
         let role = |role| if role == RoleKind::Leader { "leader" } else { "replica" };
-        let (sender, receiver) = (role(from.role), role(to.role));
+        let sender = role(from.role);
+        let receiver = role(to.role);
         let line = format!("  {}.{sender} -> {}.{receiver} {}{mark}", from.node, to.node, show::message(&message));
         self.say(&line);
         let piece = matches!(&message, PaxosMessage::SnapshotPiece(piece) if !piece.piece.is_empty());
@@ -496,10 +497,12 @@ impl Group {
     fn start(&mut self, id: NodeId) {
         let founders = self.founders.clone();
         let first_members = self.first_members.clone();
-        let (now, snapshot_every) = (self.now, self.snapshot_every);
+        let now = self.now;
+        let snapshot_every = self.snapshot_every;
         let node = self.node(id);
         (node.leader, node.replica) = boot(id, &founders, first_members, &mut node.disk, snapshot_every);
-        (node.up, node.boot) = (true, now);
+        node.up = true;
+        node.boot = now;
         self.step(id, RoleKind::Replica, Input::Turn);
     }
 
@@ -572,7 +575,8 @@ fn boot(
     let incarnation = Incarnation(disk.incarnation);
     disk.starts += 1;
     let seed = u64::from(node.0) + 100 * disk.starts;
-    let (promise, known_level) = (recovered.promise, if disk.is_upgraded { NEXT } else { FORMAT });
+    let promise = recovered.promise;
+    let known_level = if disk.is_upgraded { NEXT } else { FORMAT };
     let ledger = if disk.snapshots.contains_key(&recovered.start) {
         disk.load(recovered.start, seed)
     } else {

@@ -114,7 +114,8 @@ impl Window {
         let news =
             self.entries.iter().skip(self.chosen.distance_from(self.start)).take(chosen.distance_from(self.chosen));
         for leadership in Leadership::among(self.chosen, news) {
-            (self.leader, self.leadership) = (self.leader.max(leadership.ballot), Some(leadership));
+            self.leader = self.leader.max(leadership.ballot);
+            self.leadership = Some(leadership);
         }
         self.chosen = self.chosen.max(chosen);
     }

@@ -59,7 +59,8 @@ impl Driver {
     /// A driver for a cluster with these maps. Requests are numbered from `first`, which must be random, so that no response to
     /// an earlier driver is mistaken for an answer.
     pub fn new(map: Arc<ClusterMap>, shards: ShardMap, first: u64) -> Driver {
-        let (routes, watches) = (Routes::new([]), BTreeMap::new());
+        let routes = Routes::new([]);
+        let watches = BTreeMap::new();
         let mut driver = Driver { map: map.clone(), shards, routes, watches, number: first, last_run: Time(0) };
         driver.on_map(map);
         driver

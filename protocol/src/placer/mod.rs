@@ -203,7 +203,8 @@ impl Placer {
         for number in before.open().map(|event| event.number).chain(all.filter(is_new)) {
             let Some(event) = self.catalog.event(number) else { continue };
             if before.event(number).map(|old| old.state) != Some(event.state) {
-                let (request, detail) = (&event.request, detail(event, None));
+                let request = &event.request;
+                let detail = detail(event, None);
                 let more = if detail.is_empty() { detail } else { format!(": {detail}") };
                 let text = format!("event {number} ({} {}) is {}{more}", request.kind, request.subject, event.state);
                 effects.note(Event::Placement, text);
@@ -212,7 +213,8 @@ impl Placer {
     }
 
     fn on_request(&mut self, now: Time, origin: Origin, request: Request, by: &Grant, effects: &mut Effects) {
-        let (date, catalog) = (self.date(now), &self.catalog);
+        let date = self.date(now);
+        let catalog = &self.catalog;
         let (Call::Operator(call), true) = (request.call, request.group == self.me.group) else {
             return effects.reply(origin, Response::refused(Why::Malformed));
         };
@@ -238,7 +240,8 @@ impl Placer {
                 catalog.event(call.number).map_or_else(EventPage::default, |it| serving.driver.page(it)),
             ),
             OperatorCall::Placement(call) => {
-                let (all, newest) = (&catalog.configurations, catalog.configurations.newest().number);
+                let all = &catalog.configurations;
+                let newest = catalog.configurations.newest().number;
                 let situation = situation((now, date), catalog, serving.driver.map(), serving.driver.shards());
                 OperatorAnswer::Placement(Box::new(PlacementPage {
                     policy: catalog.policy,

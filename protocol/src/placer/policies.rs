@@ -104,7 +104,8 @@ impl Policies {
     ) -> impl Fn(&Event, &Goal, bool) -> Option<String> + 'a {
         let arriving = RefCell::new(BTreeMap::new());
         move |event, goal, is_running| {
-            let (observer, nodes) = (&self.observer, receivers(goal, is_running, situation));
+            let observer = &self.observer;
+            let nodes = receivers(goal, is_running, situation);
             if event.request.force || nodes.is_empty() {
                 return None;
             } else if is_running {

@@ -92,7 +92,8 @@ impl Reports {
         for ask in asks {
             if self.entries.iter().all(|entry| entry.ask != ask) {
                 *number = number.wrapping_add(1);
-                let (number, report) = (*number, Report::Pending);
+                let number = *number;
+                let report = Report::Pending;
                 self.entries.push(Entry { ask, number, report, since: now, due: now, awaited: None, misses: 0 });
             }
         }
@@ -113,7 +114,8 @@ impl Reports {
     pub(super) fn send(&mut self, now: Time, routes: &Routes, calls: &mut Vec<Outgoing>) {
         for entry in self.entries.iter_mut().filter(|entry| entry.due <= now) {
             let Ask { node, group, call } = &entry.ask;
-            (entry.awaited, entry.due) = (node.or_else(|| routes.target(*group)), now + CALL_TIMEOUT);
+            entry.awaited = node.or_else(|| routes.target(*group));
+            entry.due = now + CALL_TIMEOUT;
             match entry.awaited {
                 Some(node) => calls.push(Outgoing { node, group: *group, number: entry.number, call: call.clone() }),
                 None => entry.report = Report::Silent,
@@ -135,7 +137,8 @@ impl Reports {
         routes: &mut Routes,
     ) {
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.number == number) else { return };
-        let (group, is_for_leader) = (entry.ask.group, entry.ask.node.is_none());
+        let group = entry.ask.group;
+        let is_for_leader = entry.ask.node.is_none();
         let (report, hint) = match response {
             Response::Operator(OperatorAnswer::LeaderStatus(status)) if status.phase != LeaderPhase::Serving => {
                 (Report::Silent, (status.leader, status.no_quorum))
@@ -157,7 +160,8 @@ impl Reports {
         // The first redirection is followed at once, and is no news.
         let is_detour = is_for_leader && entry.misses == 1 && hint.0.is_some();
         let pause = Span(now.since(entry.since).0 / 10).clamp(SHORTEST_POLL, LONGEST_POLL);
-        (entry.awaited, entry.due) = (None, if is_detour { now } else { now + pause });
+        entry.awaited = None;
+        entry.due = if is_detour { now } else { now + pause };
         if !is_detour {
             entry.report = report;
         }

@@ -134,7 +134,8 @@ impl World {
     }
 
     fn apply(&mut self, commands: Vec<Command>) {
-        let (date, mut results) = (Date(self.now.0 + 1), Vec::new());
+        let date = Date(self.now.0 + 1);
+        let mut results = Vec::new();
         for command in commands {
             let Command::Catalog(numbered) = command else { panic!("{command:?}") };
             results.push((numbered.0, self.catalog.apply(numbered.1, date)));
@@ -144,7 +145,9 @@ impl World {
     }
 
     fn step(&mut self, input: Input) {
-        let (mut effects, mut answers, mut proposals) = (Effects::new(ME), Vec::new(), Vec::new());
+        let mut effects = Effects::new(ME);
+        let mut answers = Vec::new();
+        let mut proposals = Vec::new();
         self.placer.step(self.now, input, &mut effects);
         self.placer.step(self.now, Input::Turn, &mut effects);
         while let Some(effect) = effects.pop() {
@@ -246,7 +249,8 @@ impl World {
             (MoveAction::Start(_), Some(open)) => open.phase = MovePhase::Copying,
             (MoveAction::Pause(_), Some(open)) => open.phase = MovePhase::Paused,
             (MoveAction::Cancel(_), Some(open)) => {
-                (open.phase, open.cancelled) = (MovePhase::Cancelled, Some(CancelReason::Ordered))
+                open.phase = MovePhase::Cancelled;
+                open.cancelled = Some(CancelReason::Ordered);
             }
             (MoveAction::Start(to), None) => {
                 self.moves.retain(|it| it.shard != shard);
@@ -317,7 +321,8 @@ fn a_step_is_logged_before_it_is_ordered_and_the_next_placer_continues_it() {
     let mut world = World::new();
     world.down.insert(NodeId(2));
     world.submit(EventKind::Move, vec![shard(0)]);
-    (world.stalled, world.down) = (Some(Vec::new()), BTreeSet::new());
+    world.stalled = Some(Vec::new());
+    world.down = BTreeSet::new();
     world.run(3_000);
     let proposals = world.stalled.take().unwrap();
     assert_eq!((proposals.len(), world.orders.len()), (1, 0));
@@ -328,7 +333,8 @@ fn a_step_is_logged_before_it_is_ordered_and_the_next_placer_continues_it() {
     assert_eq!(world.phases(), [MovePhase::Copying]);
     // The placer is lost before it has logged that the order was accepted, and the move ends without one.
     world.complete_moves();
-    (world.stalled, world.moves) = (None, Vec::new());
+    world.stalled = None;
+    world.moves = Vec::new();
     world.fail_over();
     world.run(1_000);
     world.expect(1, EventState::Done, "");
@@ -460,7 +466,8 @@ fn a_move_that_was_cancelled_elsewhere_is_not_started_again() {
 fn a_step_whose_target_dies_is_cancelled_and_a_new_or_stalled_placer_counts_afresh() {
     let mut world = World::new();
     world.submit(EventKind::Move, vec![shard(0)]);
-    (world.moves[0].phase, world.moves[0].waits_for) = (MovePhase::Waiting, Some(G2));
+    world.moves[0].phase = MovePhase::Waiting;
+    world.moves[0].waits_for = Some(G2);
     world.run(DEAD_AFTER - 1_000);
     world.fail_over();
     world.run(DEAD_AFTER - 2_000);

@@ -158,7 +158,8 @@ wire_enum!(Block { 1 => Rows, 2 => Keys, 3 => Accounts });
 
 /// Divides sorted keys into pages.
 pub(super) fn pages(rows: impl IntoIterator<Item = (Key, Value)>) -> Vec<Vec<(Key, Value)>> {
-    let (mut pages, mut room) = (Vec::<Vec<_>>::new(), 0usize);
+    let mut pages = Vec::<Vec<_>>::new();
+    let mut room = 0usize;
     for (key, value) in rows {
         if room == 0 {
             pages.push(Vec::new());
@@ -308,7 +309,8 @@ impl Collector {
     /// Applies nothing more, because of damage: the log lacks the entry that it [wants](Collector::wants), or its stop
     /// is the step at which another collector was [at a hole](Collector::is_at_hole).
     pub fn stop_at_hole(&mut self) {
-        (self.has_stopped, self.is_at_hole) = (true, true);
+        self.has_stopped = true;
+        self.is_at_hole = true;
     }
 
     /// Whether damage has stopped it. If [`apply`](Collector::apply) has met an unreadable row, begin again as after a
@@ -417,13 +419,16 @@ impl Collector {
     /// Those of `emit`.
     pub fn finish<E>(self, mut emit: impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
         let BeforeTail { stage, end, keys } = self.before.unwrap_or_else(|| BeforeTail::of(&self.ledger));
-        let (remains, mut writer) = (Remains::of(&self.ledger), Writer::default());
-        (writer.contents.chosen, writer.contents.accepted) = (stage, remains.stage());
+        let remains = Remains::of(&self.ledger);
+        let mut writer = Writer::default();
+        writer.contents.chosen = stage;
+        writer.contents.accepted = remains.stage();
         writer.contents.stopped = self.has_stopped.then_some(self.step.slot);
         let mut lost = remains.rows(end, |row, stay, is_tail| writer.row(row, stay, is_tail, &mut emit))?;
         // Their index may be lost, too.
         lost.iter_mut().for_each(|rows| rows.to = rows.to.min(Timestamp(self.files_end.0.saturating_sub(1))));
-        (writer.contents.is_at_hole, writer.contents.lost) = (self.is_at_hole, lost);
+        writer.contents.is_at_hole = self.is_at_hole;
+        writer.contents.lost = lost;
         writer.contents.elections = self.elections;
         for change in self.key_changes {
             writer.row(change.into(), 0, true, &mut emit)?;
@@ -452,7 +457,8 @@ pub struct BackupCollector {
 impl BackupCollector {
     /// Before the first part.
     pub fn new(origin: &StreamOrigin) -> BackupCollector {
-        let (books, layout) = (Replay::new(origin), origin.layout.clone());
+        let books = Replay::new(origin);
+        let layout = origin.layout.clone();
         BackupCollector { books, layout, tip: Tip::EMPTY, writer: Writer::default() }
     }
 

@@ -43,7 +43,9 @@ mod tests {
     fn many_answers_leave_in_slices_and_none_is_lost() {
         let me = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Leader };
         let all = (0..600).map(|n| (Origin { connection: 1, correlation: n }, Response::refused(Why::NotLeader)));
-        let (mut answers, mut effects, mut told) = (ReplyQueue::default(), Effects::new(me), Vec::new());
+        let mut answers = ReplyQueue::default();
+        let mut effects = Effects::new(me);
+        let mut told = Vec::new();
         answers.tell(all, &mut effects);
         for slice in [256, 256, 88, 0] {
             let before = told.len();

@@ -219,7 +219,8 @@ impl Check {
             if u64::from(header.size) != reader.size {
                 return Err(at(reader.size.min(header.size.into())));
             }
-            (self.offset, self.link) = (segment::HEADER.into(), (header.sequence, header.chain));
+            self.offset = segment::HEADER.into();
+            self.link = (header.sequence, header.chain);
             self.seed = header.seed();
         }
         if self.is_past_records {
@@ -241,7 +242,8 @@ impl Check {
                 // It may only be cut off by the end of this step.
                 return if self.offset > start { Ok(()) } else { Err(self.end_of_records(number, end, reader)) };
             };
-            (self.offset, self.link) = (self.offset + u64::from(head.length), (head.sequence + 1, head.checksum));
+            self.offset = self.offset + u64::from(head.length);
+            self.link = (head.sequence + 1, head.checksum);
             if head.kind == Kind::Continued as u8 {
                 return Err(Stop::Intact);
             }
@@ -262,7 +264,8 @@ impl Check {
 
     /// Checks the unused part of the last segment. The next start would take anything but zeros for a torn write.
     fn zeros(&mut self, number: u32, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<(), Stop> {
-        let (start, length) = (self.offset, reader.read(self.offset, STEP)?.len());
+        let start = self.offset;
+        let length = reader.read(self.offset, STEP)?.len();
         if !segment::is_blank(&reader.bytes) {
             // The log may have grown. Whatever it had written before that read is before its present end.
             let end = reader.device.inventory().map_err(|Busy| Stop::Busy)?.end;
@@ -294,7 +297,8 @@ impl Check {
             Some(ends) => ends,
             none => none.insert(page_ends(number, reader)?.ok_or(Stop::Flaw(Flaw::Index))?),
         };
-        let (start, first) = (self.offset, ends.partition_point(|end| *end <= self.offset));
+        let start = self.offset;
+        let first = ends.partition_point(|end| *end <= self.offset);
         let until = ends.partition_point(|end| *end <= start + STEP as u64).max(first + 1).min(ends.len());
         let end = ends[..until].last().copied().unwrap_or_default();
         let all = reader.read_or_empty(start, (end - start) as usize).map(<[u8]>::to_vec)?;
@@ -356,7 +360,8 @@ pub(super) fn history_files(
     inventory: &Inventory,
     device: &mut impl ScrubDevice,
 ) -> Result<(Vec<DataFile>, bool), Busy> {
-    let (mut files, mut is_complete) = (Vec::new(), true);
+    let mut files = Vec::new();
+    let mut is_complete = true;
     for (group, slot) in inventory.snapshots() {
         let name = SnapshotName { cluster: inventory.owner.cluster, group, slot };
         let mut reader = Reader::new(device, DataFile::Snapshot(group, slot, Side::First));

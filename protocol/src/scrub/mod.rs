@@ -114,7 +114,8 @@ impl Scrubber {
             passes.next = now + passes.retry();
             None
         });
-        let (cursor, (at, saved)) = (self.history.cursor, self.saved);
+        let cursor = self.history.cursor;
+        let (at, saved) = self.saved;
         let is_due = cursor.after.is_none() || now.since(at) >= SAVE_EVERY.min(Span(self.history.period.0 / 16));
         if cursor != saved && is_due {
             device.save_cursor(&cursor.to_bytes());
@@ -153,7 +154,8 @@ pub fn check_all(
     let inventory = device.inventory()?;
     let (history, _) = check::history_files(&inventory, device)?;
     for file in inventory.start_files().into_iter().chain(history) {
-        let (mut check, mut bytes) = (Check::new(file), 0);
+        let mut check = Check::new(file);
+        let mut bytes = 0;
         loop {
             let Progress { read, end, .. } = check.step(&inventory, device)?;
             bytes += read;
@@ -223,7 +225,9 @@ impl Passes {
 
     fn step(&mut self, now: Date, device: &mut impl ScrubDevice) -> Result<Option<Finding>, Busy> {
         if !self.is_running {
-            (self.is_running, self.is_partial, self.cursor.begun) = (true, false, now);
+            self.is_running = true;
+            self.is_partial = false;
+            self.cursor.begun = now;
         }
         if self.inventory.is_none() {
             self.list(device)?;
@@ -233,7 +237,8 @@ impl Passes {
             return Ok(None);
         };
         let (check, is_second) = self.check.get_or_insert_with(|| (Check::new(file), false));
-        let (is_second, Progress { read, size, end }) = (*is_second, check.step(inventory, device)?);
+        let is_second = *is_second;
+        let Progress { read, size, end } = check.step(inventory, device)?;
         self.bytes += read;
         self.next = now + self.pause(now, read, size);
         let Some(flaw) = end else { return Ok(None) };
@@ -279,19 +284,23 @@ impl Passes {
         // A large file may outlast several snapshots.
         let first = files.first().copied();
         self.check = self.check.take().and_then(|(check, is_second)| Some((check.renamed(first?)?, is_second)));
-        (self.queue, self.inventory) = (files.into(), Some(inventory));
+        self.queue = files.into();
+        self.inventory = Some(inventory);
         Ok(())
     }
 
     fn finish_file(&mut self) {
-        (self.cursor.after, self.check) = (self.queue.pop_front().and_then(DataFile::place), None);
+        self.cursor.after = self.queue.pop_front().and_then(DataFile::place);
+        self.check = None;
     }
 
     fn end_pass(&mut self, now: Date) {
         if !self.is_partial {
             self.cursor.verified = self.cursor.begun;
         }
-        (self.is_running, self.inventory, self.cursor.after) = (false, None, None);
+        self.is_running = false;
+        self.inventory = None;
+        self.cursor.after = None;
         self.hurried = self.hurried.saturating_sub(1);
         self.next =
             (now + self.retry()).max(self.cursor.begun + Span(if self.hurried > 0 { 0 } else { self.period.0 / 2 }));

@@ -81,7 +81,8 @@ impl StandIn {
 }
 
 fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
-    let (at, values) = (Moment::default(), Vec::new());
+    let at = Moment::default();
+    let values = Vec::new();
     Some(match message {
         TxnMessage::Prepare(Prepare { txn, attempt, .. }) => {
             TxnMessage::Vote(Vote { txn, attempt, group, vote: VoteKind::Moved, counter: 0, at, values })

@@ -57,14 +57,17 @@ impl Context<'_> {
         for (group, Lacking { asked, due, tries, .. }) in before {
             // While a response is outstanding, further shards wait for it.
             if let Some(now) = lacking.get_mut(&group).filter(|now| asked.iter().any(|it| now.shards.contains(it))) {
-                (now.asked, now.due, now.tries) = (asked, due, tries);
+                now.asked = asked;
+                now.due = due;
+                now.tries = tries;
             }
         }
     }
 
     /// Sends the requests that are due.
     pub(super) fn ask_for_guests(&mut self) {
-        let (now, mut due) = (self.now, Vec::new());
+        let now = self.now;
+        let mut due = Vec::new();
         for (group, lacking) in self.shared.guests.lacking.iter_mut().filter(|(_, lacking)| lacking.due <= now) {
             due.push((*group, lacking.tries, lacking.shards.clone()));
             lacking.asked.clone_from(&lacking.shards);

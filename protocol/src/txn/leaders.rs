@@ -103,7 +103,8 @@ impl Leaders {
         let contact = self.contacts.entry(group).or_default();
         let asked = *contact.asked.get_or_insert(now);
         if now.since(asked) >= self.patience {
-            (contact.asked, contact.tired) = (Some(now), true);
+            contact.asked = Some(now);
+            contact.tired = true;
             if contact.last == self.routes.target(group) {
                 self.routes.advance(group);
             }
@@ -156,7 +157,8 @@ impl Leaders {
     /// messages may be lost.
     pub(super) fn heard(&mut self, group: GroupId, node: NodeId, now: Time) -> bool {
         let contact = self.contacts.entry(group).or_default();
-        (contact.asked, contact.tired) = (None, false);
+        contact.asked = None;
+        contact.tired = false;
         contact.hurry.1 = 0;
         let before = contact.heard.replace((node, now));
         self.routes.confirm(group, node);
@@ -243,7 +245,8 @@ mod tests {
 
     #[test]
     fn a_silent_node_is_left_only_when_patience_ends() {
-        let (mut leaders, g) = (leaders(), GroupId(2));
+        let mut leaders = leaders();
+        let g = GroupId(2);
         assert_eq!(leaders.ask(g, at(0)), Some(NodeId(4)));
         assert_eq!(leaders.ask(g, at(99)), Some(NodeId(4)));
         assert_eq!(leaders.ask(g, at(100)), Some(NodeId(5)));
@@ -254,7 +257,8 @@ mod tests {
 
     #[test]
     fn a_redirection_hurries_but_not_all_the_time() {
-        let (mut leaders, g) = (leaders(), GroupId(2));
+        let mut leaders = leaders();
+        let g = GroupId(2);
         let redirect = |leader| Redirect { group: g, leader: Some(NodeId(leader)), no_quorum: false };
         leaders.ask(g, at(0));
         assert!(leaders.redirected(NodeId(4), &redirect(6), at(1)));
@@ -266,7 +270,8 @@ mod tests {
 
     #[test]
     fn two_nodes_that_name_each_other_do_not_keep_us_from_the_third() {
-        let (mut leaders, g) = (leaders(), GroupId(2));
+        let mut leaders = leaders();
+        let g = GroupId(2);
         let asked = (0..20).map(|round| {
             let node = leaders.ask(g, at(round * 50)).expect("the group has nodes");
             let redirect = Redirect { group: g, leader: Some(NodeId(9 - node.0)), no_quorum: false };
@@ -278,7 +283,8 @@ mod tests {
 
     #[test]
     fn a_leader_that_cannot_be_reached_is_followed_seldomer_each_time() {
-        let (mut leaders, g) = (leaders(), GroupId(2));
+        let mut leaders = leaders();
+        let g = GroupId(2);
         let redirect = Redirect { group: g, leader: Some(NodeId(6)), no_quorum: false };
         let mut hurried = |from, until| {
             (from..until).filter(|now| leaders.redirected(NodeId(4 + *now as u16 % 2), &redirect, at(*now))).count()
@@ -291,7 +297,8 @@ mod tests {
 
     #[test]
     fn who_was_named_when_it_was_too_soon_to_ask_is_asked_next() {
-        let (mut leaders, g) = (leaders(), GroupId(2));
+        let mut leaders = leaders();
+        let g = GroupId(2);
         let redirect = |leader| Redirect { group: g, leader, no_quorum: false };
         assert_eq!(leaders.ask(g, at(0)), Some(NodeId(4)));
         assert!(leaders.redirected(NodeId(4), &redirect(None), at(1)));
@@ -311,7 +318,8 @@ mod tests {
 
     #[test]
     fn two_nodes_that_name_each_other_do_not_hide_the_third() {
-        let (mut leaders, g) = (leaders(), GroupId(2));
+        let mut leaders = leaders();
+        let g = GroupId(2);
         let mut target = leaders.ask(g, at(0)).unwrap();
         for now in 0..400 {
             if target == NodeId(6) {

@@ -71,7 +71,8 @@ impl Context<'_> {
     pub(super) fn propose(&mut self, commands: &mut Vec<Command>) {
         self.flush_all();
         if !commands.is_empty() {
-            let (all, group) = (commands.drain(..), self.shared.me.group);
+            let all = commands.drain(..);
+            let group = self.shared.me.group;
             let all = if self.shared.limits.bundles > 0 { bundled(all, group) } else { all.collect() };
             self.effects.send_local(RoleKind::Leader, LocalMessage::Propose(all));
         }

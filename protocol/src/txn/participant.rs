@@ -158,7 +158,8 @@ impl Serving {
                 if entry.resolving {
                     return;
                 }
-                (entry.resolving, entry.since) = (true, cx.now);
+                entry.resolving = true;
+                entry.since = cx.now;
             }
             None => {
                 self.insert(key, Entry { resolving: true, ..Entry::new(Some(from.node), cx) });
@@ -180,7 +181,8 @@ impl Serving {
                 missing.push(key);
                 continue;
             };
-            (entry.node, entry.since) = (Some(from.node), cx.now); // The coordinator knows it: no need to inquire.
+            entry.node = Some(from.node);
+            entry.since = cx.now; // The coordinator knows it: no need to inquire.
             // The decision is here already, or the vote will follow.
             if entry.resolving || entry.vote.is_none() {
                 continue;
@@ -246,7 +248,8 @@ impl Serving {
         planted!(Bug::NeverAsks => return self.arm(key, cx.now + cx.shared.inquire_after), else {});
         let due = cx.now + Span(patience.0 << entry.asked.min(DOUBLINGS));
         entry.asked = entry.asked.saturating_add(1);
-        (entry.since, entry.awaited) = (cx.now, node);
+        entry.since = cx.now;
+        entry.awaited = node;
         inquire(key, node, cx);
         self.arm(key, due);
     }
@@ -311,7 +314,8 @@ impl Service for Serving {
                 cx.send(attempt.home, entry.node, TxnMessage::Vote(vote));
             }
             TxnOutput::Queued { txn, attempt } if attempt.home != cx.shared.me.group => {
-                let (group, waiting) = (cx.shared.me.group, vec![(txn, attempt)]);
+                let group = cx.shared.me.group;
+                let waiting = vec![(txn, attempt)];
                 let node = self.attempts.get(&(txn, attempt)).and_then(|entry| entry.node);
                 if cx.shared.limits.bundles > 0 {
                     let reply = TxnBundleReply { group, waiting, ..TxnBundleReply::default() };
@@ -431,7 +435,8 @@ impl Entry {
     // Sends the vote, if there is one and it contains no values, which are not stored.
     fn tell(&self, (txn, attempt): Key, cx: &mut Context<'_>) {
         if let Some((vote, counter, at)) = self.vote.filter(|_| !self.yields) {
-            let (group, values) = (cx.shared.me.group, Vec::new());
+            let group = cx.shared.me.group;
+            let values = Vec::new();
             let vote = Vote { txn, attempt, group, vote, counter, at, values };
             cx.send(attempt.home, self.node, TxnMessage::Vote(vote));
         }

@@ -132,9 +132,10 @@ impl Context<'_> {
         if self.now < path.next_round {
             return;
         }
-        let (relay, misses) = (path.relay, path.misses);
-        (path.next_round, path.misses) =
-            (self.now + Span(ping_after.0 << misses.min(DOUBLINGS)), misses.saturating_add(1));
+        let relay = path.relay;
+        let misses = path.misses;
+        path.next_round = self.now + Span(ping_after.0 << misses.min(DOUBLINGS));
+        path.misses = misses.saturating_add(1);
         if relay.is_some() && misses >= GIVE_UP {
             path.relay = None;
             self.shared.leaders.review(to.node);
@@ -149,7 +150,8 @@ impl Context<'_> {
     /// The roles that may relay to a node, one on each reachable voter of the two groups.
     fn relays(&self, to: Address) -> Vec<Address> {
         planted!(Bug::NeverRelayed => return Vec::new(), else {});
-        let (me, leaders) = (self.shared.me, &self.shared.leaders);
+        let me = self.shared.me;
+        let leaders = &self.shared.leaders;
         let voters =
             [to.group, me.group].into_iter().flat_map(|group| leaders.voters(group).map(move |node| (node, group)));
         let is_third = |node: &NodeId| ![me.node, to.node].contains(node) && !leaders.paths.down.contains(node);
@@ -162,7 +164,9 @@ impl Context<'_> {
     /// # Errors
     /// Why it is ignored.
     pub(super) fn on_relay(&mut self, sender: Address, relay: Relay) -> Result<Option<TxnMessage>, &'static str> {
-        let (me, leaders, Relay { from, to, .. }) = (self.shared.me, &self.shared.leaders, &relay);
+        let me = self.shared.me;
+        let leaders = &self.shared.leaders;
+        let Relay { from, to, .. } = &relay;
         let may_relay = |it: Address| {
             [from.group, to.group].contains(&it.group) && leaders.voters(it.group).any(|node| node == it.node)
         };

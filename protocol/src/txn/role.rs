@@ -305,7 +305,8 @@ impl<S: Service> GroupRole<S> {
     }
 
     fn on_relay(&mut self, sender: Address, relay: Relay, now: Time, effects: &mut Effects) {
-        let (from, mut cx) = (relay.from, Context { now, shared: &mut self.shared, effects });
+        let from = relay.from;
+        let mut cx = Context { now, shared: &mut self.shared, effects };
         match cx.on_relay(sender, relay) {
             Ok(Some(message)) => self.on_txn((from, Some(sender)), message, now, effects),
             Ok(None) => {}

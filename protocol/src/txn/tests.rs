@@ -71,7 +71,8 @@ impl Bench {
                 (me, Box::new(Coordinator::new(config(me))))
             }
             "coordinator with bundles" | "coordinator with two bundles" => {
-                let (me, bundles) = (at(1, 1, RoleKind::Coordinator), if kind.contains("two") { 2 } else { 1 });
+                let me = at(1, 1, RoleKind::Coordinator);
+                let bundles = if kind.contains("two") { 2 } else { 1 };
                 (me, Box::new(Coordinator::new(TxnConfig { limit: 8, bundles, ..config(me) })))
             }
             "participant" => {
@@ -242,7 +243,8 @@ fn a_large_batch_is_begun_in_slices() {
     let mut proposed = Vec::new();
     for _ in 0..4 {
         role.step(Time(0), Input::Turn, &mut effects);
-        let (mut begins, mut again) = (0, false);
+        let mut begins = 0;
+        let mut again = false;
         while let Some(effect) = effects.pop() {
             begins += show::effect(&effect).matches("Begin").count();
             again |= matches!(effect, Effect::Continue);
@@ -255,7 +257,8 @@ fn a_large_batch_is_begun_in_slices() {
 /// What applying a command yields if everything goes well.
 fn applied(command: Command) -> Vec<TxnOutput> {
     let voted = |txn, attempt| {
-        let (vote, values) = (VoteKind::Yes, Vec::new());
+        let vote = VoteKind::Yes;
+        let values = Vec::new();
         TxnOutput::Voted { txn, attempt, vote, counter: 1, at: Moment::default(), values }
     };
     match command {
@@ -285,7 +288,8 @@ fn a_loaded_group_gets_no_copies() {
     let transfers: Vec<String> = (1..=BATCH).map(|id| format!("{id}:1->101:1")).collect();
     let request = format!("request 1 deadline=60000 {}", transfers.join(" "));
     inputs[0].push(parse::input(ends[0], &request, &mut parse::Records::default()));
-    let (mut proposed, mut sent) = ([VecDeque::new(), VecDeque::new()], BTreeMap::<&str, usize>::new());
+    let mut proposed = [VecDeque::new(), VecDeque::new()];
+    let mut sent = BTreeMap::<&str, usize>::new();
     for millis in 0.. {
         let now = Time(0) + Span::from_millis(millis);
         for side in 0..2 {
@@ -337,7 +341,8 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
         let one = |operation| OperationReply { operation: operation as u32, reply: Reply::Value(Some(value.clone())) };
         operations.map(one).collect()
     };
-    let (own, other) = (yields(0..reads[0]), yields(reads[0]..operations.len()));
+    let own = yields(0..reads[0]);
+    let other = yields(reads[0]..operations.len());
     let transaction = Transaction::new(TransferId(7), Vec::new(), operations);
     let command = ClientCommand {
         kind: CommandKind::TransactionAcross,
@@ -367,7 +372,11 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
     else {
         panic!("a transaction begins")
     };
-    let (txn, attempt, vote, counter, at) = (begin.txn, begin.attempt, VoteKind::Yes, 0, Moment::default());
+    let txn = begin.txn;
+    let attempt = begin.attempt;
+    let vote = VoteKind::Yes;
+    let counter = 0;
+    let at = Moment::default();
     let voted = TxnOutput::Voted { txn, attempt, vote, counter, at, values: own };
     let events = LocalMessage::Events(vec![TxnOutput::Begun { txn, attempt }, voted]);
     assert_eq!(step(Input::Message { from: me, message: Message::Local(events) }), None, "the other group must vote");

@@ -78,7 +78,9 @@ impl Ages {
     pub(crate) fn release(&mut self, first: u32) {
         self.oldest.retain(|segment, _| *segment >= first);
         if self.undated < Some(first) {
-            (self.undated, self.undated_since, self.is_age_lost) = (None, None, false);
+            self.undated = None;
+            self.undated_since = None;
+            self.is_age_lost = false;
         }
     }
 

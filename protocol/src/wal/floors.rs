@@ -211,7 +211,8 @@ impl Group {
             None if salvage.open.len() == length => salvage.open,
             None => Index::starting_at(length),
         };
-        (self.log, self.broken_after) = (Some(GroupLog::from_base(base, salvage.chosen, index)), None);
+        self.log = Some(GroupLog::from_base(base, salvage.chosen, index));
+        self.broken_after = None;
     }
 }
 
@@ -227,7 +228,8 @@ mod tests {
 
     /// A record that may follow in `log`. Entries have only two values, so that learned ones often equal the log's.
     fn draw(log: &GroupLog, rng: &mut Rng) -> Record {
-        let (chosen, length) = (log.base().chosen, log.len());
+        let chosen = log.base().chosen;
+        let length = log.len();
         let from = Slot(chosen.0 + rng.below(length.0 - chosen.0 + 1));
         let entries = Vec::from_iter((0..=rng.below(3)).map(|_| Bytes::from(vec![rng.below(2) as u8])));
         match rng.below(13) {
@@ -246,7 +248,8 @@ mod tests {
 
     /// The log that is found if the records before `first` are missing, and the summary has `base` before the record `summary`.
     fn recover(records: &[Record], first: usize, summary: usize, base: &BaseRecord) -> GroupLog {
-        let (id, mut floors) = (GroupId(0), Floors::new());
+        let id = GroupId(0);
+        let mut floors = Floors::new();
         floors.interrupt(Some(0), None);
         for number in first..=records.len() {
             if number == summary {
@@ -262,7 +265,9 @@ mod tests {
     #[test]
     fn d11_after_a_break_every_chosen_entry_with_a_record_is_found_and_no_other() {
         for seed in 0..2_000 {
-            let (mut rng, mut log, mut records) = (Rng::new(seed), GroupLog::default(), Vec::new());
+            let mut rng = Rng::new(seed);
+            let mut log = GroupLog::default();
+            let mut records = Vec::new();
             let mut bases = vec![log.base()];
             for number in 0..16 {
                 records.push(draw(&log, &mut rng));

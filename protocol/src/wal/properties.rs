@@ -88,7 +88,8 @@ impl Model {
                 self.maybe_truncated = false;
             }
             Record::Learn(record) => {
-                let (start, end) = (record.start.0 as usize, record.start.0 as usize + record.entries.len());
+                let start = record.start.0 as usize;
+                let end = record.start.0 as usize + record.entries.len();
                 let shared = end.min(self.log.len());
                 let agrees = self.log[start..shared] == record.entries[..shared - start];
                 let rest = if agrees { self.log[shared..].to_vec() } else { Vec::new() };
@@ -524,7 +525,8 @@ fn a_torn_write_is_never_taken_for_damage_and_loses_nothing_that_was_synced() {
     for seed in 0..400 {
         let mut world = World::new(seed);
         world.fill(20);
-        let (synced, first) = (world.synced, world.records[world.synced].at);
+        let synced = world.synced;
+        let first = world.records[world.synced].at;
         let end = world.records.last().unwrap().end as usize;
         if first.segment as usize != world.disk.len() {
             continue;
@@ -712,10 +714,12 @@ fn records_and_segments_of_another_history_are_refused() {
         }
         world
     };
-    let (one, other) = (history(b'a'), history(b'b'));
+    let one = history(b'a');
+    let other = history(b'b');
     // Both begin with the same groups.
     for record in &one.records[GROUPS.len()..] {
-        let (number, range) = (record.at.segment as usize - 1, record.at.offset as usize..record.end as usize);
+        let number = record.at.segment as usize - 1;
+        let range = record.at.offset as usize..record.end as usize;
         let mut disk = one.disk.clone();
         disk[number][range.clone()].copy_from_slice(&other.disk[number][range]);
         // The chain breaks at the record, after the first one, or at the next segment.

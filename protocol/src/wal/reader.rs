@@ -54,7 +54,9 @@ impl Reader {
         (from, until): (Slot, Slot),
         bytes: usize,
     ) -> Result<Read, D::Error> {
-        let (mut read, mut size, mut slot) = (Read::default(), 0, from);
+        let mut read = Read::default();
+        let mut size = 0;
+        let mut slot = from;
         while slot < until
             && let Some(position) = appender.locate(group, slot).filter(|position| !self.damaged.contains(position))
         {

@@ -262,7 +262,9 @@ impl Recoverer {
             Ok(header) => self.begin(header, bytes.len() as u64),
             Err(damage) => self.begin_without_header(damage.clone(), bytes),
         }
-        (self.at.segment, self.at.offset, self.at_summary) = (number, HEADER, None);
+        self.at.segment = number;
+        self.at.offset = HEADER;
+        self.at_summary = None;
         self.at.unsynced = self.position();
         self.records(&bytes[..bytes.len().min(self.at.size as usize)])?;
         // Only a record after the first ones proves that a sync of this segment, and so of its header, succeeded.
@@ -278,11 +280,13 @@ impl Recoverer {
 
     /// Continues with an intact header, in a file of `found` bytes.
     fn begin(&mut self, header: &Header, found: u64) {
-        let (number, expected) = (header.segment, u64::from(header.size));
+        let number = header.segment;
+        let expected = u64::from(header.size);
         if found != expected {
             self.damage.push(Damage { segment: number, offset: found, flaw: Flaw::Size { expected, found } });
         }
-        let (is_next, before) = (number == self.at.segment + 1, header.sequence.saturating_sub(1));
+        let is_next = number == self.at.segment + 1;
+        let before = header.sequence.saturating_sub(1);
         // Earlier segments were deleted, or restored by a crash after later ones were deleted. They are not needed, or else
         // `finish` finds out (hazard S30).
         self.gap = if is_next { self.gap } else { Some(number - 1) };
@@ -312,20 +316,26 @@ impl Recoverer {
             self.proven = self.proven.max(before);
         }
         let at = &mut self.at;
-        (at.sequence, at.chain, at.synced) = (before, header.chain, at.synced.min(before));
-        (at.size, at.seed, at.missing) = (header.size, header.seed(), Some(header.bases));
+        at.sequence = before;
+        at.chain = header.chain;
+        at.synced = at.synced.min(before);
+        at.size = header.size;
+        at.seed = header.seed();
+        at.missing = Some(header.bases);
         self.count_bases(number, 0);
     }
 
     /// Continues in a segment whose header is unusable. Only seeded records can be found there.
     fn begin_without_header(&mut self, damage: Damage, bytes: &[u8]) {
-        let (number, is_next) = (damage.segment, damage.segment == self.at.segment + 1);
+        let number = damage.segment;
+        let is_next = damage.segment == self.at.segment + 1;
         self.gap = if is_next { self.gap } else { Some(number - 1) };
         self.damage.push(damage);
         // A segment has its full size before the one before announces it.
         let is_missing = self.at.end == End::Continued && (!is_next || bytes.len() < HEADER as usize);
         self.break_off(is_missing || segment::search(bytes, Seed::NONE, number, HEADER).next().is_some());
-        (self.at.size, self.at.seed) = (segment::MAX_SEGMENT, Seed::of(self.owner));
+        self.at.size = segment::MAX_SEGMENT;
+        self.at.seed = Seed::of(self.owner);
     }
 
     /// Counts bases at the beginning of a segment. After the last one, reading could have begun there.
@@ -371,7 +381,10 @@ impl Recoverer {
     /// Continues with an intact record that does not follow the previous one.
     fn resume(&mut self, offset: u32, head: &Head) {
         let at = &mut self.at;
-        (at.offset, at.sequence, at.chain, at.synced) = (offset, head.sequence.saturating_sub(1), head.chain, 0);
+        at.offset = offset;
+        at.sequence = head.sequence.saturating_sub(1);
+        at.chain = head.chain;
+        at.synced = 0;
         self.at.unsynced = self.position();
     }
 
@@ -391,11 +404,17 @@ impl Recoverer {
             self.break_off(false);
             let at = &mut self.at;
             at.unsynced = position.max(Position { segment: at.segment, offset: at.offset });
-            (at.segment, at.offset, at.end) = (at.unsynced.segment, at.unsynced.offset, End::Unknown);
-            (at.sequence, at.chain, at.synced, at.closed) = (sequence, chain, sequence, false);
+            at.segment = at.unsynced.segment;
+            at.offset = at.unsynced.offset;
+            at.end = End::Unknown;
+            at.sequence = sequence;
+            at.chain = chain;
+            at.synced = sequence;
+            at.closed = false;
         }
         self.floors.summarise(&bases);
-        (self.proven, self.knows_groups) = (self.proven.max(sequence), true);
+        self.proven = self.proven.max(sequence);
+        self.knows_groups = true;
         self.at_summary = Some((is_beyond, is_closed));
         Ok(())
     }
@@ -473,9 +492,12 @@ impl Recoverer {
             self.at.unsynced = self.position();
         }
         let at = &mut self.at;
-        (at.sequence, at.chain, at.synced, at.closed) =
-            (head.sequence, head.checksum, head.synced, kind == Kind::Closed);
-        (self.proven, self.at_summary) = (self.proven.max(head.synced), None);
+        at.sequence = head.sequence;
+        at.chain = head.checksum;
+        at.synced = head.synced;
+        at.closed = kind == Kind::Closed;
+        self.proven = self.proven.max(head.synced);
+        self.at_summary = None;
         self.is_second |= at.seed != Seed::NONE;
         Ok(kind)
     }
@@ -527,7 +549,8 @@ impl Recoverer {
             End::Unknown if is_closed => {}
             End::Unknown => self.break_off(is_lost),
             End::Bad { offset, proof } => {
-                let (found, proof) = (damage(self.at.segment, offset, Flaw::Record), proof || is_lost);
+                let found = damage(self.at.segment, offset, Flaw::Record);
+                let proof = proof || is_lost;
                 // Without a crash, no write was torn.
                 if is_closed {
                     self.damage.push(found)

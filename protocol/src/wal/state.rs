@@ -91,7 +91,8 @@ impl GroupLog {
         self.accepted = record.ballot;
         self.reached = self.len();
         self.promise = self.promise.max(record.ballot);
-        (self.maybe_truncated, self.lost_tail) = (false, false);
+        self.maybe_truncated = false;
+        self.lost_tail = false;
         self.choose(record.chosen)
     }
 
@@ -179,7 +180,8 @@ impl GroupLog {
     /// Marks the next `count` entries as chosen, and drops them from memory.
     fn drop_chosen(&mut self, count: usize) {
         for leadership in Leadership::among(self.chosen, self.tail.drain(..count)) {
-            (self.leader, self.leadership) = (self.leader.max(leadership.ballot), Some(leadership));
+            self.leader = self.leader.max(leadership.ballot);
+            self.leadership = Some(leadership);
         }
     }
 
@@ -260,7 +262,8 @@ impl GroupLog {
 
     /// The consequences of damage from a position to the end of its segment.
     pub(super) fn damage_from(&self, position: Position) -> LogDamage {
-        let (from, until) = (self.first_at(position), self.first_after(position.segment));
+        let from = self.first_at(position);
+        let until = self.first_after(position.segment);
         LogDamage { holes: (from < until).then_some(from..until).into_iter().collect(), until }
     }
 

@@ -720,7 +720,8 @@ impl<D: Device> ReadOnly<D> {
     ) -> Result<ReadOnly<D>, StoreError<D::Error>> {
         let Start { recovery, found, snapshots, .. } = Start::read(&mut device, owner, end, known_level)?;
         let mut appender = recovery.appender;
-        let (next, lost_tail) = (appender.position(), appender.is_second);
+        let next = appender.position();
+        let lost_tail = appender.is_second;
         for (group, log) in &mut appender.groups {
             if found.is_older_than_promises {
                 log.doubt(lost_tail);

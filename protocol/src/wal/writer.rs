@@ -185,10 +185,15 @@ impl Appender {
         );
         let maybe_truncated = self.room == Room::MaybeTruncated;
         self.segment = self.segment.checked_add(1).expect("2^32 segments are never written");
-        (self.size, self.offset, self.room) = (size, HEADER, Room::Open);
-        let (sequence, chain) = (self.sequence + 1, self.chain);
+        self.size = size;
+        self.offset = HEADER;
+        self.room = Room::Open;
+        let sequence = self.sequence + 1;
+        let chain = self.chain;
         let bases = u16::try_from(self.groups.len()).expect("there are fewer than 2^16 groups");
-        let (owner, segment, is_seeded) = (self.owner, self.segment, self.is_second);
+        let owner = self.owner;
+        let segment = self.segment;
+        let is_seeded = self.is_second;
         let header = Header { owner, segment, size, sequence, chain, maybe_truncated, is_seeded, bases };
         self.seed = header.seed();
         self.push_bases();

@@ -79,7 +79,8 @@ fn entry(format: u8) -> Bytes {
 }
 
 fn synchronise(entries: Vec<Bytes>) -> PaxosMessage {
-    let (from, start) = (Slot(0), Slot(0));
+    let from = Slot(0);
+    let start = Slot(0);
     let chosen = Slot(entries.len() as u64);
     PaxosMessage::Synchronise(Synchronise { ballot: BALLOT, from, start, entries, last: true, chosen, life: 7 })
 }
@@ -241,13 +242,18 @@ fn no_answer_of_a_peer_uses_up_the_ballots() {
 }
 
 fn prepare(ballot: Ballot) -> PaxosMessage {
-    let (accepted, length, incarnation) = (Ballot::default(), Slot(0), Incarnation(2));
-    let (reached, question) = (Some(length), 0);
+    let accepted = Ballot::default();
+    let length = Slot(0);
+    let incarnation = Incarnation(2);
+    let reached = Some(length);
+    let question = 0;
     PaxosMessage::Prepare(Prepare { ballot, accepted, length, chosen: length, incarnation, reached, question })
 }
 
 fn heartbeat(ballot: Ballot) -> PaxosMessage {
-    let (length, succession, acknowledged) = (Slot(0), Vec::new(), Vec::new());
+    let length = Slot(0);
+    let succession = Vec::new();
+    let acknowledged = Vec::new();
     PaxosMessage::Heartbeat(Heartbeat {
         ballot,
         round: 1,
@@ -274,7 +280,8 @@ fn no_candidate_or_leader_uses_up_the_ballots() {
 
 #[test]
 fn a_group_that_is_far_ahead_for_a_reason_is_followed_after_a_few_tries() {
-    let (mut replica, far) = (replica(), Ballot { round: 5 << 32, ..BALLOT });
+    let mut replica = replica();
+    let far = Ballot { round: 5 << 32, ..BALLOT };
     let tries = (1..100).find(|_| {
         say(&mut replica, prepare(far));
         replica.promise() == far
@@ -355,8 +362,8 @@ fn a_group_is_spoken_for_by_its_own_nodes_alone() {
     let mut participant = Participant::new(TxnConfig::new(me(RoleKind::Participant), routes(), map.clone(), 7));
     let mut coordinator = Coordinator::new(TxnConfig::new(me(RoleKind::Coordinator), routes(), map, 7));
     let resolve = Resolve { txn, attempt, verdict: Verdict::Commit, at: Moment::default(), values: Vec::new() };
-    let (resolve, inquire) =
-        (TxnMessage::Resolve(resolve), TxnMessage::Inquire(Inquire { txn, attempt, group: GroupId(2) }));
+    let resolve = TxnMessage::Resolve(resolve);
+    let inquire = TxnMessage::Inquire(Inquire { txn, attempt, group: GroupId(2) });
     let mut is_heard = |node: u16, group: u16, message: &TxnMessage| {
         let from = Address { node: NodeId(node), group: GroupId(group), role: RoleKind::Leader };
         let mut effects = Effects::new(from);

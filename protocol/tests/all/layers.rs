@@ -68,7 +68,8 @@ fn names_after(code: &str, prefix: &str) -> BTreeSet<String> {
             names.insert(name(rest));
             continue;
         };
-        let (mut depth, mut fresh) = (1, true);
+        let mut depth = 1;
+        let mut fresh = true;
         for (at, letter) in group.char_indices() {
             match letter {
                 '{' => depth += 1,

@@ -92,7 +92,8 @@ fn of_maps() -> [Sample; 8] {
     let mut map = ClusterMap::founding(nodes.map(|node| (node, format!("{node}:7101"))), groups);
     let guests = GuestTally { count: 6, crossings: 7 };
     map.owners.push(Ownership { shard: ShardId(4), term: Term(5), owner: GroupId(1), guests });
-    let (map, version) = (Arc::new(map), AccessVersion { group: GroupId(0), number: 8 });
+    let map = Arc::new(map);
+    let version = AccessVersion { group: GroupId(0), number: 8 };
     let messages = [
         MapMessage::Digest(u64::MAX),
         MapMessage::Map(map.clone()),
@@ -136,7 +137,8 @@ fn again(name: &str, bytes: &[u8]) -> Option<Vec<u8>> {
     if name.starts_with("Entry/") {
         return from_slice::<Entry>(bytes).ok().map(|entry| to_vec(&entry));
     }
-    let (read, mut out) = (frame::decode(bytes).ok()?, Vec::new());
+    let read = frame::decode(bytes).ok()?;
+    let mut out = Vec::new();
     if matches!(read.kind, Kind::Paxos | Kind::Txn) {
         let (from, to, message) = peer::decode(read, NodeId(1), NodeId(2)).ok()?;
         peer::encode(&mut out, read.version, from, to, &message);
@@ -158,7 +160,8 @@ fn changed(text: &str) -> Vec<&str> {
 
 #[test]
 fn the_peer_vectors_have_every_kind_of_message_and_command() {
-    let (text, path) = (document(), Path::new(ROOT).join("tests").join(FILE));
+    let text = document();
+    let path = Path::new(ROOT).join("tests").join(FILE);
     let unions: [(&str, &[(&str, u64)]); 7] = [
         ("Paxos", PaxosMessage::KINDS),
         ("Txn", TxnMessage::KINDS),

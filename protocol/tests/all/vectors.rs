@@ -169,7 +169,8 @@ fn text(text: &str) -> drachma_protocol::model::Value {
 /// A transaction with every condition and every operation once.
 fn transaction() -> Transaction {
     let balance = |negative, magnitude| Balance { negative, magnitude };
-    let (debit, credit) = (AccountId(17), AccountId(4_211));
+    let debit = AccountId(17);
+    let credit = AccountId(4_211);
     let put = |name: &str, value: &str| Put { key: key(name), value: text(value) };
     Transaction::new(
         TransferId(0xabc),
@@ -213,7 +214,9 @@ fn transaction() -> Transaction {
 /// A client's request that posts a pending transfer in full: the transaction and the posting share their id.
 fn posting() -> Transaction {
     let transfer = transfer();
-    let (id, debit, credit) = (TransferId(5), transfer.debit, transfer.credit);
+    let id = TransferId(5);
+    let debit = transfer.debit;
+    let credit = transfer.credit;
     let post = PostPending { id, pending: transfer.id, debit, credit, amount: None, ..PostPending::default() };
     Transaction::new(id, Vec::new(), vec![Operation::Post(post)])
 }
@@ -277,12 +280,14 @@ fn whole<T: Encode>(name: &str, kind: Kind, correlation: u64, body: &T) -> Value
     frame::encode(&mut bytes, frame::NEWEST, kind, correlation, body);
     let decoded = frame::decode(&bytes).unwrap();
     let value = plain(decoded.body);
-    let (hex, kind) = (hex(&bytes), format!("{kind:?}"));
+    let hex = hex(&bytes);
+    let kind = format!("{kind:?}");
     json!({ "correlation": uint(correlation), "hex": hex, "kind": kind, "name": name, "value": value })
 }
 
 fn command(kind: CommandKind, session: Option<Session>, count: u32, body: Vec<u8>) -> Call {
-    let (deadline, epoch) = (Span::from_millis(2000), Epoch(1));
+    let deadline = Span::from_millis(2000);
+    let epoch = Epoch(1);
     Call::Command(ClientCommand { kind, session, sequence: 5, deadline, epoch, count, body: body.into() })
 }
 
@@ -315,8 +320,10 @@ fn posted() -> Posted {
 
 /// A record of the id of a pending transfer.
 fn recorded() -> Recorded {
-    let (at, state) = (Date(1_800_000_005_000_000), Some(PendingState::Voided));
-    let (txn, transfer) = (TxnId::from(&transfer()), Some(transfer()));
+    let at = Date(1_800_000_005_000_000);
+    let state = Some(PendingState::Voided);
+    let txn = TxnId::from(&transfer());
+    let transfer = Some(transfer());
     Recorded { txn, outcome: Outcome::Committed, at, transfer, state, blame: None, transaction: None }
 }
 
@@ -331,7 +338,8 @@ fn list() -> Call {
         from: Cursor::new(&[41]),
         limit: 100,
     };
-    let (operations, deadline) = (vec![Operation::List(list)], Span::from_millis(2000));
+    let operations = vec![Operation::List(list)];
+    let deadline = Span::from_millis(2000);
     Call::Query(QueryCall { operations, confirmed: true, deadline, epoch: Epoch(1) })
 }
 

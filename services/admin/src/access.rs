@@ -131,13 +131,16 @@ fn up_to_date(pages: &BTreeMap<NodeId, Option<AccessPage>>) -> Vec<NodeId> {
 /// If the list is refused, or the placement group does not confirm it.
 pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<AccessVersion>, Error> {
     let call = Call::Operator(OperatorCall::SetAccess(SetAccessCall { after, text: text.to_owned() }));
-    let (end, mut leader, mut is_open) = (Instant::now() + 2 * admin.timeout, None, false);
+    let end = Instant::now() + 2 * admin.timeout;
+    let mut leader = None;
+    let mut is_open = false;
     // An admin need not be an operator, who could ask for the leader.
     let mut turn = 0;
     loop {
         turn += 1;
         let voters = admin.client.map().placement.ok_or(Error::NoPlacementGroup)?;
-        let (group, next) = (voters.group, voters.nodes.get(turn % voters.nodes.len().max(1)).copied());
+        let group = voters.group;
+        let next = voters.nodes.get(turn % voters.nodes.len().max(1)).copied();
         let Some(node) = leader.take().or(next).filter(|_| Instant::now() < end) else {
             return Err(if is_open { Error::PlacementUnconfirmed(group) } else { Error::PlacementDown(group) });
         };
@@ -150,7 +153,10 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
             Ok(Response::Operator(OperatorAnswer::AccessRefused(it))) => return Err(Error::AccessRefused(it.why)),
             Ok(Response::Refused(refused)) if refused.why == Why::Denied => return Err(Error::NotAdmin),
             // A leader that steps down refuses what it has proposed, too.
-            Ok(Response::Refused(refused)) => (leader, is_open) = (refused.leader.filter(|it| *it != node), true),
+            Ok(Response::Refused(refused)) => {
+                leader = refused.leader.filter(|it| *it != node);
+                is_open = true;
+            }
             _ => {}
         }
         sleep(PAUSE).await;
@@ -185,8 +191,10 @@ pub fn costs_majority(group: &GroupNodes, working: &[NodeId], revoked: &[NodeId]
 /// Waits until every node has a list in force and on its disk, or a later one. Waits two seconds for nodes that do not respond, and
 /// for the others as long as the timeout.
 pub async fn wait_in_force(admin: &Admin, version: AccessVersion) -> Coverage {
-    let (begun, mut nodes) = (Instant::now(), admin.nodes());
-    let (count, hasty) = (nodes.len(), Admin { timeout: admin.timeout.min(SILENCE), ..admin.clone() });
+    let begun = Instant::now();
+    let mut nodes = admin.nodes();
+    let count = nodes.len();
+    let hasty = Admin { timeout: admin.timeout.min(SILENCE), ..admin.clone() };
     loop {
         let mut pages = ask(&hasty, nodes, false).await;
         pages.retain(|_, page| !page.as_ref().and_then(|it| it.version).is_some_and(|it| it.includes(version)));
@@ -209,10 +217,13 @@ pub async fn deny(admin: &Admin, nodes: &[NodeId], denial: String) -> Result<Cov
     let call = Call::Operator(OperatorCall::Deny(DenyCall { denial }));
     // Each node gets the whole timeout, because it writes to its disk.
     let asked = nodes.iter().map(|node| {
-        let (admin, node, request) = (admin.clone(), *node, Request { group: GroupId::NONE, call: call.clone() });
+        let admin = admin.clone();
+        let node = *node;
+        let request = Request { group: GroupId::NONE, call: call.clone() };
         async move { (node, admin.client.request(node, &request, admin.timeout).await) }
     });
-    let (mut lacking, mut refusal) = (BTreeMap::new(), None);
+    let mut lacking = BTreeMap::new();
+    let mut refusal = None;
     for (node, response) in tokio::task::JoinSet::from_iter(asked).join_all().await {
         let error = match response {
             Ok(Response::Operator(OperatorAnswer::Access(_))) => continue,

@@ -56,7 +56,8 @@ pub(crate) fn highest_level(map: &ClusterMap) -> u8 {
 
 /// Those of these nodes that respond, and are not too old for any group.
 pub(crate) async fn eligible(admin: &Admin, map: &ClusterMap, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    let (statuses, level) = (node::statuses_of(admin, Vec::from_iter(nodes.clone())).await, highest_level(map));
+    let statuses = node::statuses_of(admin, Vec::from_iter(nodes.clone())).await;
+    let level = highest_level(map);
     statuses.into_iter().filter(|(_, status)| status.known_level >= level).map(|(node, _)| node).collect()
 }
 

@@ -17,7 +17,8 @@ pub(crate) async fn lists(
     (node, group): (NodeId, GroupId),
     timeout: Duration,
 ) -> Result<Vec<GuestList>, Error> {
-    let (mut lists, mut next) = (Vec::new(), Some(ShardId(0)));
+    let mut lists = Vec::new();
+    let mut next = Some(ShardId(0));
     while let Some(from) = next {
         match client.operator(node, group, OperatorCall::Guests(GuestsCall { from }), timeout).await? {
             OperatorAnswer::Guests(page) => {

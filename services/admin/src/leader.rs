@@ -66,7 +66,8 @@ async fn order(
     node: NodeId,
     deadline: Instant,
 ) -> Result<(NodeId, LeaderTransferDone), Error> {
-    let (mut from, mut last) = (node, Error::NoLeader(group));
+    let mut from = node;
+    let mut last = Error::NoLeader(group);
     while Instant::now() < deadline {
         if let Some((leader, _)) = admin.leader(group).await {
             // If the successor is slow, the leader steps down without a result, and the retry goes to the successor.

@@ -165,7 +165,8 @@ impl Reset {
 
     /// Repeats the order, because a node that has missed a reset learns of that successor only after it has closed the old group.
     async fn close(&self, admin: &Admin, lost: GroupId) -> Result<(), Error> {
-        let (nodes, end) = (self.up.len() + self.silent.len(), Instant::now() + admin.timeout.max(GOSSIP_TIMEOUT));
+        let nodes = self.up.len() + self.silent.len();
+        let end = Instant::now() + admin.timeout.max(GOSSIP_TIMEOUT);
         loop {
             let results = order_all(admin, &self.up, ClusterOrder::AbandonGroup(lost)).await;
             let agreed = results.iter().filter(|result| matches!(result, ClusterResult::Done(_))).count();

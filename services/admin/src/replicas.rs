@@ -72,7 +72,8 @@ impl Group {
         let reported = self.replicas.iter().filter_map(|replica| replica.leader.as_ref()?.members.as_deref());
         self.members = reported.max_by_key(|members| members.last).cloned();
         let Some(members) = &self.members else { return Vec::new() };
-        let (mut old, mut added) = (std::mem::take(&mut self.replicas), Vec::new());
+        let mut old = std::mem::take(&mut self.replicas);
+        let mut added = Vec::new();
         for (node, standing) in members.nodes().filter_map(|node| Some((node, Standing::of(members, node)?))) {
             let known = old.extract_if(.., |replica| replica.node == node).next();
             added.extend(known.is_none().then_some(node));
@@ -203,7 +204,8 @@ pub(crate) async fn led(admin: &Admin, group: GroupId) -> Result<LeaderView, Err
 
 /// The groups that have a replica on one of these nodes, the placement group last.
 pub(crate) async fn groups_of(admin: &Admin, map: &ClusterMap, nodes: &[NodeId]) -> Result<Vec<LeaderView>, Error> {
-    let (hosted, mut groups) = (Vec::from_iter(map.groups_on(nodes).map(|fact| fact.group)), Vec::new());
+    let hosted = Vec::from_iter(map.groups_on(nodes).map(|fact| fact.group));
+    let mut groups = Vec::new();
     for group in hosted {
         groups.push(led(admin, group).await?);
     }

@@ -26,7 +26,8 @@ impl Service {
 
     /// Repeats a request until a leader answers it. The first attempt may have taken effect.
     pub(crate) async fn ask(&mut self, admin: &Admin, call: OperatorCall) -> Result<OperatorAnswer, Error> {
-        let (group, end) = (self.group, Instant::now() + 2 * admin.timeout);
+        let group = self.group;
+        let end = Instant::now() + 2 * admin.timeout;
         while Instant::now() < end {
             if let Ok(answer) = admin.ask(self.leader, group, call.clone()).await {
                 return Ok(answer);

@@ -10,7 +10,10 @@ use crate::{
 
 /// Calls every operation.
 async fn everything(admin: Admin, place: group::Place, mut reader: replay::Reader) -> Result<(), Error> {
-    let (admin, node, group, pace) = (&admin, NodeId(1), GroupId(1), shard::Pace::default());
+    let admin = &admin;
+    let node = NodeId(1);
+    let group = GroupId(1);
+    let pace = shard::Pace::default();
     replicas::of_all_groups(admin).await;
     health::Health::take(admin).await;
     leader::transfer(admin, group, node).await?;
@@ -22,7 +25,8 @@ async fn everything(admin: Admin, place: group::Place, mut reader: replay::Reade
     node::remove(admin, &[node]).await?;
     node::sync(admin, node, node).await?;
 
-    let (steps, wait) = (restart::plan(admin, &[], false).await?, std::time::Duration::ZERO);
+    let steps = restart::plan(admin, &[], false).await?;
+    let wait = std::time::Duration::ZERO;
     restart::prepare(admin, &steps[0], &[], wait, |_| {}).await?;
     restart::await_return(admin, node, Instant::now(), wait, |_| {}).await?;
 

@@ -106,7 +106,9 @@ pub async fn finish(admin: &Admin, mut raised: impl FnMut(GroupId, u8)) -> Resul
         // Again each time, because a group may be founded at the old level meanwhile.
         let survey = Survey::take(admin).await?;
         survey.check_nodes()?;
-        let (target, mut obstacle, mut is_done) = (survey.target(), None, true);
+        let target = survey.target();
+        let mut obstacle = None;
+        let mut is_done = true;
         for (group, known) in survey.groups {
             if known.level < target {
                 is_done = false;
@@ -118,7 +120,8 @@ pub async fn finish(admin: &Admin, mut raised: impl FnMut(GroupId, u8)) -> Resul
                     Err(error) => obstacle = Some(error),
                 }
             } else if let Some(node) = known.behind.first() {
-                (is_done, obstacle) = (false, Some(Error::NoSnapshotSinceRaise { node: *node, group }));
+                is_done = false;
+                obstacle = Some(Error::NoSnapshotSinceRaise { node: *node, group });
             }
         }
         match obstacle {

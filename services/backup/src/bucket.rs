@@ -80,8 +80,8 @@ fn profile(variables: &Settings) -> Result<Settings, String> {
         let file = variables.get(variable).map(PathBuf::from).or(usual).filter(|file| file.exists());
         file.map_or(Ok(String::new()), |file| text_file::read(&file).map_err(|error| error.to_string()))
     };
-    let (config, credentials) =
-        (read("AWS_CONFIG_FILE", "config")?, read("AWS_SHARED_CREDENTIALS_FILE", "credentials")?);
+    let config = read("AWS_CONFIG_FILE", "config")?;
+    let credentials = read("AWS_SHARED_CREDENTIALS_FILE", "credentials")?;
     let plain = if name == "default" { section(&config, &[name]) } else { None };
     let found = [plain, section(&config, &["profile", name]), section(&credentials, &[name])];
     if chosen.is_some() && found.iter().all(Option::is_none) {
@@ -97,15 +97,19 @@ fn profile(variables: &Settings) -> Result<Settings, String> {
 
 /// The settings under a heading of an AWS file. A nested one is named like `s3.endpoint_url`.
 fn section(text: &str, heading: &[&str]) -> Option<Settings> {
-    let (mut found, mut is_inside, mut parent) = (None::<Settings>, false, None);
+    let mut found = None::<Settings>;
+    let mut is_inside = false;
+    let mut parent = None;
     for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
         let indent = line.len() - line.trim_start().len();
         if let Some((title, _)) = line.trim_start().strip_prefix('[').and_then(|it| it.split_once(']')) {
             let words = title.split_whitespace().map(|word| word.trim_matches('"'));
-            (is_inside, parent) = (words.eq(heading.iter().flat_map(|it| it.split_whitespace())), None);
+            is_inside = words.eq(heading.iter().flat_map(|it| it.split_whitespace()));
+            parent = None;
             found = found.or(is_inside.then(Settings::new));
         } else if let (true, Some(found), Some((name, value))) = (is_inside, &mut found, line.split_once('=')) {
-            let (name, value) = (name.trim().to_ascii_lowercase(), value.trim().to_owned());
+            let name = name.trim().to_ascii_lowercase();
+            let value = value.trim().to_owned();
             parent = parent.filter(|(_, outer)| indent > *outer);
             if let Some((parent, _)) = &parent {
                 found.insert(format!("{parent}.{name}"), value);

@@ -71,13 +71,16 @@ fn unique() -> io::Result<u64> {
 /// killed writer blocks no other, and nothing needs a timeout.
 fn rename_once(staged: &Path, path: &Path) -> io::Result<bool> {
     let number = unique()?;
-    let (own, claim, name) = (beside(path, number), beside(path, 0), number.to_string());
+    let own = beside(path, number);
+    let claim = beside(path, 0);
+    let name = number.to_string();
     private_directories().create(&own)?;
     let claimed = fs::rename(staged, own.join(&name)).and_then(|()| fs::rename(&own, &claim));
     if claimed.is_err() {
         let _ = fs::remove_dir_all(&own);
     }
-    let (mut is_own, mut failure) = (false, claimed.err());
+    let mut is_own = false;
+    let mut failure = claimed.err();
     for entry in fs::read_dir(&claim).into_iter().flatten().flatten() {
         // Names are unique. If the rename finds this one, it was the claim's file during the check, so the target is still absent.
         if path.try_exists()? {
@@ -105,7 +108,8 @@ mod tests {
 
     #[test]
     fn b13_without_hard_links_no_writer_replaces_the_file_of_another() {
-        let (directory, barrier) = (tempfile::tempdir().unwrap(), Barrier::new(4));
+        let directory = tempfile::tempdir().unwrap();
+        let barrier = Barrier::new(4);
         let path = |round: usize| directory.path().join(round.to_string());
         let write = |writer: u8| {
             Vec::from_iter((0..30).map(|round| {

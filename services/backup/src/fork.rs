@@ -39,7 +39,8 @@ impl Backup {
     /// Compares the backup, from its last object with rows to its end, with the cluster. Returns the timestamp of its last
     /// transaction.
     pub(crate) async fn compare_end(&self, client: &Client) -> Result<Option<Timestamp>, Error> {
-        let (before, mut own) = (self.before(self.last.tip.newest).await?, Trace::default());
+        let before = self.before(self.last.tip.newest).await?;
+        let mut own = Trace::default();
         if before.number < self.last.number {
             let number = before.number + 1;
             let (link, ..) = self.link(number).await?.ok_or_else(|| Error::Missing(self.store.place(number)))?;
@@ -83,7 +84,8 @@ impl Backup {
             }
         };
         changes.stop_at(Some(part.end));
-        let (mut trace, mut timeouts) = (Trace::default(), 0);
+        let mut trace = Trace::default();
+        let mut timeouts = 0;
         loop {
             match self.next_window(&mut changes, &mut timeouts).await? {
                 Some(Some(window)) => trace.add(&window.rows),

@@ -38,7 +38,8 @@ impl Patrol {
     /// If the location has another backup now.
     pub(crate) async fn run(mut self) -> Result<Infallible, Error> {
         loop {
-            let (began, last) = (SystemTime::now(), self.store.activity.borrow().last);
+            let began = SystemTime::now();
+            let last = self.store.activity.borrow().last;
             let alarm = match self.round(last).await {
                 Ok(()) => None,
                 Err(error @ Error::Missing(_)) => Some(format!("the backup cannot be restored: {error}")),

@@ -56,7 +56,8 @@ impl Backup {
     /// Otherwise those of [`Backup::open`].
     pub async fn open_readable(url: &str, key: Option<&Path>) -> Result<(Backup, Option<Error>), Error> {
         let store = Store::open(url, key, false)?;
-        let (founding, numbers) = (store.get(0).await?, store.numbers().await?);
+        let founding = store.get(0).await?;
+        let numbers = store.numbers().await?;
         let mut backup = match founding {
             Some(founding) => Backup::found(store, &founding)?,
             None if numbers.is_empty() => return Err(Error::Usage(format!("there is no backup in {url}"))),
@@ -64,11 +65,15 @@ impl Backup {
         };
         // A binary search that begins with the last object. Levels never fall, since no writer continues what it cannot read.
         let mut number = numbers.last().copied().unwrap_or(0);
-        let (mut beyond, mut newer) = (number, None);
+        let mut beyond = number;
+        let mut newer = None;
         while number > backup.last.number {
             match backup.after(number).await {
                 Ok(after) => backup.last = after,
-                Err(error @ Error::Object { flaw: Flaw::Level(_), .. }) => (beyond, newer) = (number, Some(error)),
+                Err(error @ Error::Object { flaw: Flaw::Level(_), .. }) => {
+                    beyond = number;
+                    newer = Some(error);
+                }
                 Err(error) => return Err(error),
             }
             number = backup.last.number.midpoint(beyond);
@@ -149,7 +154,8 @@ impl Backup {
 
     /// The place before the object that covers a timestamp, by binary search.
     pub(crate) async fn before(&self, timestamp: Timestamp) -> Result<After, Error> {
-        let (mut before, mut beyond) = (self.first.clone(), self.last.number);
+        let mut before = self.first.clone();
+        let mut beyond = self.last.number;
         while beyond - before.number > 1 {
             let middle = self.after(before.number.midpoint(beyond)).await?;
             if middle.tip.end <= timestamp { before = middle } else { beyond = middle.number }
@@ -205,7 +211,9 @@ impl Backup {
             return Err(Error::BeyondEnd { cut, end: self.end() }.into());
         }
         fits_memory(self.origin())?;
-        let (mut books, mut parts, mut has_keys) = (Replay::new(self.origin()), self.parts(self.first.clone()), true);
+        let mut books = Replay::new(self.origin());
+        let mut parts = self.parts(self.first.clone());
+        let mut has_keys = true;
         while parts.tip.end <= cut {
             let since = parts.tip.end;
             let part = match parts.next().await {
@@ -258,7 +266,10 @@ impl Parts<'_> {
                 let part = store.unpack(number, &packed)?;
                 self.tip.pass(&part, founding.origin.layout.shards()).map_err(|flaw| store.flawed(number, flaw))?;
                 let rows = if let Part::Changes(stretch) = &part { stretch.rows.len() } else { 0 };
-                store.activity.send_modify(|it| (it.changes, it.position) = (it.changes + rows as u64, self.tip.end));
+                store.activity.send_modify(|it| {
+                    it.changes = it.changes + rows as u64;
+                    it.position = self.tip.end;
+                });
                 return Ok(Some(part));
             }
             if self.tip != self.object.tip {
@@ -282,7 +293,10 @@ impl Parts<'_> {
                 return Err(store.flawed(link.number, Flaw::Invalid("it does not point to the newest users")));
             }
             let done = number as f64 / last.number as f64;
-            store.activity.send_modify(|it| (it.bytes, it.done) = (it.bytes + size as u64, done));
+            store.activity.send_modify(|it| {
+                it.bytes = it.bytes + size as u64;
+                it.done = done;
+            });
             self.object =
                 After { number: link.number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks };
             self.packed = link.parts.into_iter();
@@ -310,7 +324,8 @@ impl Windows<'_> {
     pub async fn next(&mut self) -> Result<Option<Window>, Error> {
         let backup = self.parts.backup;
         if !self.has_begun {
-            (self.parts, self.has_begun) = (backup.parts(backup.before(self.since).await?), true);
+            self.parts = backup.parts(backup.before(self.since).await?);
+            self.has_begun = true;
         }
         while let Some(part) = self.parts.next().await? {
             if let Part::Changes(Stretch { until, trimmed, mut rows, lost, .. }) = part
@@ -318,7 +333,8 @@ impl Windows<'_> {
             {
                 let since = std::mem::replace(&mut self.since, until);
                 rows.retain(|row| row.at.timestamp >= since);
-                let (trimmed, is_current) = (trimmed.filter(|it| *it >= since), until == backup.end());
+                let trimmed = trimmed.filter(|it| *it >= since);
+                let is_current = until == backup.end();
                 let complete = if is_current { backup.complete() } else { self.parts.tip.complete };
                 let newest = rows.last().map(|row| row.at.timestamp).unwrap_or_default();
                 return Ok(Some(Window {

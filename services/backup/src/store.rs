@@ -97,7 +97,8 @@ fn read_key(file: &Path) -> Result<LessSafeKey, Error> {
 /// An error with its root cause, such as an untrusted certificate, which the store's own text leaves out.
 fn explain(error: &object_store::Error) -> String {
     let root = std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source()).last();
-    let (text, root) = (error.to_string(), root.map(ToString::to_string).unwrap_or_default());
+    let text = error.to_string();
+    let root = root.map(ToString::to_string).unwrap_or_default();
     let hint = if root.contains("UnknownIssuer") { "; name the server's CA in AWS_CA_BUNDLE" } else { "" };
     if text.contains(&root) { text + hint } else { format!("{text}: {root}{hint}") }
 }
@@ -183,7 +184,8 @@ impl Store {
     where
         F: Future<Output = object_store::Result<T>>,
     {
-        let (began, mut has_waited) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut has_waited = false;
         loop {
             let error = match request().await {
                 Ok(answer) => {
@@ -210,7 +212,8 @@ impl Store {
     /// The numbers of the objects after the founding, in ascending order.
     pub(crate) async fn numbers(&self) -> Result<Vec<u64>, Error> {
         self.retry(self.url.clone(), || async {
-            let (mut numbers, mut listed) = (Vec::new(), self.objects.list(Some(&Name::from("changes"))));
+            let mut numbers = Vec::new();
+            let mut listed = self.objects.list(Some(&Name::from("changes")));
             while let Some(object) = listed.next().await {
                 let location = object?.location;
                 let number = location.filename().and_then(|it| it.parse().ok());
@@ -238,7 +241,8 @@ impl Store {
         let mut listed = Vec::new();
         // A directory can only be listed as a whole.
         if self.directory.is_none() && !numbers.is_empty() {
-            let (prefix, before) = (Name::from("changes"), Name::from(format!("changes/{:012}", numbers.start - 1)));
+            let prefix = Name::from("changes");
+            let before = Name::from(format!("changes/{:012}", numbers.start - 1));
             let page = || self.objects.list_with_offset(Some(&prefix), &before).take(numbers.clone().count());
             listed = self.retry(self.url.clone(), || page().map_ok(|it| it.location).try_collect()).await?;
         }
@@ -274,7 +278,8 @@ impl Store {
                 self.objects.head(&name(previous)).await?;
             }
             if let Some(directory) = &self.directory {
-                let (path, bytes) = (directory.join(name(number).as_ref()), bytes.clone());
+                let path = directory.join(name(number).as_ref());
+                let bytes = bytes.clone();
                 let created = tokio::task::spawn_blocking(move || {
                     path.parent().filter(|_| number == 1).map_or(Ok(()), files::create_directory)?;
                     files::create_file(&path, &bytes)

@@ -95,7 +95,8 @@ fn three() -> [Part; 3] {
 async fn windows_begin_at_any_timestamp() {
     let (_directory, backup) = written(&three()).await;
     for since in 0..40 {
-        let (mut windows, mut found) = (backup.windows(Timestamp(since)), Vec::new());
+        let mut windows = backup.windows(Timestamp(since));
+        let mut found = Vec::new();
         while let Some(window) = windows.next().await.unwrap() {
             found.extend(window.rows.iter().map(|row| row.at.timestamp.0));
         }
@@ -105,7 +106,8 @@ async fn windows_begin_at_any_timestamp() {
 
 #[tokio::test]
 async fn b12_every_flipped_byte_and_every_wrong_object_is_found() {
-    let ((directory, _), (other, _)) = (written(&three()).await, written(&three()).await);
+    let (directory, _) = written(&three()).await;
+    let (other, _) = written(&three()).await;
     let second = object(&directory, 2);
     let bytes = fs::read(&second).unwrap();
     for at in 0..bytes.len() {
@@ -144,8 +146,11 @@ async fn b12_a_directory_that_vanishes_is_not_created_again_with_a_hole() {
 
 #[tokio::test]
 async fn b12_a_patrol_misses_any_object_until_it_is_back_and_looks_at_a_page_a_round() {
-    let ((directory, backup), (other, _)) = (written(&three()).await, written(&[]).await);
-    let (last, founding, aside) = (2 * PAGE + 9, directory.path().join("founding"), directory.path().join("aside"));
+    let (directory, backup) = written(&three()).await;
+    let (other, _) = written(&[]).await;
+    let last = 2 * PAGE + 9;
+    let founding = directory.path().join("founding");
+    let aside = directory.path().join("aside");
     (4..=last).for_each(|number| fs::hard_link(object(&directory, 1), object(&directory, number)).unwrap());
     let mut patrol = Patrol::new(&backup);
     // Both ends are missed at once, wherever the pages are.
@@ -216,7 +221,8 @@ async fn b22_intact_objects_with_wrong_books_are_refused() {
     let name: TxnName = "order".parse().unwrap();
     let operations = vec![(0, Operation::Transfer(transfer(0, 1))), (1, Operation::Transfer(transfer(0, 2)))];
     let record = Record { decision: Decision::of(None, Date(0)), operations, ..Record::cancelled(name, Date(0)) };
-    let (leg, record) = (posted(2, 1, 1, PostingKind::Within), Some(to_vec(&record).into()));
+    let leg = posted(2, 1, 1, PostingKind::Within);
+    let record = Some(to_vec(&record).into());
     let decided = Decided { id: leg.txn, outcome: Outcome::Committed, digest: None, blame: None, record };
     let check = Part::Check(Check { cut: Timestamp(5), sums: Default::default(), keys: None });
     for (parts, text) in [
@@ -274,7 +280,8 @@ async fn ledger_rows_of_one_timestamp_may_exceed_a_part_on_a_machine_with_the_me
     let mut rng = Rng::new(1);
     let record = Bytes::from_iter((0..1 << 20).map(|_| rng.next_u64() as u8));
     let rows = Vec::from_iter((1..=70).map(|id| {
-        let (id, record) = (paid(5, id, 1).txn, Some(record.clone()));
+        let id = paid(5, id, 1).txn;
+        let record = Some(record.clone());
         let decided = Decided { id, outcome: Outcome::Committed, digest: None, blame: None, record };
         row(5, id.id.0, Changed::Outcome(decided.into()))
     }));
@@ -297,7 +304,8 @@ async fn ledger_rows_of_one_timestamp_may_exceed_a_part_on_a_machine_with_the_me
 
 #[tokio::test]
 async fn a_gap_in_some_keys_leaves_the_others_restorable_at_every_cut() {
-    let (good, evil) = (|value| pair("good/1", value), |value| pair("evil/1", value));
+    let good = |value| pair("good/1", value);
+    let evil = |value| pair("evil/1", value);
     let (_directory, backup) = written(&[
         changes(10, vec![put(4, good("1")), put(5, pair("evil/deleted", "1"))]),
         gap(20, KeyParts::of(&evil("").0), vec![put(12, good("2"))]),

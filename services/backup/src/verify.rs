@@ -49,7 +49,8 @@ impl Backup {
     /// The first damaged object or broken rule.
     pub async fn verify(&self) -> Result<Verified, Error> {
         fits_memory(self.origin())?;
-        let (mut verifier, mut parts) = (Verifier::new(self.origin()), self.parts(self.first.clone()));
+        let mut verifier = Verifier::new(self.origin());
+        let mut parts = self.parts(self.first.clone());
         let mut ids = Ids::default();
         let mut definitions = BTreeMap::new();
         while let Some(part) = parts.next().await? {
@@ -73,7 +74,8 @@ impl Backup {
         if let Some(id) = ids.repeated().map_err(Error::Temporary)? {
             return Err(wrong(format!("id {id} has two outcomes")));
         }
-        let (ledgers, late) = (verifier.sums().map_err(wrong)?, verifier.late());
+        let ledgers = verifier.sums().map_err(wrong)?;
+        let late = verifier.late();
         let Verifier { transactions, checks, periods, .. } = verifier;
         let checked = (checks > 0).then_some(parts.tip.checked);
         Ok(Verified {
@@ -135,7 +137,8 @@ impl Ids {
     fn repeated(mut self) -> io::Result<Option<TxnId>> {
         self.spill()?;
         let Some(file) = &self.file else { return Ok(None) };
-        let (mut heads, mut previous) = (BinaryHeap::new(), None);
+        let mut heads = BinaryHeap::new();
+        let mut previous = None;
         for (index, run) in self.runs.iter_mut().enumerate() {
             heads.extend(run.next(file)?.map(|id| Reverse((id, index))));
         }

@@ -92,7 +92,8 @@ impl Backup {
 
     /// Checks some objects, from a random one on. Reading all would make each run as long as a verification.
     async fn sample(&self, numbers: &[u64]) -> Result<(), Error> {
-        let (start, mut bytes) = (usize::from_le_bytes(random()?) % numbers.len().max(1), 0);
+        let start = usize::from_le_bytes(random()?) % numbers.len().max(1);
+        let mut bytes = 0;
         for number in numbers[start..].iter().chain(&numbers[..start]).take(SAMPLE_OBJECTS) {
             bytes += self.link(*number).await?.ok_or_else(|| Error::Missing(self.store.place(*number)))?.2;
             if bytes >= SAMPLE_BYTES {
@@ -117,7 +118,8 @@ impl Backup {
         follows: bool,
         stop: impl Future<Output = ()>,
     ) -> Result<bool, Error> {
-        let (patrol, mut stop) = (Patrol::new(self), pin!(stop));
+        let patrol = Patrol::new(self);
+        let mut stop = pin!(stop);
         self.report(0, 0, None);
         if follows {
             self.store.patience = Duration::MAX;
@@ -173,7 +175,8 @@ impl Backup {
         follows: bool,
         stop: impl Future<Output = ()>,
     ) -> Result<bool, Error> {
-        let (mut stop, mut is_overtaken) = (pin!(stop), false);
+        let mut stop = pin!(stop);
+        let mut is_overtaken = false;
         loop {
             let begin = async {
                 if is_overtaken {
@@ -255,7 +258,8 @@ impl Backup {
         let end =
             (self.last.number > 0).then(|| (UNIX_EPOCH + Duration::from_nanos(self.end().0)).min(SystemTime::now()));
         self.store.activity.send_modify(|it| {
-            (it.changes, it.bytes) = (it.changes + changes, it.bytes + bytes as u64);
+            it.changes = it.changes + changes;
+            it.bytes = it.bytes + bytes as u64;
             it.current_at = it.current_at.max(end).max(current_at);
             it.last = self.last.number;
         });
@@ -310,7 +314,8 @@ impl<'a> Run<'a> {
         users: &'a watch::Receiver<KnownUsers>,
         follows: bool,
     ) -> Result<Run<'a>, Error> {
-        let (tip, began) = (backup.last.tip.clone(), SystemTime::now());
+        let tip = backup.last.tip.clone();
+        let began = SystemTime::now();
         let goal = loop {
             if let Some(cut) = backup.answered(client.cut(None, TIMEOUT).await).await? {
                 break cut;
@@ -320,7 +325,8 @@ impl<'a> Run<'a> {
             return Err(Error::Diverged(backup.store.url.clone()));
         }
         let changes = backup.stream(client, tip.end, backup.compare_end(client).await?).await?;
-        let (draft, sighting) = (Draft::default(), (began, goal));
+        let draft = Draft::default();
+        let sighting = (began, goal);
         let stored_users = backup.users().await?;
         Ok(Run {
             backup,
@@ -340,7 +346,9 @@ impl<'a> Run<'a> {
     }
 
     async fn run(&mut self) -> Result<Ending, Error> {
-        let (mut check, mut next_check, mut stored) = (None::<Check>, Instant::now(), Instant::now());
+        let mut check = None::<Check>;
+        let mut next_check = Instant::now();
+        let mut stored = Instant::now();
         loop {
             let has_time = match &check {
                 Some(check) if check.cut <= self.tip.end => false,
@@ -424,7 +432,10 @@ impl<'a> Run<'a> {
         }
         let since_first = |it: Timestamp| self.first.map_or(0, |first| it.0.saturating_sub(first.0));
         let done = (since_first(self.tip.end) as f64 / since_first(self.goal).max(1) as f64).min(1.0);
-        self.backup.store.activity.send_modify(|it| (it.position, it.done) = (self.tip.end, done));
+        self.backup.store.activity.send_modify(|it| {
+            it.position = self.tip.end;
+            it.done = done;
+        });
         Ok(has_time)
     }
 

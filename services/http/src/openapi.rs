@@ -142,7 +142,8 @@ fn problem_response(status: u16, description: &str) -> Value {
 
 /// Adds what the guard and the extractor do for every handler.
 fn complete(path: &str, operation: &mut Value) {
-    let (is_payment, has_token) = (operation["tags"][0] == "payments", operation.get("security").is_none());
+    let is_payment = operation["tags"][0] == "payments";
+    let has_token = operation.get("security").is_none();
     let has_body = operation.get("requestBody").is_some() || path.ends_with("/cancel");
     let camel =
         |(index, word): (usize, &str)| if index == 0 { word.to_owned() } else { word[..1].to_uppercase() + &word[1..] };

@@ -112,7 +112,8 @@ impl Tail {
             let mut polls = self.polls();
             let number = polls.last + 1;
             polls.waiting.insert(number, Poll { filter: filter.clone(), source: source.clone(), place, wake });
-            (polls.last, polls.has_grown) = (number, true);
+            polls.last = number;
+            polls.has_grown = true;
             if !std::mem::replace(&mut polls.is_followed, true) {
                 tokio::spawn(Arc::clone(self).follow(client.clone()));
             }
@@ -150,7 +151,8 @@ impl Tail {
         loop {
             let before = changes.cursor();
             let Some(window) = changes.next(Some(STALL)).await? else { return Ok(()) };
-            let (mut polls, after) = (self.polls(), changes.cursor());
+            let mut polls = self.polls();
+            let after = changes.cursor();
             let is_served =
                 |poll: &Poll| rank(&poll.place.cursor) >= rank(&before) && union(filter, &poll.source) == *filter;
             let must_widen = std::mem::take(&mut polls.has_grown) && !polls.waiting.values().all(is_served);
@@ -176,7 +178,8 @@ impl Polls {
     /// Wakes the polls that a window may concern, and moves the others to its end. Only those count for which it was read.
     fn tell(&mut self, window: &Window, end: ChangeCursor, is_served: impl Fn(&Poll) -> bool) {
         let is_filtered = self.waiting.values().any(|poll| !poll.filter.has_whole_ledger());
-        let (news, now) = (News::of(&window.rows, is_filtered), Instant::now());
+        let news = News::of(&window.rows, is_filtered);
+        let now = Instant::now();
         let is_woken = |_: &u64, poll: &mut Poll| {
             if !is_served(poll) {
                 return false;

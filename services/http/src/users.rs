@@ -166,8 +166,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_revoked_token_is_refused_at_once_although_it_has_a_session() {
-        let (token, is_listed) = (Token::generate().unwrap(), Arc::new(AtomicBool::new(true)));
-        let (listed, is_still) = (token.digest(), Arc::clone(&is_listed));
+        let token = Token::generate().unwrap();
+        let is_listed = Arc::new(AtomicBool::new(true));
+        let listed = token.digest();
+        let is_still = Arc::clone(&is_listed);
         let rights = move |hash: TokenHash| {
             (hash == listed && is_still.load(Relaxed)).then_some(Grant::UNRESTRICTED).ok_or(TokenRefusal::Unknown)
         };

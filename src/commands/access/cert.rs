@@ -204,7 +204,9 @@ fn certificates(file: &Path) -> Result<Vec<Certificate>, FileError> {
 }
 
 fn show(files: &[PathBuf], format: Format) -> Outcome {
-    let (mut rows, mut seen, mut exit) = (Vec::new(), std::collections::BTreeSet::new(), Exit::Done);
+    let mut rows = Vec::new();
+    let mut seen = std::collections::BTreeSet::new();
+    let mut exit = Exit::Done;
     for file in files {
         let all = certificates(file)?;
         // A file without an owner, such as ca.pem, uses all its certificates.

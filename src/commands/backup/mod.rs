@@ -109,11 +109,13 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
     }
     let is_confirmed = watch::Sender::new(was_confirmed);
     if let Some(address) = args.metrics {
-        let (activity, began) = (backup.activity(), SystemTime::now());
+        let activity = backup.activity();
+        let began = SystemTime::now();
         let is_confirmed = is_confirmed.subscribe();
         serve_metrics(address, move || metrics(&activity.borrow(), *is_confirmed.borrow(), began)).await?;
     }
-    let (activity, mut stop) = (backup.activity(), StopSignals::new()?);
+    let activity = backup.activity();
+    let mut stop = StopSignals::new()?;
     let known = user_watch.known.subscribe();
     let stopped = async {
         stop.wait().await;
@@ -133,7 +135,8 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
         ));
         return Ok(Exit::Interrupted);
     }
-    let (cursor, hash) = (ChangeCursor::before(backup.cluster(), backup.end()).to_string(), to_hex(backup.hash()));
+    let cursor = ChangeCursor::before(backup.cluster(), backup.end()).to_string();
+    let hash = to_hex(backup.hash());
     match context.format {
         Format::Json => {
             output::json_line(&json!({ "changes": changes, "bytes": bytes, "cursor": cursor, "hash": hash }))?
@@ -169,7 +172,8 @@ fn print(backup: &Backup, verified: &Verified, saved: &KnownUsers, format: Forma
     let Verified { objects, transactions, checks, checked, ledgers, definitions, periods, late } = verified;
     warn_of_late(*late);
     let cursor = |cut: Timestamp| ChangeCursor::before(backup.cluster(), cut).to_string();
-    let (hash, end) = (to_hex(backup.hash()), backup.end());
+    let hash = to_hex(backup.hash());
+    let end = backup.end();
     let headers = ["ledger", "accounts", "debits", "credits", "held"];
     let mut rows = Vec::new();
     for (number, sums) in ledgers {

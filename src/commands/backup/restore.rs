@@ -112,7 +112,8 @@ pub(crate) fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
 async fn open(args: &RestoreArgs) -> Result<(Backup, bool), Failure> {
     let (backup, newer) = Backup::open_readable(&args.url, args.key.as_deref()).await?;
     let Some(newer) = newer else { return Ok((backup, true)) };
-    let (end, cursor) = (moment(backup.end()), ChangeCursor::before(backup.cluster(), backup.end()));
+    let end = moment(backup.end());
+    let cursor = ChangeCursor::before(backup.cluster(), backup.end());
     // Without --prepare, the cut is that of the new cluster.
     if args.prepare.is_some() && args.at.is_none() && args.before.is_none() && args.cursor.is_none() {
         let hint = format!("or restore only the changes up to {end}, and lose all later ones, with --cursor {cursor}");
@@ -177,7 +178,8 @@ async fn chosen_cut(args: &RestoreArgs, backup: &Backup) -> Result<Option<Timest
 
 /// The timestamp of the first row that satisfies `is`, and whether it is the very first of the backup.
 async fn first(backup: &Backup, is: impl Fn(&Change) -> bool) -> Result<Option<(Timestamp, bool)>, Failure> {
-    let (mut windows, mut is_first) = (backup.windows(Timestamp(1)), true);
+    let mut windows = backup.windows(Timestamp(1));
+    let mut is_first = true;
     while let Some(window) = windows.next().await? {
         if let Some(index) = window.rows.iter().position(&is) {
             return Ok(Some((window.rows[index].at.timestamp, is_first && index == 0)));
@@ -195,8 +197,10 @@ async fn replay(
     mut each: impl AsyncFnMut(&[Change], &Replay) -> Result<(), Failure>,
 ) -> Result<(Replay, u64), Failure> {
     // The number of transactions is not known beforehand, so the bar shows the share of the time that the backup covers.
-    let (mut progress, began) = (None, Instant::now());
-    let (mut count, verb) = (0_u64, if args.prepare.is_some() { "checked" } else { "restored" });
+    let mut progress = None;
+    let began = Instant::now();
+    let mut count = 0_u64;
+    let verb = if args.prepare.is_some() { "checked" } else { "restored" };
     let each = async |transaction: &[Change], books: &Replay| {
         count += 1;
         if let Some(row) = transaction.first().filter(|_| count % 256 == 1) {
@@ -265,7 +269,8 @@ async fn prepare(
     let created = std::fs::File::options().write(true).create_new(true).mode(0o600).open(file);
     let written = created.and_then(|mut out| out.write_all(text.as_bytes()));
     written.map_err(|error| unwritable(&error))?;
-    let (file, url) = (file.display(), &args.url);
+    let file = file.display();
+    let url = &args.url;
     let key = args.key.as_ref().map_or(String::new(), |key| format!(" --key {}", key.display()));
     let keys = [(args.without_keys, " --without-keys"), (args.without_lost_keys, " --without-lost-keys")];
     let keys = keys.into_iter().find(|(is_set, _)| *is_set).map_or("", |(_, flag)| flag);
@@ -291,7 +296,8 @@ async fn founded_cut(
     context: &Context,
 ) -> Result<Timestamp, Failure> {
     let origin = context.client.origin(Some(context.timeout.max(TIMEOUT))).await.map_err(Failure::unavailable)?;
-    let (own, wrong) = (backup.origin(), |why: String| Err(Failure::usage(why).hint(how_to_prepare(url))));
+    let own = backup.origin();
+    let wrong = |why: String| Err(Failure::usage(why).hint(how_to_prepare(url)));
     let Some(&(cluster, cut)) = origin.ancestors.last() else {
         return wrong("this cluster was not created for a restore, and a restore never replaces data".to_owned());
     };
@@ -371,7 +377,8 @@ struct Attempt {
 impl Sender {
     /// Offers every shard, and so learns what an earlier run has copied.
     async fn open(url: &str, context: &Context) -> Result<Sender, Failure> {
-        let (timeout, owners) = (context.timeout.max(TIMEOUT), context.client.map().map.owners);
+        let timeout = context.timeout.max(TIMEOUT);
+        let owners = context.client.map().map.owners;
         let offers = Copies::offers(owners.len());
         let (leaders, copies, queue, under_way) = Default::default();
         let mut sender = Sender { admin: context.admin(), timeout, owners, leaders, copies, queue, under_way };
@@ -420,9 +427,11 @@ impl Sender {
     /// Repeats the messages until each has taken effect. Those of a shard are in order.
     async fn send(&mut self, messages: Vec<ShardMessage>) -> Result<(), Failure> {
         for wave in messages.chunks(WAVE) {
-            let (mut left, mut since) = (wave.to_vec(), Instant::now());
+            let mut left = wave.to_vec();
+            let mut since = Instant::now();
             while !left.is_empty() {
-                let (count, attempt) = (left.len(), self.attempt(left).await);
+                let count = left.len();
+                let attempt = self.attempt(left).await;
                 let failed = self.failures(attempt).await?;
                 if failed.len() < count {
                     since = Instant::now();
@@ -443,7 +452,9 @@ impl Sender {
 
     /// Sends each message once.
     async fn attempt(&mut self, messages: Vec<ShardMessage>) -> Attempt {
-        let (mut calls, mut failed, mut asked) = (JoinSet::new(), BTreeMap::new(), Vec::new());
+        let mut calls = JoinSet::new();
+        let mut failed = BTreeMap::new();
+        let mut asked = Vec::new();
         for (index, (shard, message)) in messages.iter().enumerate() {
             let group = self.owners[usize::from(shard.0)];
             if !self.leaders.contains_key(&group) && !asked.contains(&group) {
@@ -455,7 +466,8 @@ impl Sender {
                 continue;
             };
             let request = Request { group, call: Call::Operator(OperatorCall::Restore(RestoreCall::new(message))) };
-            let (client, timeout) = (self.admin.client().clone(), self.timeout);
+            let client = self.admin.client().clone();
+            let timeout = self.timeout;
             calls.spawn(async move { (index, node, client.request(node, &request, timeout).await) });
         }
         Attempt { messages, calls, failed }
@@ -495,7 +507,8 @@ fn hindered(obstacle: Obstacle) -> Failure {
             return Failure::failed(format!("an earlier run has copied other rows into shard {shard}")).hint(ANEW);
         }
     };
-    let (shard, group) = (copy.stream.id.shard, copy.target);
+    let shard = copy.stream.id.shard;
+    let group = copy.target;
     let (why, hint) = match copy.state {
         CopyState::DiskFull => ("one of its disks is too full", "free some space, and run the command again"),
         CopyState::NoRoom => (

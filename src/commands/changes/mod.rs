@@ -150,7 +150,8 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
     if let Some(url) = &args.backup {
         return of_backup(url, args, context.format).await;
     }
-    let (deadline, mut waits) = (Some(context.timeout), Waits::default());
+    let deadline = Some(context.timeout);
+    let mut waits = Waits::default();
     let filter = args.with_keys(args.selection.resolve(context).await?);
     let from = waits.cursor(context, args.from).await?;
     let mut stream = loop {
@@ -166,7 +167,8 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
             Err(error) => waits.bear(context, error)?,
         }
     };
-    let (mut lacks_end, mut is_time) = (!args.follow, true);
+    let mut lacks_end = !args.follow;
+    let mut is_time = true;
     while !output::is_closed() {
         // Without a leader there is no cut. Reading on prints what the followers have, and finds out which group is down.
         if lacks_end && is_time {
@@ -331,7 +333,8 @@ pub(crate) async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> 
         None => None,
     };
     let filter = args.with_keys(args.selection.filter(ledger)?);
-    let (mut opening, mut windows) = (Opening::new(backup.origin(), &from), backup.windows(from.timestamp));
+    let mut opening = Opening::new(backup.origin(), &from);
+    let mut windows = backup.windows(from.timestamp);
     while !output::is_closed() {
         let window = match opening.next() {
             Some(window) => Some(window),
@@ -353,7 +356,8 @@ pub(crate) async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> 
 
 /// Finds the number of a ledger in a backup.
 async fn defined(backup: &Backup, name: &LedgerName) -> Result<u32, Failure> {
-    let (mut windows, mut others) = (backup.windows(Timestamp(0)), Vec::new());
+    let mut windows = backup.windows(Timestamp(0));
+    let mut others = Vec::new();
     while let Some(window) = windows.next().await? {
         for row in window.rows {
             if let Changed::Transition(transition) = row.what

@@ -94,7 +94,8 @@ fn print(context: &Context, events: &[EventSummary]) -> Outcome {
 
 /// Prints the event's row, and then one for each step.
 fn show(context: &Context, following: &Following) -> Outcome {
-    let (event, waits) = (following.event(), following.waits());
+    let event = following.event();
+    let waits = following.waits();
     print(context, &[summary(event, waits.first())])?;
     let row = |(index, (goal, step)): (u32, (_, &Step))| {
         let wait = waits.iter().find(|wait| wait.step == index).map(waiting);
@@ -106,7 +107,8 @@ fn show(context: &Context, following: &Following) -> Outcome {
             Stage::Done(_) => ("done", None),
             Stage::Skipped(skip) => ("skipped", Some(skip.text.clone())),
         };
-        let (event, index) = (Cell::number(event.number), Cell::number(index + 1));
+        let event = Cell::number(event.number);
+        let index = Cell::number(index + 1);
         vec![event, index, Cell::text(goal), Cell::text(stage), took(step), Cell::maybe(detail)]
     };
     if context.format == Format::Table {

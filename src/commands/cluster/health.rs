@@ -29,7 +29,8 @@ const HEADERS: [&str; 5] = ["problem", "node", "group", "detail", "advice"];
 pub(crate) async fn health(context: &Context, args: &HealthArgs) -> Outcome {
     let health = Health::take(&context.admin()).await;
     let (mut findings, verdict) = if args.may_stop.is_empty() {
-        let (nodes, groups) = (health.nodes.len(), health.groups.len());
+        let nodes = health.nodes.len();
+        let groups = health.groups.len();
         (health.findings(), format!("healthy: all voters are in sync (nodes: {nodes}, groups: {groups})"))
     } else {
         let findings =

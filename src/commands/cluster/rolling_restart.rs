@@ -187,7 +187,8 @@ fn print_plan(format: Format, steps: &[Step], restarter: &Restarter) -> io::Resu
 async fn run(admin: &Admin, steps: &[Step], restarter: &mut Restarter, wait: Duration, format: Format) -> Outcome {
     let nodes: Vec<NodeId> = steps.iter().map(|step| step.node).collect();
     let mut report = Report { progress: Progress::without_end(), begun: Instant::now(), told: Instant::now() };
-    let (mut rows, mut outcome) = (Vec::new(), Ok(Exit::Done));
+    let mut rows = Vec::new();
+    let mut outcome = Ok(Exit::Done);
     for (done, step) in steps.iter().enumerate() {
         let begun = Instant::now();
         match restart_node(admin, (step, &nodes[..done]), restarter, wait, &mut report).await {

@@ -23,7 +23,8 @@ pub(super) async fn show(context: &Context, rebalance: &Rebalance, options: &Mov
         ));
     }
     let Some(forecast) = rebalance.forecast(&context.admin(), options.pace.into()).await? else { return Ok(()) };
-    let (routes, map) = (&forecast.routes, context.client.map().map);
+    let routes = &forecast.routes;
+    let map = context.client.map().map;
     let row = |((from, to), route): (&(GroupId, GroupId), &Route)| {
         let counts = [route.accounts, route.bytes, route.disk_bytes, route.seconds.ceil() as u64].map(Cell::number);
         [Cell::text(from), Cell::text(to), Cell::text(shard::ranges(&route.shards))].into_iter().chain(counts).collect()

@@ -155,7 +155,8 @@ async fn cancel(context: &Context, group: GroupId) -> Outcome {
         output::remark(format!("Nothing to do: {group} has no change that can be cancelled"));
         return Ok(Exit::Done);
     };
-    let (add, remove) = (Cell::list(members.change.joining()), Cell::list(&members.change.remove));
+    let add = Cell::list(members.change.joining());
+    let remove = Cell::list(&members.change.remove);
     let row = vec![Cell::text(group), add, remove, Cell::text("cancelled")];
     output::print(context.format, &["group", "add", "remove", "result"], &[row])?;
     // A relocation may have exchanged some voters already.

@@ -158,7 +158,8 @@ async fn list(context: &Context) -> Outcome {
 }
 
 async fn add(context: &Context, place: &Place, is_empty: bool, options: MoveOptions) -> Outcome {
-    let (admin, group) = (&context.admin(), place.group);
+    let admin = &context.admin();
+    let group = place.group;
     let addition = Addition::plan(admin, &place.into(), is_empty).await?;
     if let Some(rebalance) = &addition.rebalance {
         forecast::show(context, rebalance, &options).await?;
@@ -167,7 +168,8 @@ async fn add(context: &Context, place: &Place, is_empty: bool, options: MoveOpti
     if let Some(warning) = too_few_shards(map.map.owners.len(), map.groups.len() + usize::from(!addition.exists)) {
         output::remark(format!("warning: {warning}"));
     }
-    let (exists, nodes) = (addition.exists, output::list(addition.nodes()));
+    let exists = addition.exists;
+    let nodes = output::list(addition.nodes());
     if options.dry_run {
         addition.crowding().iter().for_each(|why| output::remark(format!("warning: {why}; that needs --force")));
         output::remark(format!("Dry run: {group} {} on {nodes}", if exists { "exists" } else { "would be created" }));

@@ -40,7 +40,8 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(600);
 /// Groups that have admitted it keep it, and the same command continues with the rest.
 pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globals: &Globals) -> Outcome {
     let admin = &context.admin();
-    let (mut groups, placement) = (disk::groups(admin, args.node).await?, disk::placement_group(admin, args.node));
+    let mut groups = disk::groups(admin, args.node).await?;
+    let placement = disk::placement_group(admin, args.node);
     prepare(admin, args, globals).await?;
     if let Some(group) = placement {
         match admin.elected(group).await {
@@ -79,7 +80,8 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
 /// Ensures that the node runs, if `up` has started its cluster here.
 async fn prepare(admin: &Admin, args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure> {
     let settings = configured(globals)?;
-    let (node, root) = (args.node, data_dir(globals, &settings));
+    let node = args.node;
+    let root = data_dir(globals, &settings);
     let attached =
         DirectoryLock::wait(&root).and_then(|lock| Ok((lock, LocalCluster::attach(settings, root.clone())?)));
     let (lock, mut cluster) = match attached {

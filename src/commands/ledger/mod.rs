@@ -93,7 +93,8 @@ impl LedgerCommand {
 /// # Errors
 /// Exit status 1 if the name or the number has another definition, 3 if a group does not respond in time.
 pub(crate) async fn ledger(context: &Context, command: &LedgerCommand, globals: &Globals) -> Outcome {
-    let (books, timeout) = (&context.books, Some(context.timeout));
+    let books = &context.books;
+    let timeout = Some(context.timeout);
     match command {
         LedgerCommand::Define { name, number, scale } => {
             let made = match *number {

@@ -263,7 +263,8 @@ fn read_chart(path: &Path) -> Result<Chart, Failure> {
 /// # Errors
 /// Exit status 2 if the file is invalid, or the ledger has no chart; 1 if a right is missing; 3 if a group does not respond in time.
 pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Path>) -> Result<(), Failure> {
-    let (ledger, timeout) = (LedgerRef::Name(name.clone()), Some(context.timeout));
+    let ledger = LedgerRef::Name(name.clone());
+    let timeout = Some(context.timeout);
     let chart = match file.map(read_chart).transpose()? {
         Some(chart) => context.books.set_chart(&ledger, &chart, timeout).await.map(|()| Some(chart))?,
         None => context.books.chart(&ledger, timeout).await?,
@@ -274,7 +275,8 @@ pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Pa
         return Ok(output::json_line(&reports::Chart::from(&chart))?);
     }
     let rows = chart.lines().iter().map(|it| {
-        let (pattern, code) = (it.selector.pattern.as_ref(), it.selector.code);
+        let pattern = it.selector.pattern.as_ref();
+        let code = it.selector.code;
         vec![
             Cell::text(&it.label),
             Cell::text(it.kind.name()),
@@ -292,7 +294,8 @@ pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Pa
 /// a group does not respond in time.
 pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, globals: &Globals) -> Result<(), Failure> {
     let ClosePeriodArgs { name, before, no_totals, yes } = args;
-    let (ledger, timeout) = (LedgerRef::Name(name.clone()), Some(context.timeout));
+    let ledger = LedgerRef::Name(name.clone());
+    let timeout = Some(context.timeout);
     if !yes && Some(Date(*before)) > context.books.closed_before(&ledger, timeout).await? {
         confirm::confirm(&format!("this closes {name} before {} for good", date::show(*before)))?;
     }

@@ -85,7 +85,8 @@ pub(crate) async fn log(context: &Context, args: &LogArgs) -> Outcome {
     let several = replicas.len() > 1;
     let reader = |(group, node): (GroupId, NodeId)| Reader::new(node, context.settings.genesis(group), known_level());
     let mut readers: Vec<Reader> = replicas.into_iter().map(reader).collect();
-    let (mut exit, mut counts) = (Exit::Done, vec![0; readers.len()]);
+    let mut exit = Exit::Done;
+    let mut counts = vec![0; readers.len()];
     // With `--follow`, a replica's failure is reported once for as long as it lasts.
     let mut failures = vec![None; readers.len()];
     loop {
@@ -181,12 +182,16 @@ fn print(format: Format, reader: &Reader, record: &LogRecord) -> Result<(), Fail
         output::line(line(record))?;
         return Ok(());
     }
-    let (mut account, mut balance) = (Cell::None, Cell::None);
-    let (mut key, mut value, mut reason) = (Cell::None, Cell::None, Cell::None);
+    let mut account = Cell::None;
+    let mut balance = Cell::None;
+    let mut key = Cell::None;
+    let mut value = Cell::None;
+    let mut reason = Cell::None;
     let word = match &record.event {
         Event::Start => "start",
         Event::Update(id, new) => {
-            (account, balance) = (Cell::number(id), Cell::number(new));
+            account = Cell::number(id);
+            balance = Cell::number(new);
             "update"
         }
         Event::Set(name, new) => {

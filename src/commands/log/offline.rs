@@ -24,7 +24,8 @@ pub(crate) fn log(directory: &Path, args: &LogArgs, format: Format) -> Outcome {
     let mut reader = LogReader::open(directory, known_level()).map_err(Failure::usage)?;
     let mut groups: Vec<GroupId> = reader.groups().keys().copied().collect();
     if args.target != "all" {
-        let (place, all) = (directory.display(), output::list(&groups));
+        let place = directory.display();
+        let all = output::list(&groups);
         let group = args.target.parse().ok().filter(|group| groups.contains(group));
         groups = vec![group.ok_or_else(|| {
             Failure::usage(format!("{place} has no log of {}", args.target))
@@ -34,7 +35,8 @@ pub(crate) fn log(directory: &Path, args: &LogArgs, format: Format) -> Outcome {
     let mut is_empty = true;
     for group in groups {
         let log = &reader.groups()[&group];
-        let (start, chosen) = (log.start(), log.recovered().chosen);
+        let start = log.start();
+        let chosen = log.recovered().chosen;
         let mut slot = start.max(Slot(args.from));
         let until = log.len().min(Slot(slot.0.saturating_add(args.limit.unwrap_or(u64::MAX))));
         if slot > Slot(args.from) {
@@ -47,7 +49,8 @@ pub(crate) fn log(directory: &Path, args: &LogArgs, format: Format) -> Outcome {
             }
             for entry in entries {
                 print(format, (group, slot, slot < chosen), &entry)?;
-                (slot, is_empty) = (slot.next(), false);
+                slot = slot.next();
+                is_empty = false;
             }
         }
     }

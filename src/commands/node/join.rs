@@ -218,7 +218,8 @@ impl Applicant<'_> {
         if settings.tls_mode() == TlsMode::Off {
             return Ok(());
         }
-        let (node, directory) = (self.node, tls::directory(settings, self.root));
+        let node = self.node;
+        let directory = tls::directory(settings, self.root);
         let advice =
             format!("`drachma access cert join {node}` creates the file of a new node; name it with --identity");
         let lacking = || Failure::usage(format!("the cluster uses TLS, and {node} has no certificate")).hint(&advice);
@@ -291,7 +292,9 @@ pub(super) fn wait_for_name(listen: &str, timeout: Option<Duration>) -> Result<(
     if listen.parse::<SocketAddr>().is_ok() {
         return Ok(());
     }
-    let ((name, _), begun, mut has_warned) = (address::split(listen), Instant::now(), false);
+    let (name, _) = address::split(listen);
+    let begun = Instant::now();
+    let mut has_warned = false;
     while let Err(error) = UdpSocket::bind((name, 0)) {
         if begun.elapsed() >= timeout.unwrap_or(NAME_TIMEOUT) {
             return Err(cannot_listen(listen, &error));

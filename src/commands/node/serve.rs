@@ -88,7 +88,8 @@ pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
     }
     block_on(Box::pin(applicant.enter()))?;
     let settings = settings_of(id, written.clone(), &root)?.with_node_identity(globals.identity.clone());
-    let (settings, directory) = (settings.of_node(id, &own)?, data::directory(&root, id));
+    let settings = settings.of_node(id, &own)?;
+    let directory = data::directory(&root, id);
     let Some(config) = settings.node_config(id, directory.clone()) else {
         return Err(match settings.cluster_map().node(id) {
             Some(_) => Failure::usage(NodeError::Removed(id)),

@@ -46,8 +46,10 @@ pub(super) async fn apply(context: &Context, ApplyArgs { plan, options }: &Apply
 
 /// `drachma reshard pause` and `cancel`.
 pub(super) async fn stop(context: &Context, how: Stop) -> Outcome {
-    let (result, mut rows) = (if how == Stop::Pause { "paused" } else { "cancelled" }, Vec::new());
-    let (admin, mut events) = (&context.admin(), Vec::new());
+    let result = if how == Stop::Pause { "paused" } else { "cancelled" };
+    let mut rows = Vec::new();
+    let admin = &context.admin();
+    let mut events = Vec::new();
     let waiting = reshard::stop_waiting(admin, how, |number| events.push(number)).await;
     for number in &events {
         output::remark(format!("Event {number} is {result}"));

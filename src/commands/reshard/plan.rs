@@ -152,7 +152,8 @@ pub(super) async fn plan(context: &Context, args: &PlanArgs) -> Outcome {
     };
     let limit = args.moves.map_or(PLAN_LIMIT, |moves| moves as usize);
     let (sampled, proposal) = propose(context, traffic, limit).await?;
-    let (name, effect) = (args.plan.display().to_string(), describe(&proposal, is_history));
+    let name = args.plan.display().to_string();
+    let effect = describe(&proposal, is_history);
     // Even without moves, so that an earlier plan is not applied by mistake.
     crate::cli::files::create_private(&args.plan)
         .and_then(|mut file| file.write_all(plan_file::write(&effect, &proposal.moves).as_bytes()))
@@ -237,7 +238,8 @@ async fn sample_payments(context: &Context, files: &TransactionFiles) -> Result<
 
 /// The effect of a plan, in a sentence.
 fn describe(Proposal { moves, effect }: &Proposal, is_history: bool) -> String {
-    let (now, after) = (effect.share_now() * 100.0, effect.share_after() * 100.0);
+    let now = effect.share_now() * 100.0;
+    let after = effect.share_after() * 100.0;
     let judged = format!("on {}{} transactions", effect.transactions, if is_history { " later" } else { "" });
     match effect.transactions {
         0 if is_history => "There are no transactions in that period; try an earlier --since".to_owned(),
@@ -257,7 +259,8 @@ fn report(
     sampled: usize,
     Proposal { moves, effect }: &Proposal,
 ) -> Outcome {
-    let (moves, busiest) = (moves.len(), effect.busiest);
+    let moves = moves.len();
+    let busiest = effect.busiest;
     if format == Format::Json {
         let across_now = effect.share_now();
         let across_after = if moves == 0 { across_now } else { effect.share_after() };
@@ -293,7 +296,9 @@ mod tests {
     fn the_best_share_is_never_worse_than_the_present_one() {
         let mut proposal = Proposal { moves: Vec::new(), effect: Effect::default() };
         let effect = &mut proposal.effect;
-        (effect.transactions, effect.across_now, effect.across_after) = (100, 12, 59);
+        effect.transactions = 100;
+        effect.across_now = 12;
+        effect.across_after = 59;
         assert!(describe(&proposal, false).contains("12 % now, 12 % at best"));
     }
 }

@@ -95,7 +95,8 @@ fn a_deadline_of_zero_is_over_at_once() {
     let leader = rig.leader(1);
     let mut line = rig.caller(leader);
     let command = |kind, body| Call::Command(ClientCommand { deadline: Span(0), ..raw_command(kind, 1, body) });
-    let (local, across) = (to_vec(&vec![transfer(1, 1, 2, 1)]), to_vec(&vec![transfer(2, 1, 1001, 1)]));
+    let local = to_vec(&vec![transfer(1, 1, 2, 1)]);
+    let across = to_vec(&vec![transfer(2, 1, 1001, 1)]);
     let before = rig.settled();
     assert_eq!(line.refused(1, command(CommandKind::Transfers, local)), Why::Expired);
     let Response::Transfers(done) = line.answer(1, command(CommandKind::TransfersAcross, across)) else {
@@ -254,7 +255,8 @@ fn whatever_bytes_a_command_has_it_is_answered_and_the_replicas_agree() {
     // Many at once, so that valid and malformed ones share a log entry.
     for correlation in 0..ROUNDS {
         let (kind, body) = &good[rng.below(4) as usize];
-        let (mut body, mut count) = (body.clone(), 2);
+        let mut body = body.clone();
+        let mut count = 2;
         for _ in 0..rng.below(3) {
             let at = rng.below(body.len() as u64) as usize;
             match rng.below(4) {
@@ -275,7 +277,8 @@ fn whatever_bytes_a_command_has_it_is_answered_and_the_replicas_agree() {
         );
     }
     let mut open: std::collections::BTreeSet<u64> = (0..ROUNDS).collect();
-    let (mut done, mut malformed) = (0, 0);
+    let mut done = 0;
+    let mut malformed = 0;
     while !open.is_empty() {
         match line.hear() {
             Heard::Answer(correlation, response) => {

@@ -82,7 +82,8 @@ fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_ar
     assert_eq!(rig.count(N1, "frames_bad_checksum"), (good.len() * 8 - 32) as u64);
     let version = |version, flags| {
         let mut bad = good.clone();
-        (bad[10], bad[11]) = (version, flags);
+        bad[10] = version;
+        bad[11] = flags;
         seal(&mut bad);
         bad
     };

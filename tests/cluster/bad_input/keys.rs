@@ -154,7 +154,8 @@ fn as_many_operations_as_the_limit_are_carried_out_and_one_more_is_refused() {
     let over = when(4, vec![exists(); OPERATIONS_LIMIT], vec![add()]);
     assert_eq!(line.refused(group, raw(to_vec(&over))), Why::Malformed, "conditions count, too");
     // Across both groups.
-    let (here, there) = (rig.name_of(1), rig.name_of(2));
+    let here = rig.name_of(1);
+    let there = rig.name_of(2);
     let spread = |count: usize| (0..count).map(|n| put(if n % 2 == 0 { &here } else { &there }, "v")).collect();
     rig.commits(&of(5, spread(OPERATIONS_LIMIT)));
     let over = to_vec(&of(6, spread(OPERATIONS_LIMIT + 1)));
@@ -226,7 +227,8 @@ fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
 #[test]
 fn conditions_on_what_does_not_exist_have_one_meaning() {
     let mut rig = Rig::small("conditions");
-    let (here, there) = (rig.name_of(1), rig.name_of(2));
+    let here = rig.name_of(1);
+    let there = rig.name_of(2);
     let is = |name: &str, text: Option<&str>| Condition::Is(KeyIs { key: key(name), value: text.map(value) });
     let is_not = |name: &str, text: Option<&str>| Condition::IsNot(KeyIs { key: key(name), value: text.map(value) });
     for (n, missing) in [(0, "missing"), (10, &there[..])] {

@@ -30,7 +30,8 @@ fn write(path: &Path, bytes: impl AsRef<[u8]>) {
 #[test]
 fn the_log_of_another_directory_is_refused_and_left_as_it_is() {
     // Same cluster, same node, same groups; only the directory's random id differs.
-    let (one, other) = (stopped("mine"), stopped("foreign"));
+    let one = stopped("mine");
+    let other = stopped("foreign");
     let [own, foreign] = [&one, &other].map(|rig| rig.cluster.data().join("n1"));
     std::fs::remove_dir_all(own.join("segments")).unwrap();
     for name in ["segments", "summary"] {
@@ -44,7 +45,8 @@ fn the_log_of_another_directory_is_refused_and_left_as_it_is() {
         });
         files
     };
-    let (before, start) = (files(), ["node", "--id", "n1", "--config", "data/cluster.toml", "--data", "data"]);
+    let before = files();
+    let start = ["node", "--id", "n1", "--config", "data/cluster.toml", "--data", "data"];
     one.scratch.refused(&start, 2, &["data/n1/segments/0000000", "damaged at offset 16", "belongs to"]);
     assert!(files() == before, "the directory was changed");
 }

@@ -20,12 +20,16 @@ fn pend(id: u128, debit: u128, credit: u128, amount: u128, timeout: u64) -> Oper
 }
 
 fn post(id: u128, (pending, debit, credit): (u128, u128, u128), amount: Option<u128>) -> Operation {
-    let (pending, debit, credit) = (TransferId(pending), AccountId(debit), AccountId(credit));
+    let pending = TransferId(pending);
+    let debit = AccountId(debit);
+    let credit = AccountId(credit);
     Operation::Post(PostPending { id: TransferId(id), pending, debit, credit, amount, ..PostPending::default() })
 }
 
 fn void(id: u128, (pending, debit, credit): (u128, u128, u128)) -> Operation {
-    let (pending, debit, credit) = (TransferId(pending), AccountId(debit), AccountId(credit));
+    let pending = TransferId(pending);
+    let debit = AccountId(debit);
+    let credit = AccountId(credit);
     Operation::Void(VoidPending { id: TransferId(id), pending, debit, credit })
 }
 

@@ -25,13 +25,19 @@ fn entry(content: Content) -> Bytes {
 
 /// Messages in the name of the leader of `ballot`, to a replica whose log ends at `slot`.
 fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
-    let (last, incarnation) = (Ballot { round: u64::MAX, ..ballot }, Incarnation(0xe711));
-    let (accepted, length, chosen, reached) = (ballot, slot, Slot(slot.0 + 1), Some(slot));
+    let last = Ballot { round: u64::MAX, ..ballot };
+    let incarnation = Incarnation(0xe711);
+    let accepted = ballot;
+    let length = slot;
+    let chosen = Slot(slot.0 + 1);
+    let reached = Some(slot);
     let learn = |entry| PaxosMessage::ChosenEntries(ChosenEntries { start: slot, entries: vec![entry], chosen });
     let start = LeaderStart { ballot: Ballot::default(), members: None, capacity: Capacity::default() };
     let forged = entry(Content::Commands(Vec::new()));
     let prepare = Prepare { ballot: last, accepted, length, chosen, incarnation, reached, question: 0 };
-    let (higher, succession, acknowledged) = (Ballot { round: 1_000, ..ballot }, Vec::new(), Vec::new());
+    let higher = Ballot { round: 1_000, ..ballot };
+    let succession = Vec::new();
+    let acknowledged = Vec::new();
     let heartbeat = Heartbeat {
         ballot: higher,
         round: 1,
@@ -50,8 +56,8 @@ fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
         ("a refusal", PaxosMessage::Refused(Refused { ballot, promised: last, incarnation, accepted, reached })),
         ("the heartbeat of a false leader", PaxosMessage::Heartbeat(heartbeat)),
     ];
-    let (txn, attempt) =
-        (TxnId::from(&transfer(7, 1001, 1, 1_000_000)), Attempt { term: Term(1), home: GroupId(2), ballot, number: 1 });
+    let txn = TxnId::from(&transfer(7, 1001, 1, 1_000_000));
+    let attempt = Attempt { term: Term(1), home: GroupId(2), ballot, number: 1 };
     let commit = Resolve { txn, attempt, verdict: Verdict::Commit, at: Moment::default(), values: Vec::new() };
     let paxos = paxos.into_iter().map(|(what, message)| (what, Message::Paxos(message)));
     paxos.chain([("another group's commit", Message::Txn(TxnMessage::Resolve(commit)))]).collect()
@@ -78,9 +84,11 @@ fn attack(hello: &Hello, from: NodeId, to: NodeId, message: &Message) -> Vec<u8>
 #[test]
 fn forged_messages_of_a_node_reach_no_role_without_its_certificate() {
     let mut rig = Rig::secure("forged", &[]);
-    let (before, leader) = (rig.settled(), rig.leader(1));
+    let before = rig.settled();
+    let leader = rig.leader(1);
     let followers: Vec<NodeId> = rig.nodes().into_iter().filter(|node| *node != leader).collect();
-    let (victim, other) = (followers[0], followers[1]);
+    let victim = followers[0];
+    let other = followers[1];
     let status = || rig.replica(victim, 1);
     let authority = std::fs::read_to_string(rig.identity("ca")).unwrap();
     let foreign = Company::new().issue(&[&format!("{leader}.node.drachma"), "node.drachma"]);
@@ -134,7 +142,8 @@ fn play_node(listener: &TcpListener, identity: &str) -> usize {
 
 #[test]
 fn a_client_sends_no_request_to_a_rogue_node() {
-    let (scratch, company) = (Scratch::new("rogue"), Company::new());
+    let scratch = Scratch::new("rogue");
+    let company = Company::new();
     let file = scratch.0.join("user.pem");
     files::write(&file, &format!("Domain: example.com\n{}", company.issue(&["a.user.example.com"]))).unwrap();
     let names = ["n1.node.example.com", "node.example.com"];

@@ -164,7 +164,10 @@ fn an_id_with_other_content_is_refused_and_the_first_content_still_answers() {
 fn amounts_that_overflow_are_rejected_and_the_largest_fits() {
     const ALL: u128 = u128::MAX;
     let mut rig = Rig::small("overflow");
-    let (a, b, x, y) = (100_011, 100_012, 200_011, 200_012);
+    let a = 100_011;
+    let b = 100_012;
+    let x = 200_011;
+    let y = 200_012;
     rig.create(&[a, b, x, y].map(|id| new_account(id, 3, Flags::NONE)));
     let three = |id, debit, credit, amount| Transfer { ledger: 3, ..transfer(id, debit, credit, amount) };
     let moved = |transfer| rig.block_on(rig.client.transfer(transfer, Some(PATIENCE))).status;

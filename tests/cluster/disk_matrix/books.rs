@@ -81,7 +81,8 @@ impl Books {
             }
         };
         let date = |(index, payment): (usize, &Value)| {
-            let (result, record) = (&answer["results"][index], &answer["results"][index]["transaction"]);
+            let result = &answer["results"][index];
+            let record = &answer["results"][index]["transaction"];
             let is_right = result["status"] == 201 && record["metadata"] == payment["metadata"];
             require(is_right, || format!("{} got {result}", payment["id"])).map(|()| record["at"].to_string())
         };
@@ -116,7 +117,8 @@ impl Books {
             }
         }
         for account in 0..ACCOUNTS {
-            let (mut listed, mut query) = (Vec::new(), Some("limit=1000".to_owned()));
+            let mut listed = Vec::new();
+            let mut query = Some("limit=1000".to_owned());
             while let Some(asked) = query {
                 let page = body(self.api.get(&format!("/v1/ledgers/PTS/accounts/a{account}/entries?{asked}")))?;
                 let amount = |entry: &Value| entry["amount"].as_str().unwrap().parse::<i64>().unwrap();

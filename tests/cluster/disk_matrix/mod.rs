@@ -318,13 +318,15 @@ fn every_fault_of_the_matrix_heals() {
     }
     assert!(!faults.is_empty(), "no fault is selected");
     let base = Base::prepare().unwrap();
-    let (left, ends) = (Mutex::new(faults.iter()), Mutex::new(Vec::new()));
+    let left = Mutex::new(faults.iter());
+    let ends = Mutex::new(Vec::new());
     let next = || left.lock().unwrap().next();
     let work = || {
         while let Some(fault) = next() {
             let begun = Instant::now();
             let (end, evidence) = try_fault(&base, fault).err().unwrap_or((End::Healed, String::new()));
-            let (name, seconds) = (fault.to_string(), begun.elapsed().as_secs());
+            let name = fault.to_string();
+            let seconds = begun.elapsed().as_secs();
             println!("{}", format!("{name:<40} {seconds:>3} s  {} {evidence}", ENDS[end as usize].1).trim_end());
             ends.lock().unwrap().push(end);
         }

@@ -163,7 +163,8 @@ pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Ha
     // In the tail only the trial's own small entries count. A large one could be hit on all replicas.
     let is_old = |at: usize| harm.file == File::Tail && older.get(at) == Some(&good[at]);
     let data = Vec::from_iter((0..good.len()).filter(|at| good[*at] != 0 && !is_old(*at)));
-    let (at, length) = (data[data.len() * harm.place / 1000], data[data.len() - 1] + 1);
+    let at = data[data.len() * harm.place / 1000];
+    let length = data[data.len() - 1] + 1;
     let size = BLOCK.min(length / 4);
     let start = (at / size * size).min(length - size);
     let wound = |sign| Wound { directory: directory.to_owned(), path: path.clone(), sign };
@@ -179,7 +180,8 @@ pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Ha
         }
         Kind::Older => bad = older,
         Kind::Missing => {
-            let (inode, slot) = (file.metadata().unwrap().ino(), snapshot_slot(directory).unwrap());
+            let inode = file.metadata().unwrap().ino();
+            let slot = snapshot_slot(directory).unwrap();
             let snapshot = fs::File::open(snapshot_of(directory, "snapshots", slot)).unwrap();
             let links = files(directory).into_iter().filter(|it| it.metadata().is_ok_and(|it| it.ino() == inode));
             links.for_each(|link| fs::remove_file(link).unwrap());

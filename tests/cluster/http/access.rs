@@ -62,7 +62,8 @@ fn only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up(rig: 
     }
     let leg = |from, to, amount: u128| json!({"ledger": "HUGE", "from": from, "to": to, "amount": amount.to_string()});
     let to_and_fro = |from, to, amount| json!({"transfers": [leg(from, to, amount), leg(to, from, amount)]});
-    let (most, large) = (1 << 88, 1 << 89);
+    let most = 1 << 88;
+    let large = 1 << 89;
     new.get("/v1/whoami").has(json!({"max_amount": "309485009821345068724781056"}));
     api.pay("huge:1", &to_and_fro("a", "b", u128::MAX - 10)).fails(403, "denied").says("max_amount");
     new.pay("huge:1", &to_and_fro("a", "b", most + 1)).fails(403, "denied");
@@ -90,7 +91,8 @@ fn only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up(rig: 
 
 fn h14_a_page_in_a_browser_cannot_pay(rig: &Rig, api: &Api) {
     let body = one("alice", "bank", "1.00");
-    let (cookie, basic) = (format!("token={}", rig.owner_token()), format!("Basic {}", rig.owner_token()));
+    let cookie = format!("token={}", rig.owner_token());
+    let basic = format!("Basic {}", rig.owner_token());
     api.without("Authorization").with("Cookie", &cookie).pay("h14", &body).fails(401, "unauthenticated");
     api.with("Authorization", &basic).pay("h14", &body).fails(401, "unauthenticated");
     for form in ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; application/json"] {
@@ -110,7 +112,8 @@ fn h14_a_page_in_a_browser_cannot_pay(rig: &Rig, api: &Api) {
 
 fn h15_stored_markup_stays_data(_: &Rig, api: &Api) {
     api.open(&[("h15", "0.00")]);
-    let (metadata, key) = (json!({"<b>": "<img src=x onerror=alert(1)>\u{0}\r\n"}), "../../v1/h15?<script>");
+    let metadata = json!({"<b>": "<img src=x onerror=alert(1)>\u{0}\r\n"});
+    let key = "../../v1/h15?<script>";
     let writes = json!([{"key": key, "put": "</script>"}]);
     let body = json!({"transfers": [leg("bank", "h15", "1.00")], "reference": "=cmd|' /c'!A1", "metadata": metadata, "writes": writes});
     api.pay("h15", &body).is(201);
@@ -138,7 +141,8 @@ fn h19_another_tenant_can_neither_use_up_a_name_nor_see_it(rig: &Rig, api: &Api)
         ["shop --role poster --ledgers 978 --names shop", "rival --role poster --ledgers 392 --names rival --keys all"];
     let [shop, rival] = rig.tokens(users).map(|token| api.as_user(&token));
     rig.add_users(&["rival"]);
-    let (native, name) = (rig.client_as("rival"), "shop:1".parse::<TxnName>().unwrap());
+    let native = rig.client_as("rival");
+    let name = "shop:1".parse::<TxnName>().unwrap();
     let map = native.map().map;
     let txn = name.txn(&map);
     assert!(!rig.block_on(native.settle(txn, Some(std::time::Duration::from_secs(2)))).status.is_final());
@@ -189,7 +193,8 @@ fn h27_a_retry_cannot_pay_in_another_cluster(rig: &Rig, api: &Api) {
     let (other, owner) = start("http-other", &[1]);
     owner.open(&[("alice", "100.00")]);
     let digest = |token: String| token.parse::<drachma_tls::Token>().unwrap().digest().to_string();
-    let (shared, own) = (digest(rig.owner_token()), digest(other.owner_token()));
+    let shared = digest(rig.owner_token());
+    let own = digest(other.owner_token());
     let there = owner.as_user(&rig.owner_token());
     there.get("/v1/whoami").fails(401, "unauthenticated");
     other.edit_access(|text| text.replace(&own, &shared));

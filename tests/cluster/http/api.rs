@@ -97,7 +97,8 @@ impl Api {
 
     /// Reads a stream from its start, until it ends or fails. Returns the text of all pages, and the last reply.
     pub(crate) fn stream(&self, path: &str, query: &str) -> (String, Reply) {
-        let (mut text, mut from) = (String::new(), "start".to_owned());
+        let mut text = String::new();
+        let mut from = "start".to_owned();
         loop {
             let page = self.get(&format!("{path}?from={from}&{query}"));
             text += &page.text;
@@ -151,7 +152,8 @@ impl Api {
 
     /// The rows of all pages of a list. The filter in `query` is only sent for the first.
     pub(crate) fn list(&self, path: &str, query: &str, limit: usize) -> Vec<Value> {
-        let (mut rows, mut query) = (Vec::new(), query.to_owned());
+        let mut rows = Vec::new();
+        let mut query = query.to_owned();
         loop {
             let page = self.get(&format!("{path}?limit={limit}&{query}")).is(200).json;
             let data = page["data"].as_array().unwrap();
@@ -191,7 +193,8 @@ pub(crate) struct Reply {
 
 impl Reply {
     pub(crate) fn read(mut stream: impl Read) -> Reply {
-        let (mut head, mut byte) = (String::new(), [0]);
+        let mut head = String::new();
+        let mut byte = [0];
         while !head.ends_with("\r\n\r\n") {
             stream.read_exact(&mut byte).unwrap();
             head.push(byte[0].into());

@@ -21,7 +21,8 @@ fn bad_requests_get_their_problems_and_move_nothing() {
         ballot(&rig, group)
     });
     // All bad payments share one key, which must stay free.
-    let (api, body) = (api.with("Idempotency-Key", "free"), one("alice", "bank", "1.00").to_string());
+    let api = api.with("Idempotency-Key", "free");
+    let body = one("alice", "bank", "1.00").to_string();
     let mut slow = api.begin("POST", PAYMENTS, &format!("Content-Length: {}", body.len() + 1));
     slow.write_all(body.as_bytes()).unwrap();
     run(
@@ -97,7 +98,8 @@ fn a_fault_in_a_batch_names_its_payment(_: &Rig, api: &Api) {
 
 /// What HTTP libraries and generated clients send by default.
 fn harmless_spellings_are_accepted(_: &Rig, api: &Api) {
-    let (path, body) = ("/v1/ledgers/EUR/accounts/alice", r#"{"closed":false}"#);
+    let path = "/v1/ledgers/EUR/accounts/alice";
+    let body = r#"{"closed":false}"#;
     api.ask("PATCH", path, format!("\u{feff}{body}")).is(200);
     for (header, value) in [
         ("Content-Encoding", "identity"),

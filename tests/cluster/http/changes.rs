@@ -53,7 +53,8 @@ fn copy_disk(rig: &mut Rig, node: NodeId) -> impl FnOnce(&mut Rig) + use<> {
 
 fn b30_cursors_of_lost_changes_are_refused(rig: &mut Rig, api: &Api) {
     let [tenant] = rig.tokens(["yen --role reader --ledgers 392 --names all"]).map(|token| api.as_user(&token));
-    let (before, body) = (now(api), one("bank", "alice", "5.00"));
+    let before = now(api);
+    let body = one("bank", "alice", "5.00");
     api.pay("kept", &body).is(201);
     let cursors = |name: &str| {
         let page = get(api, &format!("from={before}")).is(200).json;
@@ -186,7 +187,8 @@ fn b10_a_token_holds_many_polls_and_each_gets_its_own_change(rig: &Rig, api: &Ap
 }
 
 fn idle_polls_end_with_their_cursors_when_the_node_stops(rig: &mut Rig, api: &Api) {
-    let (from, polls) = (now(api), idle_polls(api, &["code=999"; 200]));
+    let from = now(api);
+    let polls = idle_polls(api, &["code=999"; 200]);
     // Small polls read side by side, and one that is still in its first read has no cursor. This one outlasts those reads.
     api.with("Prefer", "wait=1").get(&format!("/v1/changes?from={from}&code=999")).is(200);
     rig.cluster.stop_all().unwrap();
@@ -219,7 +221,8 @@ pub(super) fn now(api: &Api) -> String {
 
 /// The transactions of all pages.
 fn read(api: &Api, from: &str, query: &str) -> Vec<Value> {
-    let (mut transactions, mut from) = (Vec::new(), from.to_owned());
+    let mut transactions = Vec::new();
+    let mut from = from.to_owned();
     loop {
         let page = get(api, &format!("from={from}&{query}")).is(200).json;
         transactions.extend_from_slice(page["transactions"].as_array().unwrap());
@@ -244,7 +247,8 @@ fn every_change_has_its_type(_: &Rig, api: &Api) {
     api.pay("put", &json!({"writes": [{"key": "k/1", "put": "v"}]})).is(201);
     api.pay("delete", &json!({"writes": [{"key": "k/1", "delete": true}]})).is(201);
 
-    let (all, bob) = (read(api, &from, "keys="), api.account("bob")["number"].clone());
+    let all = read(api, &from, "keys=");
+    let bob = api.account("bob")["number"].clone();
     let expected = json!([
         {"changes": [{"type": "ledger_defined", "ledger": 840, "ledger_name": "USD", "scale": 2}]},
         {"name": "open:bob", "changes": [
@@ -298,7 +302,8 @@ fn b26_a_tenant_sees_nothing_of_the_others(rig: &Rig, api: &Api) {
 }
 
 fn a_wrong_cursor_or_filter_is_refused(_: &Rig, api: &Api) {
-    let (own, foreign) = (now(api), ChangeCursor::start(ClusterId(7)));
+    let own = now(api);
+    let foreign = ChangeCursor::start(ClusterId(7));
     get(api, &format!("from={foreign}")).fails(400, "invalid_request").says("another cluster");
     for (name, value) in [("from", &own[..48]), ("limit", "0"), ("account", "alice"), ("code", "65536")] {
         get(api, &format!("{name}={value}")).fails(400, "invalid_request").has(json!({"parameter": name}));

@@ -32,7 +32,8 @@ fn accounts_are_frozen_overdrawn_forced_and_annotated() {
 
 /// A transaction that updates one account in EUR.
 fn update(name: &str, mut members: Value) -> Value {
-    (members["ledger"], members["name"]) = (json!("EUR"), json!(name));
+    members["ledger"] = json!("EUR");
+    members["name"] = json!(name);
     json!({"update": [members]})
 }
 
@@ -91,10 +92,12 @@ fn no_debit_that_is_sent_after_a_freeze_commits(_: &Rig, api: &Api) {
     let shops = ["busy:0", "busy:1", "busy:2", "busy:3"];
     api.open(&[("busy", "1000000.00")]);
     api.open(&shops.map(|shop| (shop, "0.00")));
-    let (is_frozen, paid) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let is_frozen = AtomicBool::new(false);
+    let paid = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         for shop in shops {
-            let (is_frozen, paid) = (&is_frozen, &paid);
+            let is_frozen = &is_frozen;
+            let paid = &paid;
             // The bound ends the test if the freeze fails.
             scope.spawn(move || {
                 for round in 0..10_000 {
@@ -194,7 +197,8 @@ fn forcing_needs_its_own_role(rig: &Rig, api: &Api) {
 fn metadata_belongs_to_its_ledger_and_is_in_no_record(rig: &Rig, api: &Api) {
     let users = ["desk --role reader --ledgers 978 --names desk", "yen --role manager --ledgers 392 --names yen"];
     let [desk, yen] = rig.tokens(users).map(|it| api.as_user(&it));
-    let (from, set) = (now(api), |metadata: Value| update("m:dana", json!({"metadata": metadata})));
+    let from = now(api);
+    let set = |metadata: Value| update("m:dana", json!({"metadata": metadata}));
     api.open(&[("m:dana", "0.00")]);
     let pairs = || get(&desk, "m:dana?include=metadata").is(200).json["metadata"].clone();
     assert_eq!(pairs(), json!({}));
@@ -223,8 +227,8 @@ fn every_update_shows_who_made_it(rig: &Rig, api: &Api) {
     risk.pay("w:2", &json!({"transfers": [forced("w:dana", "bank", "9.00")]})).is(201);
     api.pay("w:3", &update("w:dana", json!({"metadata": {"case": "311"}}))).is(201);
 
-    let (before, after) =
-        (json!({"frozen": "no", "overdraft_limit": "0.00"}), json!({"frozen": "debits", "overdraft_limit": "5.00"}));
+    let before = json!({"frozen": "no", "overdraft_limit": "0.00"});
+    let after = json!({"frozen": "debits", "overdraft_limit": "5.00"});
     let first = json!({"by": "risk", "before": before, "after": after, "metadata_changed": null});
     let second = json!({"by": "owner", "before": after, "after": after, "metadata_changed": true});
     let listed = json!(risk.list("/v1/ledgers/EUR/accounts/w:dana/updates", "order=desc", 1));

@@ -68,7 +68,8 @@ fn erased_before(rig: &Rig, node: NodeId) -> u64 {
 #[test]
 fn r23_a_deleted_value_leaves_every_file_stream_and_new_backup() {
     let (mut rig, api) = start_with("http-erasure", &[1, 2, 3], SETTINGS);
-    let (data, key) = (rig.cluster.data().to_owned(), format!("customer/{NAME}"));
+    let data = rig.cluster.data().to_owned();
+    let key = format!("customer/{NAME}");
     let directory = |node: NodeId| data.join(node.to_string());
     let metadata =
         |value: &str| json!({"update": [{"ledger": "EUR", "name": "bank", "metadata": {"document": value}}]});

@@ -17,7 +17,8 @@ fn get(api: &Api, query: &str) -> Reply {
 
 /// The events of all pages.
 fn read(api: &Api, from: &str, query: &str) -> Vec<Value> {
-    let (mut events, mut from) = (Vec::new(), from.to_owned());
+    let mut events = Vec::new();
+    let mut from = from.to_owned();
     loop {
         let page = get(api, &format!("from={from}&{query}")).is(200).json;
         events.extend_from_slice(page["data"].as_array().unwrap());
@@ -35,7 +36,8 @@ fn ids(events: &[Value]) -> Vec<&Value> {
 pub(super) fn events_have_names_and_decimals(rig: &Rig, api: &Api) {
     let from = now(api);
     api.open(&[("card:dana", "100.00")]);
-    let (reference, metadata) = ("stay-30", json!({"merchant": "Hotel Aurora"}));
+    let reference = "stay-30";
+    let metadata = json!({"merchant": "Hotel Aurora"});
     let held = [leg("card:dana", "bank", "7.50"), leg("card:dana", "bank", "1.00")];
     let hold = json!({"transfers": held, "hold": {"seconds": 1}, "reference": reference, "metadata": metadata});
     let receipt = api.pay("auth-8", &hold).is(201).json;
@@ -120,7 +122,8 @@ pub(super) fn r29_events_keep_to_the_rights(rig: &Rig, api: &Api) {
     ];
     let [yen, shop, other] = rig.tokens(users).map(|token| api.as_user(&token));
     api.open(&[("rights", "5.00")]);
-    let (from, metadata) = (now(api), json!({"secret": "Aurora"}));
+    let from = now(api);
+    let metadata = json!({"secret": "Aurora"});
     api.pay("shop:key", &json!({"writes": [{"key": "events/a", "put": ""}], "metadata": metadata})).is(201);
     let hold = json!({"transfers": [leg("rights", "bank", "1.00")], "hold": {"seconds": 1}, "metadata": metadata});
     api.pay("shop:hold", &hold).is(201);

@@ -26,7 +26,8 @@ fn without_a_quorum_nothing_is_final_and_nothing_is_forgotten() {
 
 fn h1_copies_of_a_running_request_wait(rig: &mut Rig, api: &Api) {
     api.open(&[("bob", "0.00")]);
-    let (others, body) = ([NodeId(2), NodeId(3)], one("bank", "bob", "1.00"));
+    let others = [NodeId(2), NodeId(3)];
+    let body = one("bank", "bob", "1.00");
     others.iter().for_each(|node| rig.cluster.pause(*node).unwrap());
     let copies = [(); 3].map(|()| api.with("Idempotency-Key", "h1").send("POST", "/v1/transactions", body.to_string()));
     // The node has had the others for at least as long as this copy waits.
@@ -44,7 +45,8 @@ fn h1_copies_of_a_running_request_wait(rig: &mut Rig, api: &Api) {
 
 /// The node cannot tell whether the others are down, or commit without it.
 fn b31_a_node_that_is_cut_off_shows_nothing_as_current(api: &Api, cursor: &str) {
-    let (hasty, changes) = (api.with("Prefer", "wait=1"), format!("changes?from={cursor}"));
+    let hasty = api.with("Prefer", "wait=1");
+    let changes = format!("changes?from={cursor}");
     let account =
         ["", "?at=2020-01-01T00:00:00Z", "/entries", "/holds"].map(|it| format!("ledgers/EUR/accounts/alice{it}"));
     let others = [
@@ -88,7 +90,8 @@ fn a_request_is_charged_for_what_it_will_read(api: &Api) {
 }
 
 fn h2_only_outcomes_are_stored_and_for_good(rig: &mut Rig, api: &Api, before: &Reply) {
-    let (hasty, body) = (api.with("Prefer", "wait=1"), one("alice", "bank", "10.00"));
+    let hasty = api.with("Prefer", "wait=1");
+    let body = one("alice", "bank", "10.00");
     hasty.pay("during", &body).fails(503, "unavailable").has(json!({"id": "during"}));
     hasty.cancel("other").fails(503, "unavailable");
     let october = json!({"before": "2020-11-01T00:00:00Z"});

@@ -27,7 +27,8 @@ fn pay(api: &Api, key: &str, body: Value, status: u16) -> Value {
 pub(super) fn support_finds_a_payment_by_what_it_knows(_: &Rig, api: &Api) {
     api.open(&[("l:dana", "100.00"), ("l:hotel", "0.00")]);
     let stay = |amount: &str| {
-        let (transfers, metadata) = ([leg("l:dana", "l:hotel", amount)], json!({"merchant": "Hotel Aurora"}));
+        let transfers = [leg("l:dana", "l:hotel", amount)];
+        let metadata = json!({"merchant": "Hotel Aurora"});
         json!({"transfers": transfers, "hold": {"seconds": 3600}, "reference": "stay-30", "metadata": metadata})
     };
     let held = pay(api, "l:auth@978:l:dana", stay("87.50"), 201);

@@ -322,7 +322,8 @@ fn names_may_begin_with_a_sign(rig: &Rig, api: &Api) {
 
 fn a_name_with_a_home_pays_once(_: &Rig, api: &Api) {
     api.open(&[("home:a", "10.00"), ("home:b", "10.00")]);
-    let (key, body) = ("home@978:home:a", one("home:a", "home:b", "1.00"));
+    let key = "home@978:home:a";
+    let body = one("home:a", "home:b", "1.00");
     let first = api.pay(key, &body).is(201).has(json!({"id": key}));
     api.pay(key, &body).replays(&first);
     api.pay(&format!("\"{key}\""), &body).replays(&first);

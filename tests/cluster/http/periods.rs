@@ -71,8 +71,8 @@ fn a_closed_period_rejects_late_bookings_and_its_report_is_final() {
 }
 
 fn announces_each_closing_once(api: &Api) {
-    let (target, closed) =
-        ("/v1/events?type=period.closed", |before| json!({"ledger": "EUR", "closed_before": before}));
+    let target = "/v1/events?type=period.closed";
+    let closed = |before| json!({"ledger": "EUR", "closed_before": before});
     let events = api.get(target).is(200);
     assert_obeys(target, &events);
     let data = ["2020-10-01T00:00:00.000000Z", CLOSED_BEFORE].map(|before| json!({"data": closed(before)}));

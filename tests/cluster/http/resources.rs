@@ -115,9 +115,10 @@ fn a_statement_has_opening_running_and_closing_balances(rig: &Rig, api: &Api) {
     api.get(&format!("{path}?order=asc&cursor={newest}")).fails(400, "invalid_request");
 
     // Forged cursors have the right checksum, but no position of any list: a number would be one of a search.
-    let (id, bad) =
-        (AccountId(api.account("s:a")["number"].as_str().unwrap().parse().unwrap()), Cursor::new(&[0xc1]).unwrap());
-    let (dates, walk) = ((None::<u64>, None::<u64>), (rig.client.map().map.epoch, (1u16, 0u8), Some(bad.clone())));
+    let id = AccountId(api.account("s:a")["number"].as_str().unwrap().parse().unwrap());
+    let bad = Cursor::new(&[0xc1]).unwrap();
+    let dates = (None::<u64>, None::<u64>);
+    let walk = (rig.client.map().map.epoch, (1u16, 0u8), Some(bad.clone()));
     for (path, forged) in [
         (path, books::Cursor::new(Of::Statement, &(id, dates, (false, false, false)), &bad)),
         ("/v1/ledgers/EUR/accounts/s:a/holds", books::Cursor::new(Of::Holds, &id, &bad)),
@@ -185,10 +186,8 @@ fn keys_change_with_money_and_are_read_with_it(_: &Rig, api: &Api) {
     api.pay("k:1", &sale).is(201);
     api.pay("k:2", &sale).fails(402, "condition").has(json!({"pointer": "#/conditions/2"}));
 
-    let (account, keys) = (
-        json!({"ledger": "EUR", "name": "k:a"}),
-        json!([{"key": "item/2"}, {"key": "none"}, {"key": "ff", "hex": true}]),
-    );
+    let account = json!({"ledger": "EUR", "name": "k:a"});
+    let keys = json!([{"key": "item/2"}, {"key": "none"}, {"key": "ff", "hex": true}]);
     let read =
         api.post("/v1/reads", json!({"accounts": [account], "keys": keys, "scans": [{"from": "item/", "limit": 1}]}));
     read.is(200).has(json!({
@@ -228,8 +227,10 @@ fn the_commands_of_the_guide_work(rig: &Rig, api: &Api) {
 }
 
 fn a_move_voids_the_cursors_of_lists_over_groups(rig: &Rig, api: &Api) {
-    let (path, before) = ("/v1/ledgers/EUR/accounts", api.transaction("s:1").is(200));
-    let (accounts, page) = (api.list(path, "", 100), api.get(&format!("{path}?limit=1")).json);
+    let path = "/v1/ledgers/EUR/accounts";
+    let before = api.transaction("s:1").is(200);
+    let accounts = api.list(path, "", 100);
+    let page = api.get(&format!("{path}?limit=1")).json;
     let shards = rig.client.map().map.owners.len();
     continues_across(api, || drop(rig.says(0, &format!("shard move s0-s{} g2", shards - 1))));
     api.get(&format!("{path}?cursor={}", page["next"].as_str().unwrap())).fails(410, "cursor_expired");

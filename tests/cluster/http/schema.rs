@@ -67,8 +67,10 @@ fn has_type(value: &Value, name: &Value) -> bool {
 
 /// Adds the places at which a value breaks its schema.
 fn validate(schema: &Value, value: &Value, place: &str, breaks: &mut Vec<String>) {
-    let (schema, members) = (resolve(schema), || value.as_object().into_iter().flatten());
-    let (text, items) = (value.as_str(), value.as_array());
+    let schema = resolve(schema);
+    let members = || value.as_object().into_iter().flatten();
+    let text = value.as_str();
+    let items = value.as_array();
     let size = text.map(|it| it.chars().count()).or(items.map(Vec::len)).map(|it| it as f64).or(value.as_f64());
     for (keyword, rule) in schema.as_object().unwrap() {
         let holds = match (keyword.as_str(), rule.as_str()) {

@@ -19,9 +19,12 @@ const TURNS: usize = 60;
 
 /// Returns the names that have got outcomes. The ledger must let no excess in.
 fn play(rig: &Rig, hostile: &mut Hostile<'_>) -> Vec<TxnName> {
-    let (mut requests, mut names) = (VecDeque::from([hostile.opening()]), Vec::new());
+    let mut requests = VecDeque::from([hostile.opening()]);
+    let mut names = Vec::new();
     (0..TURNS).for_each(|_| requests.extend(hostile.draw()));
-    let (client, map, wait) = (&rig.client, rig.cluster.settings().shard_map(), Some(PATIENCE));
+    let client = &rig.client;
+    let map = rig.cluster.settings().shard_map();
+    let wait = Some(PATIENCE);
     while let Some(request) = requests.pop_front() {
         let (status, excess) = match &request {
             Request::Honest(it) | Request::Transaction(it) => {
@@ -137,7 +140,8 @@ fn every_reader_copes_with_what_a_hostile_client_has_committed() {
     let backups = Release::old_backup("misleading-rows").unpack(BACKUPS);
     let shape = configuration(1, &[&[1], &[1]]);
     let mut rig = restore(&backups.path("backup"), &shape);
-    let (map, mut rng) = (rig.cluster.settings().shard_map(), rig.rng.fork());
+    let map = rig.cluster.settings().shard_map();
+    let mut rng = rig.rng.fork();
     let mut below = |bound| rng.below(bound);
     let mut hostile = Hostile::new(&map, 1 << 64, &mut below);
     let api = Api::new(&rig);

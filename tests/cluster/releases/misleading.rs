@@ -16,7 +16,8 @@ const LAST_SECOND: &str = "9999-12-31T23:59:59.000000Z";
 
 /// The changes after a cursor, as a consumer of the HTTP API gets them.
 fn consume(api: &Api, cursor: &str) -> Vec<Value> {
-    let (mut cursor, mut changes) = (cursor.to_owned(), Vec::new());
+    let mut cursor = cursor.to_owned();
+    let mut changes = Vec::new();
     loop {
         let page = api.get(&format!("/v1/changes?from={cursor}")).is(200).json;
         for transaction in page["transactions"].as_array().unwrap() {

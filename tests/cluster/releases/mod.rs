@@ -83,7 +83,8 @@ impl Release {
         let folders: Vec<PathBuf> = entries.map(|it| it.unwrap().path()).filter(|path| path.is_dir()).collect();
         assert!(!folders.is_empty(), "no release is recorded; run `{RECORD}`");
         // A rig takes the test's name from its thread.
-        let (test, check) = (thread::current().name().unwrap_or_default().to_owned(), &check);
+        let test = thread::current().name().unwrap_or_default().to_owned();
+        let check = &check;
         let failed: Vec<&PathBuf> = thread::scope(|scope| {
             let start = |folder: &PathBuf| {
                 let release = Release(folder.clone());
@@ -141,7 +142,8 @@ impl Release {
         let api = Api::new(&rig).as_user(&fs::read_to_string(rig.scratch.path(TOKEN)).unwrap());
         for node in rig.nodes() {
             // A node that cannot read a snapshot would get the state from the others.
-            let (log, data_groups) = (rig.log(node), rig.cluster.settings().groups_of(node).len());
+            let log = rig.log(node);
+            let data_groups = rig.cluster.settings().groups_of(node).len();
             assert!(log.matches("snapshot loaded").count() > data_groups, "{node}: {log}");
         }
         vectors::a_client_connects(self, rig.line(NodeId(1)));
@@ -165,7 +167,8 @@ impl Release {
 
     fn check_backups(&self) {
         let backups = self.unpack(BACKUPS);
-        let (url, key) = (backups.path("encrypted"), backups.path("key"));
+        let url = backups.path("encrypted");
+        let key = backups.path("key");
         let succeeds = |words: &[&str]| {
             let output = backups.run(words);
             assert!(output.status.success(), "{words:?}: {output:?}");

@@ -128,7 +128,8 @@ impl<'a> Comparison<'a> {
         // The receiver's schema must allow everything that the sender's does.
         let (sender, receiver) = if direction == Direction::Request { (old, new) } else { (new, old) };
         for keyword in names(receiver).filter(|it| *it != "properties" && !ANNOTATIONS.contains(it)) {
-            let (sent, allowed) = (&sender[keyword], &receiver[keyword]);
+            let sent = &sender[keyword];
+            let allowed = &receiver[keyword];
             let bounds = sent.as_f64().zip(allowed.as_f64());
             let holds = match keyword {
                 "items" | "additionalProperties" | "propertyNames" if sent.is_object() && allowed.is_object() => {
@@ -236,7 +237,8 @@ fn breaks_after(pointer: &str, value: Value) -> Vec<String> {
     });
     let pointer = pointer.replace("PAY", "/paths/~1pay/post").replace("LIMIT", "/components/parameters/Limit");
     let pointer = pointer.replace("IN", "/components/schemas/In").replace("OUT", "/components/schemas/Out");
-    let (mut new, (parent, name)) = (old.clone(), pointer.rsplit_once('/').unwrap());
+    let mut new = old.clone();
+    let (parent, name) = pointer.rsplit_once('/').unwrap();
     let members = new.pointer_mut(parent).unwrap().as_object_mut().unwrap();
     if value.is_null() {
         members.remove(name).unwrap();

@@ -111,7 +111,8 @@ fn pay_customers(api: &Api) {
 /// The slots of a group's files or folders with this extension among a node's snapshots.
 fn slots(rig: &Rig, node: NodeId, group: GroupId, extension: &str) -> Vec<u64> {
     let entries = fs::read_dir(rig.cluster.data().join(format!("{node}/snapshots"))).unwrap();
-    let (start, end) = (format!("{group}-"), format!(".{extension}"));
+    let start = format!("{group}-");
+    let end = format!(".{extension}");
     let slot = |name: String| name.strip_prefix(&start)?.strip_suffix(&end)?.parse::<u64>().ok();
     entries.filter_map(|entry| slot(entry.unwrap().file_name().into_string().unwrap())).collect()
 }
@@ -183,7 +184,8 @@ fn record_cluster(release: &Release) {
     pay_customers(&api);
     rig.says(0, "account move 11 g2");
     rig.says(0, "shard move s0 g2");
-    let (key_changes, reply) = (add_ballast(&rig), store_a_reply(&rig));
+    let key_changes = add_ballast(&rig);
+    let reply = store_a_reply(&rig);
     force_snapshots(&rig);
     let ends = [GroupId(1), GroupId(2)].map(|group| (group, applied(&rig, group)));
     let rights = access::change(&rig);
@@ -198,7 +200,8 @@ fn record_cluster(release: &Release) {
     let unsaved = [rights, key_changes, vec![reply]].concat();
     let unsaved = Vec::from_iter(unsaved.into_iter().map(|step| step.recorded(&rig, &api)));
 
-    let (mut hold, begun) = (first_payment("JPY", "shop"), Instant::now());
+    let mut hold = first_payment("JPY", "shop");
+    let begun = Instant::now();
     hold["hold"] = json!({"seconds": LAST_HOLD.as_secs()});
     api.pay(OVERDUE, &hold).is(201);
     let backups = Scratch::new("backups");

@@ -109,7 +109,8 @@ fn a_changed_vector_is_found() {
     let count = |pointer: &str, edit: fn(&mut Value)| lost(&old, &edited(pointer, edit)).len();
     let grow: fn(&mut Value) = |value| value.as_array_mut().unwrap().push(json!(0));
     let change: fn(&mut Value) = |value| *value = json!("c0");
-    let (tolerant, strict) = (position("welcome"), position("cancel an id"));
+    let tolerant = position("welcome");
+    let strict = position("cancel an id");
 
     assert_eq!(count("/values", grow), 0, "a new vector");
     assert_eq!(count(&format!("/frames/{tolerant}/value"), grow), 0, "a new field of a tolerant message");

@@ -23,10 +23,12 @@ fn serial(rig: &Rig, name: &str) -> String {
 fn a_revoked_or_removed_user_loses_open_connections_and_others_notice_nothing() {
     let mut rig = Rig::secure("revoked", &["gone --role reader", "stolen --role poster"]);
     let payer = Payer::start(rig.cluster.client_options(Some(PATIENCE)));
-    let (client, lines) = (rig.client_as("stolen"), ["gone", "stolen"].map(|user| rig.caller_as(user, N1)));
+    let client = rig.client_as("stolen");
+    let lines = ["gone", "stolen"].map(|user| rig.caller_as(user, N1));
     let pay = |id| rig.block_on(client.transfer(transfer(id, 1, 2, 1), None)).status;
 
-    let (access, own) = (rig.cluster.tls().access(), rig.identity("n1"));
+    let access = rig.cluster.tls().access();
+    let own = rig.identity("n1");
     files::write(&access, "[[user]]\nnmae = 1\n").unwrap();
     files::write(&own, &read_to_string(rig.identity("n2")).unwrap()).unwrap();
     until("both files are refused", || rig.count(N1, "tls_reloads_failed") == 2);
@@ -72,7 +74,8 @@ fn a_revoked_node_neither_sends_nor_receives() {
 fn the_ca_is_replaced_without_a_restart_or_a_failed_request() {
     let mut rig = Rig::secure("rotation", &[]);
     let payer = Payer::start(rig.cluster.client_options(Some(PATIENCE)));
-    let (old, new) = (read_to_string(rig.identity("ca")).unwrap(), Authority::generate().unwrap());
+    let old = read_to_string(rig.identity("ca")).unwrap();
+    let new = Authority::generate().unwrap();
     // This client would resume a TLS session if it could.
     let left_behind = unchecked(&old, Some(&read_to_string(rig.identity("owner")).unwrap()));
     let [_, mut line] = [(); 2].map(|()| {
@@ -98,7 +101,8 @@ fn the_ca_is_replaced_without_a_restart_or_a_failed_request() {
 
 #[test]
 fn a_certificate_that_is_due_is_reported_by_its_node_and_by_status() {
-    let (rig, company) = (Rig::start("due", &super::one_node()), Company::new());
+    let rig = Rig::start("due", &super::one_node());
+    let company = Company::new();
     let in_days = |days: i64| {
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs((drachma_tls::now() + days * drachma_tls::DAY) as u64)
     };
@@ -106,7 +110,10 @@ fn a_certificate_that_is_due_is_reported_by_its_node_and_by_status() {
     rig.edit_identities(|_, text| text + company.root());
     rig.edit_identities(|name, _| {
         let names: &[&str] = if name == "n1" { &["n1.node.drachma", "node.drachma"] } else { &["owner.user.drachma"] };
-        company.issue_with(names, |it| (it.not_before, it.not_after) = (in_days(-335), in_days(30))) + &old
+        company.issue_with(names, |it| {
+            it.not_before = in_days(-335);
+            it.not_after = in_days(30);
+        }) + &old
     });
     until("the node warns", || rig.log(N1).contains("certificate_due"));
     let status = rig.cli(&["status", "--timeout", "30s"]);

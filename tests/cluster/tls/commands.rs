@@ -22,7 +22,8 @@ pub(super) struct Home {
 impl Home {
     /// `PORT` in the configuration is one more free port.
     pub(super) fn new(name: &str, text: &str) -> Home {
-        let (scratch, ports) = (Scratch::new(name), ports::take(4, drachma::id::random().unwrap() as u64).unwrap());
+        let scratch = Scratch::new(name);
+        let ports = ports::take(4, drachma::id::random().unwrap() as u64).unwrap();
         let mut text =
             text.replace("PORT", &ports.ports[0].to_string()).replace("[timers]", "[timers]\ndeadline = '20s'");
         for node in 1..=3 {
@@ -64,7 +65,8 @@ fn up_creates_private_files_that_commands_find_and_fresh_keeps() {
     assert_eq!(created.len(), 7);
     assert!(created.keys().all(|file| file.metadata().unwrap().permissions().mode() & 0o777 == 0o600));
     assert_eq!(home.run("balance 1"), "10\n");
-    let (elsewhere, endpoint) = (Scratch::new("tls-elsewhere"), format!("127.0.0.1:{}", home.ports.ports[1]));
+    let elsewhere = Scratch::new("tls-elsewhere");
+    let endpoint = format!("127.0.0.1:{}", home.ports.ports[1]);
     let ping = ["node", "ping", "--endpoints", &endpoint, "--timeout", "20s"];
     elsewhere.refused(&ping, 2, &["requires TLS", "--identity"]);
     assert!(
@@ -112,7 +114,8 @@ fn cert_creates_users_and_join_files_only_where_the_key_is() {
 #[test]
 fn a_companys_certificates_work_behind_links_and_without_its_key() {
     let text = configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + "domain = \"ledger.example.com\"\n";
-    let (home, company) = (Home::new("tls-company", &text), Company::new());
+    let home = Home::new("tls-company", &text);
+    let company = Company::new();
     fs::create_dir_all(home.tls("..1")).unwrap();
     symlink("..1", home.tls("..data")).unwrap();
     let mount = |file: &str, text: &str| {

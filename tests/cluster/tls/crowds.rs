@@ -54,7 +54,8 @@ async fn reconnect(host: u8, address: String, credentials: Arc<Credentials>, tur
 fn connect_as_node(address: &str, identity: &Path, runs: &mpsc::Receiver<()>) -> Duration {
     let mut config = rustls::ClientConfig::clone(&Credentials::load(identity).unwrap().client());
     config.alpn_protocols = vec![drachma_tls::PEER_PROTOCOL.to_vec()];
-    let (config, mut slowest) = (Arc::new(config), Duration::ZERO);
+    let config = Arc::new(config);
+    let mut slowest = Duration::ZERO;
     while runs.recv_timeout(Duration::from_millis(100)) == Err(mpsc::RecvTimeoutError::Timeout) {
         let begun = Instant::now();
         // Until its first message arrives, a node looks like the clients of its address, and may be displaced.
@@ -80,10 +81,14 @@ fn clients_that_reconnect_at_once_cause_no_election() {
         other => panic!("{other:?}"),
     };
     let elections = || rig.nodes().into_iter().map(elections).sum::<u64>();
-    let (before, memory, begun) = (elections(), resident(rig.pid(leader)), Instant::now());
+    let before = elections();
+    let memory = resident(rig.pid(leader));
+    let begun = Instant::now();
     let credentials = Arc::new(Credentials::load(&rig.identity("owner")).unwrap());
     let turn = Arc::new(Mutex::new(()));
-    let ((running, runs), (address, own)) = (mpsc::channel(), (rig.address(leader), rig.identity("n1")));
+    let (running, runs) = mpsc::channel();
+    let address = rig.address(leader);
+    let own = rig.identity("n1");
     let node = std::thread::spawn(move || connect_as_node(&address, &own, &runs));
     let _connected = rig.block_on(async {
         let clients: JoinSet<_> = (0..count)

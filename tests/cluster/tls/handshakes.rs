@@ -33,7 +33,8 @@ fn send_last(line: &Line, bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
-    let (mut rig, company) = (Rig::start("certificates", &one_node()), Company::new());
+    let mut rig = Rig::start("certificates", &one_node());
+    let company = Company::new();
     rig.edit_identities(|_, text| text + company.root());
     let authority = std::fs::read_to_string(rig.identity("ca")).unwrap();
     let greet = |identity: &str| {
@@ -104,7 +105,8 @@ fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
         assert!(sent.join().unwrap() < 30);
     });
     // The completed ones are not counted here, because the test's own clients connect to refresh their maps.
-    let (failed, cuts) = (rig.count(N1, "handshakes_failed"), (1..500).step_by(23));
+    let failed = rig.count(N1, "handshakes_failed");
+    let cuts = (1..500).step_by(23);
     for missing in cuts.clone() {
         let mut line = rig.line(N1);
         let mut socket = line.stream().try_clone().unwrap();
@@ -180,7 +182,8 @@ fn frames_are_independent_of_records() {
 
 #[test]
 fn a_client_with_an_identity_never_falls_back_to_plain() {
-    let (rig, scratch) = (Rig::start("plain", &configuration(1, &[&[1], &[1]])), Scratch::new("plain-identity"));
+    let rig = Rig::start("plain", &configuration(1, &[&[1], &[1]]));
+    let scratch = Scratch::new("plain-identity");
     files::write(&scratch.0.join("a.pem"), &Company::new().issue(&["a.user.drachma"])).unwrap();
     assert_refused(rig.connect_with(&scratch.0.join("a.pem")), "the node does not use TLS");
     assert_refused(rig.connect_with(&scratch.0.join("b.pem")), "b.pem: cannot read it");

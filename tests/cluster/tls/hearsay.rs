@@ -82,7 +82,10 @@ fn a_node_that_is_no_member_is_not_believed() {
     // The first group is g0, and the second g1.
     let forgeries: [fn(&mut ClusterMap); 4] = [
         |map| map.groups[1].stage = GroupStage::Closed,
-        |map| (map.groups[1].version, map.groups[1].voters) = (ReplicaId(1000), vec![N9]),
+        |map| {
+            map.groups[1].version = ReplicaId(1000);
+            map.groups[1].voters = vec![N9];
+        },
         |map| map.groups.push(GroupFact::founding(GroupId(3), vec![N9], Vec::new())),
         |map| map.nodes[0].is_removed = true,
     ];
@@ -98,7 +101,8 @@ fn a_node_that_is_no_member_is_not_believed() {
     let start = rig.replica(N1, 1).chosen;
     let entry = Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: Content::Commands(Vec::new()) };
     let entries = ChosenEntries { start, entries: vec![to_vec(&entry).into()], chosen: start.next() };
-    let (at, mut out) = (|node| Address { node, group: GroupId(1), role: RoleKind::Replica }, Vec::new());
+    let at = |node| Address { node, group: GroupId(1), role: RoleKind::Replica };
+    let mut out = Vec::new();
     peer::encode(&mut out, frame::NEWEST, at(N9), at(N1), &Message::Paxos(PaxosMessage::ChosenEntries(entries)));
     let mut line = as_peer(&rig, N9);
     line.say(&out);
@@ -115,9 +119,11 @@ fn a_members_map_stops_no_replica_and_one_with_a_shard_is_never_deleted() {
     // So that this test alone speaks for it.
     rig.cluster.kill(NodeId(3)).unwrap();
     let before = saved_map(&rig);
-    let (mut closed, mut without) = (before.clone(), before.clone());
+    let mut closed = before.clone();
+    let mut without = before.clone();
     closed.groups[1].stage = GroupStage::Closed;
-    (without.groups[1].version, without.groups[1].voters) = (ReplicaId(1000), vec![NodeId(3)]);
+    without.groups[1].version = ReplicaId(1000);
+    without.groups[1].voters = vec![NodeId(3)];
     for map in [&closed, &without] {
         tell(as_peer(&rig, NodeId(3)), Kind::Cluster, map);
         assert_eq!(saved_map(&rig).groups, before.groups);

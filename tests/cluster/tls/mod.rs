@@ -43,7 +43,8 @@ struct Payer {
 
 impl Payer {
     fn start(options: Options) -> Payer {
-        let (paid, (running, runs)) = (Arc::new(AtomicU64::new(0)), mpsc::channel());
+        let paid = Arc::new(AtomicU64::new(0));
+        let (running, runs) = mpsc::channel();
         let count = paid.clone();
         let pay = async move {
             let client = Client::connect(options).await.unwrap();

@@ -41,11 +41,11 @@ fn transaction(id: u128, operations: Vec<Operation>) -> Transaction {
 
 /// Every kind of call, with the first letters of the roles that may make it.
 fn calls() -> Vec<(&'static str, Call)> {
-    let (account, deadline, epoch) = (AccountId(1), Span::from_millis(5_000), Epoch(1));
-    let (reads, id) = (
-        || vec![Operation::Read(account)],
-        CancelCall { txn: TxnId::from(&transfer(9, 1, 2, 1)), deadline, name: None },
-    );
+    let account = AccountId(1);
+    let deadline = Span::from_millis(5_000);
+    let epoch = Epoch(1);
+    let reads = || vec![Operation::Read(account)];
+    let id = CancelCall { txn: TxnId::from(&transfer(9, 1, 2, 1)), deadline, name: None };
     let command = |kind, body| Call::Command(raw_command(kind, 1, body));
     let paying = |id, credit| transaction(id, vec![Operation::Transfer(transfer(0, 1, credit, 1))]);
     let write = |level| {

@@ -24,7 +24,8 @@ pub(super) fn get(mut stream: impl Read + Write, path: &str, headers: &str) -> S
 
 /// The same for a `POST` of JSON.
 fn post(address: &str, path: &str, headers: &str, body: &str) -> String {
-    let (mut stream, mut response) = (TcpStream::connect(address).unwrap(), String::new());
+    let mut stream = TcpStream::connect(address).unwrap();
+    let mut response = String::new();
     let usual = "Host: localhost\r\nConnection: close\r\nContent-Type: application/json\r\n";
     write!(stream, "POST {path} HTTP/1.1\r\n{usual}{headers}Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
     stream.read_to_string(&mut response).unwrap();
@@ -94,7 +95,8 @@ fn slow_headers_lose_their_connection_and_delay_no_other_request() {
 #[test]
 fn beyond_loopback_a_node_serves_https_with_a_certificate_that_can_be_replaced() {
     let home = Home::new("https", &(one_node() + "[http]\naddress = \"0.0.0.0:PORT\"\ncertificate = \"web.pem\"\n"));
-    let (file, [old, new]) = (home.scratch.0.join("web.pem"), [(); 2].map(|()| Company::new()));
+    let file = home.scratch.0.join("web.pem");
+    let [old, new] = [(); 2].map(|()| Company::new());
     files::write(&file, "").unwrap();
     home.refused("up --detach", "web.pem");
     files::write(&file, &old.issue(&["localhost"])).unwrap();
@@ -116,14 +118,16 @@ fn beyond_loopback_a_node_serves_https_with_a_certificate_that_can_be_replaced()
 
 #[test]
 fn up_prints_a_payment_that_works_and_console_needs_no_http_port() {
-    let (scratch, taken) = (Scratch::new("up http"), ports::take(15, drachma::id::random().unwrap() as u64).unwrap());
+    let scratch = Scratch::new("up http");
+    let taken = ports::take(15, drachma::id::random().unwrap() as u64).unwrap();
     let Some(port) = taken.ports.windows(4).find(|four| four[3] == four[0] + 3).map(|four| four[2]) else {
         panic!("no four ports in a row")
     };
     let nodes = "[[node]]\nid = 'n1'\n[[node]]\nid = 'n2'\n[[group]]\nid = 'g1'\nnodes = ['n1']\n";
     let rest = "[tls]\n[timers]\ndeadline = '20s'\n[data_set]\naccounts = 2\ninitial_balance = 10\n";
     scratch.file("cluster.toml", &format!("[cluster]\nname = 'sample'\nbase_port = {port}\n{nodes}{rest}"));
-    let (_down, said) = (Detached(scratch.0.clone()), text(&scratch.run(&["up", "--detach"]).stdout));
+    let _down = Detached(scratch.0.clone());
+    let said = text(&scratch.run(&["up", "--detach"]).stdout);
     assert!(said.contains(&format!("HTTP API and console: http://127.0.0.1:{} ", port - 1)), "{said}");
     let curl = &said[said.find("curl").unwrap()..said.find("`drachma down`").unwrap()];
     let paid = Command::new("sh").args(["-c", curl]).current_dir(&scratch.0).output().unwrap();

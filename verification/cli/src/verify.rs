@@ -157,8 +157,8 @@ fn shortened(text: &str) -> String {
     if count <= 3 * ENDS {
         return text.to_owned();
     }
-    let (first, last): (String, String) =
-        (text.chars().take(ENDS).collect(), text.chars().skip(count - ENDS).collect());
+    let first: String = text.chars().take(ENDS).collect();
+    let last: String = text.chars().skip(count - ENDS).collect();
     format!("{first} ... {} characters ... {last}", count - 2 * ENDS)
 }
 

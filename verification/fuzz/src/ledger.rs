@@ -56,7 +56,8 @@ pub fn ledger_entry(data: &[u8]) -> Checked {
 
 fn apply_both(one: &mut Ledger, two: &mut Ledger, entry: &Entry, slice: usize) {
     let bytes = to_vec(entry);
-    let (mine, other) = (apply(one, &bytes, usize::MAX), apply(two, &bytes, slice));
+    let mine = apply(one, &bytes, usize::MAX);
+    let other = apply(two, &bytes, slice);
     assert_eq!(mine, other, "replicas have equal outputs");
     assert_eq!(one.view().totals(), two.view().totals(), "replicas have equal states");
     assert_eq!(one.view().pending_page(), two.view().pending_page(), "replicas have equal states");

@@ -88,7 +88,8 @@ impl Draw<'_> {
                 }
                 0 if self.once_in(2) => {
                     rows.extend([0x92, 6, 0x92, 8]); // The tags of a table's row, and of a change of a key.
-                    let (number, stamp) = (self.below(3), (self.moment(), self.below(3), self.txn()));
+                    let number = self.below(3);
+                    let stamp = (self.moment(), self.below(3), self.txn());
                     match self.once_in(2) {
                         true => (1u8, (self.number(), self.number())).encode(&mut rows),
                         false => (2u8, (number, (stamp, self.key(), self.once_in(2).then(|| self.value()))))
@@ -100,7 +101,8 @@ impl Draw<'_> {
                     (6u8, (1u8, (self.below(3), account, 1 + self.below(3)))).encode(&mut rows);
                 }
                 2 | 3 => {
-                    let (sides, transaction) = (self.pick(Sides::ALL).0, self.once_in(4).then(|| self.txn()));
+                    let sides = self.pick(Sides::ALL).0;
+                    let transaction = self.once_in(4).then(|| self.txn());
                     let posted =
                         Posted { transfer: self.transfer(), sides, posted_at: Date(self.number()), transaction };
                     rows.extend([0x92, 2, 0x95]); // The tag of the row, and the head of its five fields.

@@ -70,8 +70,10 @@ impl Draw<'_> {
 
     /// A list, or a read of a single row.
     pub(crate) fn history_read(&mut self) -> Operation {
-        let (account, id) = (AccountId(u128::from(self.below(14))), TransferId(u128::from(self.below(14))));
-        let (txn, dated) = (TxnId { id, first: account }, self.pick(&[Dated::Posted, Dated::Effective]));
+        let account = AccountId(u128::from(self.below(14)));
+        let id = TransferId(u128::from(self.below(14)));
+        let txn = TxnId { id, first: account };
+        let dated = self.pick(&[Dated::Posted, Dated::Effective]);
         let of = match self.below(15) {
             0 => return Operation::Hold(txn),
             1 => return Operation::Outcome(txn),
@@ -117,15 +119,18 @@ impl Draw<'_> {
             6 => Operation::Swap(Swap { left: self.key(), right: self.key() }),
             7 => Operation::Get(self.key()),
             8 => {
-                let (from, to) = (self.key(), self.once_in(2).then(|| self.key()));
+                let from = self.key();
+                let to = self.once_in(2).then(|| self.key());
                 Operation::Scan(Scan { from, to, limit: u32::from(self.below(4)) })
             }
             9 => Operation::Read(AccountId(u128::from(self.below(14)))),
             10 => Operation::Pend(Pend { transfer: self.transfer(), timeout: self.once_in(2).then(|| self.span()) }),
             11 => {
-                let (id, VoidPending { pending, debit, credit, .. }) = (self.own_id(), self.ending());
+                let id = self.own_id();
+                let VoidPending { pending, debit, credit, .. } = self.ending();
                 let amount = self.once_in(2).then(|| u128::from(self.below(9)));
-                let (code, user_data_64) = (self.once_in(4).then_some(7), self.once_in(4).then_some(1));
+                let code = self.once_in(4).then_some(7);
+                let user_data_64 = self.once_in(4).then_some(1);
                 Operation::Post(PostPending {
                     id,
                     pending,
@@ -159,7 +164,8 @@ impl Draw<'_> {
 
     /// The void operation for a transfer drawn by [`Self::transfer`].
     fn ending(&mut self) -> VoidPending {
-        let (id, transfer) = (self.own_id(), self.transfer());
+        let id = self.own_id();
+        let transfer = self.transfer();
         VoidPending { id, pending: transfer.id, debit: transfer.debit, credit: transfer.credit }
     }
 
@@ -169,7 +175,8 @@ impl Draw<'_> {
         let operations = (0..self.below(5)).map(|_| self.operation()).collect();
         let id = u128::from(self.below(32));
         let mut transaction = Transaction::new(TransferId(id % 8), conditions, operations);
-        let (number, text) = (id as u32 % 2 + 1, format!("n{}", id % 3));
+        let number = id as u32 % 2 + 1;
+        let text = format!("n{}", id % 3);
         match id {
             ..20 => return transaction,
             20..22 => {

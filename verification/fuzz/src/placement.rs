@@ -36,13 +36,16 @@ pub(crate) fn placer(data: &[u8]) {
     let group = |id: u16| GroupFact::founding(GroupId(id), vec![NodeId(id)], Vec::new());
     let map = ClusterMap::founding((1..=3).map(|id| (NodeId(id), format!("host:{id}"))), (1..=3).map(group));
     let mut role = Placer::new(ME, Arc::new(map.with_placement_group()), shard_map(), 0);
-    let (mut draw, mut catalog, mut now) = (Draw::new(data), Catalog::default(), Time(0));
+    let mut draw = Draw::new(data);
+    let mut catalog = Catalog::default();
+    let mut now = Time(0);
     let settings = vec![(Setting::Balance, 2), (Setting::SkewFor, 100_000), (Setting::UpFor, 0)];
     catalog.apply(CatalogCommand::Order((CatalogOrder::Set(settings), Author::User(None))), Date(0));
     let local = |message| Input::Message { from: ME, message: Message::Local(message) };
     let mut inputs = vec![local(LocalMessage::Serve(serve()))];
     for _ in 0..TURNS {
-        let (mut effects, mut results) = (Effects::new(ME), Vec::new());
+        let mut effects = Effects::new(ME);
+        let mut results = Vec::new();
         for input in std::mem::take(&mut inputs).into_iter().chain([Input::Turn]) {
             role.step(now, input, &mut effects);
         }

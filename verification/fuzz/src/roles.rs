@@ -92,7 +92,8 @@ fn act(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
             world.step(node, kind, if input { Input::Turn } else { Input::Timer });
         }
         17 => {
-            let (peer, up) = (NodeId(draw.pick(&[1, 2, 3, 21, 31])), draw.once_in(2));
+            let peer = NodeId(draw.pick(&[1, 2, 3, 21, 31]));
+            let up = draw.once_in(2);
             RoleKind::ALL.into_iter().for_each(|kind| world.step(node, kind, Input::Link { node: peer, up }));
         }
         18 => world.restart(node),
@@ -143,7 +144,8 @@ fn inject(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
             };
             let node = NodeId(group.0 * 10 + u16::from(draw.below(4)));
             if matches!(message, TxnMessage::Move(_)) {
-                let (from, message) = (Address { node, group, role: RoleKind::Mover }, Message::Txn(message));
+                let from = Address { node, group, role: RoleKind::Mover };
+                let message = Message::Txn(message);
                 return world.step(0, RoleKind::Mover, Input::Message { from, message });
             }
             let other = if kind == RoleKind::Coordinator { RoleKind::Participant } else { RoleKind::Coordinator };
@@ -179,7 +181,9 @@ fn slot_near(world: &World, draw: &mut Draw<'_>) -> Slot {
 fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind) -> PaxosMessage {
     let ballot = ballot_near(world, draw, node);
     let accepted = ballot_near(world, draw, node);
-    let (slot, chosen, start) = (slot_near(world, draw), slot_near(world, draw), slot_near(world, draw));
+    let slot = slot_near(world, draw);
+    let chosen = slot_near(world, draw);
+    let start = slot_near(world, draw);
     let entries: Vec<_> = (0..draw.below(4)).map(|_| draw.entry_bytes(accepted)).collect();
     let last = !draw.once_in(4);
     let incarnation = if draw.once_in(16) { incarnation(NodeId(9)) } else { incarnation(node) };
@@ -211,7 +215,9 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
         (true, 3) => durable(7, &Accepted { ballot, length: slot, life: draw.below(3).into() }),
         (true, 4) => {
             let digest = draw.once_in(2).then(|| StateDigest { slot: start, digest: draw.below(3).into() });
-            let (round, life, clock) = (draw.number(), draw.below(3).into(), Date(draw.number()));
+            let round = draw.number();
+            let life = draw.below(3).into();
+            let clock = Date(draw.number());
             PaxosMessage::HeartbeatAck(HeartbeatAck {
                 ballot,
                 round,
@@ -233,7 +239,8 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
             PaxosMessage::ReadIndex(ReadIndex { nonce: draw.number(), asked: Time(draw.number()) })
         }
         (true, 6) => {
-            let (promised, reached) = (ballot_near(world, draw, node), draw.once_in(2).then_some(slot));
+            let promised = ballot_near(world, draw, node);
+            let reached = draw.once_in(2).then_some(slot);
             PaxosMessage::Refused(Refused { ballot, promised, incarnation, accepted, reached })
         }
         (true, _) => {
@@ -245,7 +252,8 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
             PaxosMessage::ReadIndexReply(ReadIndexReply { question, chosen })
         }
         (false, 0) => {
-            let (reached, question) = (draw.once_in(2).then_some(start), u64::from(draw.below(4)));
+            let reached = draw.once_in(2).then_some(start);
+            let question = u64::from(draw.below(4));
             PaxosMessage::Prepare(Prepare { ballot, accepted, length: slot, chosen, incarnation, reached, question })
         }
         (false, 1) => {

@@ -106,7 +106,8 @@ fn change(draw: &mut Draw<'_>, mut chunks: Vec<Vec<u8>>) -> (Vec<Vec<u8>>, usize
 fn parse(chunk: &[u8]) -> Option<(u32, u64, &[u8])> {
     let mut reader = Reader::new(chunk);
     reader.array_of(4).ok()?;
-    let (number, section) = (u32::decode(&mut reader).ok()?, reader.uint().ok()?);
+    let number = u32::decode(&mut reader).ok()?;
+    let section = reader.uint().ok()?;
     reader.uint().ok()?;
     Some((number, section, reader.bin().ok()?))
 }

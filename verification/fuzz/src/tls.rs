@@ -33,7 +33,8 @@ static NODE: LazyLock<Credentials> = LazyLock::new(|| Credentials::parse(&FILE).
 fn damage(bytes: &mut Vec<u8>, draw: &mut Draw<'_>) {
     for _ in 0..draw.byte() % 4 {
         let at = usize::from(u16::from_le_bytes([draw.byte(), draw.byte()])) % (bytes.len() + 1);
-        let (kind, value) = (draw.byte(), draw.byte());
+        let kind = draw.byte();
+        let value = draw.byte();
         let end = bytes.len().min(at + usize::from(value));
         match kind % 5 {
             0 => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= value),
@@ -78,7 +79,8 @@ fn accept(client: &mut ClientConnection, mut tamper: impl FnMut(&mut Vec<u8>)) -
         incoming.accept(&NODE).await
     });
     for _ in 0..3 {
-        let (mut sent, mut received) = (output(client), Vec::new());
+        let mut sent = output(client);
+        let mut received = Vec::new();
         tamper(&mut sent);
         let _ = poll_once(near.write_all(&sent));
         if let Poll::Ready(accepted) = poll_once(&mut accepting) {
@@ -95,10 +97,12 @@ fn accept(client: &mut ClientConnection, mut tamper: impl FnMut(&mut Vec<u8>)) -
 /// A handshake with a damaged certificate or damaged messages. Only the genuine certificate is accepted, and it always
 /// is if nothing was damaged.
 pub fn handshake(data: &[u8]) -> Checked {
-    let (mut draw, mut presented) = (Draw::new(data), certificate());
+    let mut draw = Draw::new(data);
+    let mut presented = certificate();
     damage(&mut presented, &mut draw);
     let is_genuine = presented == certificate();
-    let (mut client, mut is_intact) = (client(presented), is_genuine);
+    let mut client = client(presented);
+    let mut is_intact = is_genuine;
     let tamper = |sent: &mut Vec<u8>| {
         let before = sent.clone();
         damage(sent, &mut draw);
@@ -118,9 +122,11 @@ pub fn handshake(data: &[u8]) -> Checked {
 /// Records and key updates, damaged and split anywhere. The result is a prefix of what was sent, and all of it if
 /// nothing was damaged.
 pub fn records(data: &[u8]) -> Checked {
-    let (mut draw, mut client) = (Draw::new(data), client(certificate()));
+    let mut draw = Draw::new(data);
+    let mut client = client(certificate());
     let (mut records, _) = accept(&mut client, |_| {}).expect("a genuine caller");
-    let (mut sent, mut sealed) = (Vec::new(), Vec::new());
+    let mut sent = Vec::new();
+    let mut sealed = Vec::new();
     for _ in 0..draw.byte() % 8 {
         if draw.byte() % 4 == 1 {
             client.refresh_traffic_keys().expect("an open connection");
@@ -136,7 +142,8 @@ pub fn records(data: &[u8]) -> Checked {
         client.send_close_notify();
         sealed.extend(output(&mut client));
     }
-    let (mut arriving, mut received) = (sealed.clone(), Vec::new());
+    let mut arriving = sealed.clone();
+    let mut received = Vec::new();
     damage(&mut arriving, &mut draw);
     let size = usize::from(!draw.byte()).pow(2) + 1;
     let opened = arriving.chunks(size).try_for_each(|piece| records.open(piece, &mut received));

@@ -197,7 +197,8 @@ impl Draw<'_> {
             body = self.bytes();
         }
         let session = if kind == CommandKind::Register { None } else { self.session() };
-        let (sequence, deadline) = (self.number(), self.span());
+        let sequence = self.number();
+        let deadline = self.span();
         ClientCommand { kind, session, sequence, deadline, epoch: Epoch(self.number()), count, body }
     }
 
@@ -245,7 +246,8 @@ impl Draw<'_> {
     }
 
     fn changes_call(&mut self) -> ChangesCall {
-        let (since, until) = (self.moment().timestamp, self.moment().timestamp);
+        let since = self.moment().timestamp;
+        let until = self.moment().timestamp;
         match self.below(7) {
             0 => ChangesCall::Origin(Nothing {}),
             1 => ChangesCall::Mark(Nothing {}),
@@ -255,7 +257,8 @@ impl Draw<'_> {
                 let ledger = self.once_in(3).then(|| self.below(3).into());
                 let filter = RecordFilter { ledger, tags, ..RecordFilter::default() };
                 let position = if self.once_in(2) { None } else { Cursor::new(&self.bytes()) };
-                let (epoch, limit) = (Epoch(self.below(3).into()), self.below(3).into());
+                let epoch = Epoch(self.below(3).into());
+                let limit = self.below(3).into();
                 ChangesCall::Records(RecordsQuestion { epoch, since, until, filter, limit, position })
             }
             _ => {
@@ -267,14 +270,17 @@ impl Draw<'_> {
                     1 => Some(self.bookmark()),
                     _ => Cursor::new(&self.bytes()),
                 };
-                let (epoch, needs_all_rights) = (Epoch(self.below(3).into()), self.once_in(3));
+                let epoch = Epoch(self.below(3).into());
+                let needs_all_rights = self.once_in(3);
                 ChangesCall::Rows(RowsQuestion { epoch, since, until, filter, position, needs_all_rights })
             }
         }
     }
 
     fn report_call(&mut self) -> ReportCall {
-        let (ledger, at, by) = (self.below(3).into(), self.moment(), self.pick(&[By::Chart, By::Code, By::Name(1)]));
+        let ledger = self.below(3).into();
+        let at = self.moment();
+        let by = self.pick(&[By::Chart, By::Code, By::Name(1)]);
         let grouping = Grouping { by, pattern: None, chart: Vec::new(), only: self.once_in(3).then_some(1) };
         let pass = match self.below(5) {
             0 => return ReportCall::Names(ledger),
@@ -284,8 +290,8 @@ impl Draw<'_> {
                 ReportPass::Beyond(BeyondPass { grouping, readings })
             }
             3 => {
-                let (dated, until) =
-                    (self.pick(&[Dated::Posted, Dated::Effective]), self.once_in(2).then(|| Date(self.number())));
+                let dated = self.pick(&[Dated::Posted, Dated::Effective]);
+                let until = self.once_in(2).then(|| Date(self.number()));
                 ReportPass::Postings(PostingsPass {
                     grouping,
                     dated,
@@ -295,11 +301,14 @@ impl Draw<'_> {
                 })
             }
             _ => {
-                let (selector, limit) = (Selector::default(), self.number() as u32);
+                let selector = Selector::default();
+                let limit = self.number() as u32;
                 ReportPass::Sorted(SortedPass { selector, after: None, before: None, limit })
             }
         };
-        let (cut, bookmark, from) = (at.timestamp, self.bookmark(), self.number());
+        let cut = at.timestamp;
+        let bookmark = self.bookmark();
+        let from = self.number();
         ReportCall::Page(Box::new(ReportQuestion { ledger, cut, bookmark, pass, from }))
     }
 
@@ -315,23 +324,28 @@ impl Draw<'_> {
                 Call::Write(WriteCall { level, command: self.client_command() })
             }
             24 => {
-                let (everywhere, deadline) = (self.once_in(2), self.span());
+                let everywhere = self.once_in(2);
+                let deadline = self.span();
                 Call::Position(PositionCall { everywhere, deadline, epoch: Epoch(self.number()) })
             }
             25 => {
                 let operations = (0..self.below(5)).map(|_| self.operation()).collect();
-                let (after, settled, deadline) = (Slot(self.number()), self.once_in(2), self.span());
+                let after = Slot(self.number());
+                let settled = self.once_in(2);
+                let deadline = self.span();
                 let epoch = Epoch(self.number());
                 Call::ReplicaRead(ReplicaReadCall { operations, after, settled, deadline, epoch })
             }
             21 | 22 => {
                 let operations = (0..self.below(5)).map(|_| self.operation()).collect();
-                let (confirmed, deadline) = (self.once_in(2), self.span());
+                let confirmed = self.once_in(2);
+                let deadline = self.span();
                 Call::Query(QueryCall { operations, confirmed, deadline, epoch: Epoch(self.number()) })
             }
             0..=7 => Call::Command(self.client_command()),
             8 | 9 => {
-                let (account, deadline) = (AccountId(u128::from(self.below(14))), self.span());
+                let account = AccountId(u128::from(self.below(14)));
+                let deadline = self.span();
                 Call::Read(ReadCall { account, deadline, epoch: Epoch(self.number()) })
             }
             10 => Call::Cancel(self.cancel_call()),
@@ -388,7 +402,8 @@ impl Draw<'_> {
 
     /// A message between groups. `known` are attempts mentioned in earlier messages.
     pub(crate) fn txn_message(&mut self, known: &[(TxnId, Attempt)]) -> TxnMessage {
-        let (mut txn, mut attempt) = (self.txn(), self.attempt());
+        let mut txn = self.txn();
+        let mut attempt = self.attempt();
         if let Some(one) = known.get(usize::from(self.byte()) % known.len().max(1))
             && !self.once_in(8)
         {
@@ -400,7 +415,8 @@ impl Draw<'_> {
             17 => {
                 let [yes, resolved, waiting] = [(); 3]
                     .map(|()| known.iter().chain([&(txn, attempt)]).filter(|_| self.once_in(4)).copied().collect());
-                let (counter, at) = (self.number(), self.moment());
+                let counter = self.number();
+                let at = self.moment();
                 TxnMessage::TxnBundleReply(TxnBundleReply { group, counter, at, yes, resolved, waiting })
             }
             0 => TxnMessage::Prepare(self.prepare()),
@@ -468,8 +484,10 @@ impl Draw<'_> {
         if self.below(4) < 3 {
             return Grant::UNRESTRICTED;
         }
-        let (user, role) = (self.pick(&["a", "b"]).parse().expect("a name"), self.pick(&UserRole::OF_DATA));
-        let (ledgers, keys) = (self.pick(&[None, Some(1), Some(2)]), self.pick(&[None, Some("a"), Some("")]));
+        let user = self.pick(&["a", "b"]).parse().expect("a name");
+        let role = self.pick(&UserRole::OF_DATA);
+        let ledgers = self.pick(&[None, Some(1), Some(2)]);
+        let keys = self.pick(&[None, Some("a"), Some("")]);
         Grant::new(user, &[role], ledgers.map(|one| vec![one]), keys.map(|one| vec![one.to_owned()]))
             .and_then(|grant| grant.with_names(keys.map(|_| vec!["a".to_owned()])))
             .expect("few bounds")
@@ -487,7 +505,8 @@ impl Draw<'_> {
 
     /// One of a few bundles, so that messages and commands meet.
     fn bundle_id(&mut self) -> BundleId {
-        let (one, other) = (self.group(), self.group());
+        let one = self.group();
+        let other = self.group();
         let (home, target) = if self.once_in(2) { (OWN, other) } else { (one, OWN) };
         BundleId { home, target, ballot: self.ballot(), number: u64::from(self.below(4)) }
     }
@@ -504,10 +523,12 @@ impl Draw<'_> {
 
     /// New prepares like `attempt`, and commits of these and of `known` attempts. Sometimes damaged, or for another group.
     fn txn_bundle(&mut self, attempt: Attempt, known: &[(TxnId, Attempt)]) -> TxnBundle {
-        let (mut steps, mut known) = (Vec::new(), known.to_vec());
+        let mut steps = Vec::new();
+        let mut known = known.to_vec();
         known.retain(|(_, other)| other.home == attempt.home);
         for number in 0..2 + u64::from(self.below(3)) {
-            let (prepare, attempt) = (self.prepare(), Attempt { number, ..attempt });
+            let prepare = self.prepare();
+            let attempt = Attempt { number, ..attempt };
             known.push((prepare.txn, attempt));
             steps.push(Command::Prepare(Prepare {
                 attempt,
@@ -515,7 +536,8 @@ impl Draw<'_> {
                 ..prepare
             }));
             if self.once_in(2) {
-                let ((txn, attempt), verdict) = (self.pick(&known), Verdict::Commit);
+                let (txn, attempt) = self.pick(&known);
+                let verdict = Verdict::Commit;
                 steps.push(Command::Resolve(Resolve { txn, attempt, verdict, at: self.moment(), values: Vec::new() }));
             }
         }
@@ -554,12 +576,14 @@ impl Draw<'_> {
             }
             6 => {
                 let attempt = self.own_attempt(leader);
-                let (verdict, replies) = (self.verdict(), self.replies());
+                let verdict = self.verdict();
+                let replies = self.replies();
                 Command::Decide(Decide { txn: self.txn(), attempt, verdict, at: self.moment(), replies })
             }
             7 | 8 => Command::Prepare(self.prepare()),
             9 => {
-                let (verdict, values) = (self.verdict(), self.answers());
+                let verdict = self.verdict();
+                let values = self.answers();
                 Command::Resolve(Resolve {
                     txn: self.txn(),
                     attempt: self.attempt(),
@@ -626,7 +650,8 @@ impl Draw<'_> {
             return self.bytes();
         }
         let commands = (0..self.below(5)).map(|_| self.command(leader)).collect();
-        let (time, date) = (LogTime(u64::from(self.byte()) * 2000), Date(u64::from(self.byte()) * 2000));
+        let time = LogTime(u64::from(self.byte()) * 2000);
+        let date = Date(u64::from(self.byte()) * 2000);
         to_vec(&Entry { format: FORMAT, time, date, content: Content::Commands(commands) }).into()
     }
 }

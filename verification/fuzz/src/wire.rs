@@ -77,15 +77,18 @@ pub fn frame(data: &[u8]) -> Checked {
     let mut whole = Sink::default();
     let end = Assembler::default().feed(&stream, &mut whole);
 
-    let (mut assembler, mut sink) = (Assembler::default(), Sink::default());
+    let mut assembler = Assembler::default();
+    let mut sink = Sink::default();
     let mut rest = &stream[..];
     let mut result = Ok(());
-    let (mut arrived, mut cuts) = (0, cuts.into_iter());
+    let mut arrived = 0;
+    let mut cuts = cuts.into_iter();
     while !rest.is_empty() && result.is_ok() {
         let size = cuts.next().map_or(rest.len(), |cut| cut.clamp(1, rest.len()));
         let (piece, after) = rest.split_at(size);
         result = assembler.feed(piece, &mut sink);
-        (rest, arrived) = (after, arrived + size);
+        rest = after;
+        arrived = arrived + size;
         assert!(assembler.held() <= 2 * arrived + 8, "an unfinished frame holds what has arrived");
     }
     assert_eq!(whole.frames, sink.frames, "frames do not depend on how the stream is cut");
@@ -97,7 +100,8 @@ pub fn frame(data: &[u8]) -> Checked {
 fn set_checksums(stream: &mut [u8]) {
     let mut at = 0;
     while let Some(head) = stream.get(at..).and_then(<[u8]>::first_chunk::<4>) {
-        let (length, guard) = (u32::from_be_bytes(*head) as usize + 8, head.iter().fold(0, |guard, byte| guard ^ byte));
+        let length = u32::from_be_bytes(*head) as usize + 8;
+        let guard = head.iter().fold(0, |guard, byte| guard ^ byte);
         let Some(one) = stream.get_mut(at..at + length).filter(|one| one.len() >= HEADER) else { return };
         one[GUARDED - 1] = guard;
         let checksum = drachma_protocol::wire::checksum(&one[8..]);

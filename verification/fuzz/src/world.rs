@@ -121,7 +121,8 @@ impl Disk {
     }
 
     fn write_snapshot(&mut self, snapshot: Snapshot) -> (Slot, u64) {
-        let (slot, mut offset) = (snapshot.slot(), 0);
+        let slot = snapshot.slot();
+        let mut offset = 0;
         let mut writer = file::SnapshotWriter::new(ClusterId(1), OWN, snapshot);
         let mut pieces = BTreeMap::new();
         while let Some(file) = writer.next_file() {
@@ -254,7 +255,8 @@ impl World {
         let node = |id: &NodeId| {
             let ledger = Ledger::with_parts(u64::from(id.0), &genesis(), PARTS);
             let (replica, others) = roles(*id, &members, (Recovered::default(), ledger), u64::from(id.0));
-            let (mail, disk) = (BTreeMap::new(), Disk::default());
+            let mail = BTreeMap::new();
+            let disk = Disk::default();
             Node { id: *id, replica, others, mail, disk, boots: 1, booted: Time(0) }
         };
         World {

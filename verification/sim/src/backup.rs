@@ -43,7 +43,8 @@ impl Backup {
 
     /// Stores the next object of a founded backup.
     pub(crate) fn append(&mut self, backup: u128, parts: Packed, tip: &Tip) -> Result<(), Flaw> {
-        let (number, previous) = (self.objects.len() as u64, self.objects.last().map(|it| hash_of(it)));
+        let number = self.objects.len() as u64;
+        let previous = self.objects.last().map(|it| hash_of(it));
         let previous = previous.ok_or(Flaw::Unlinked)?;
         self.objects.push(seal(&Link {
             backup,
@@ -64,7 +65,8 @@ impl Backup {
     /// If the chain is broken.
     pub fn read(&self) -> Result<(BackupFounding, Vec<Part>), Flaw> {
         let founding: BackupFounding = unseal(self.objects.first().ok_or(Flaw::Unlinked)?)?;
-        let (mut tip, mut parts) = (Tip::EMPTY, Vec::new());
+        let mut tip = Tip::EMPTY;
+        let mut parts = Vec::new();
         for (previous, object) in self.objects.iter().zip(&self.objects[1..]) {
             let link: Link = unseal(object)?;
             for packed in &link.parts {
@@ -107,7 +109,9 @@ pub fn replay(
     cut: Timestamp,
     mut each: impl FnMut(&[Change], &Replay),
 ) -> Result<(Replay, bool), String> {
-    let (mut books, mut since, mut has_keys) = (Replay::new(origin), Tip::EMPTY.end, true);
+    let mut books = Replay::new(origin);
+    let mut since = Tip::EMPTY.end;
+    let mut has_keys = true;
     for (part, tip) in parts.iter().zip(tips(origin, parts)?) {
         let Some(transactions) = part.below(since, cut) else { break };
         for rows in transactions {
@@ -115,7 +119,8 @@ pub fn replay(
             each(rows, &books);
         }
         part.settle(&tip, &mut books).map_err(|error| error.to_string())?;
-        (since, has_keys) = (tip.end, tip.has_keys_at(cut));
+        since = tip.end;
+        has_keys = tip.has_keys_at(cut);
     }
     if !has_keys {
         books.keys.clear();

@@ -78,7 +78,8 @@ impl Clock {
 
     /// The process starts, and its monotonic clock with it.
     pub fn start(&mut self, now: u64) {
-        (self.base, self.shown) = (now, 0);
+        self.base = now;
+        self.shown = 0;
     }
 
     /// The monotonic clock.
@@ -95,12 +96,15 @@ impl Clock {
 
     /// Changes the rate from now on.
     pub fn set_rate(&mut self, now: u64, rate: u64) {
-        (self.shown, self.base, self.rate) = (self.now(now).0, now, rate);
+        self.shown = self.now(now).0;
+        self.base = now;
+        self.rate = rate;
     }
 
     /// The monotonic clock jumps forward.
     pub fn jump(&mut self, now: u64, by: u64) {
-        (self.shown, self.base) = (self.now(now).0 + by, now);
+        self.shown = self.now(now).0 + by;
+        self.base = now;
     }
 
     /// Makes the wall clock wrong from now on: up to an hour off in either direction, jumping, too slow or too fast.
@@ -158,7 +162,8 @@ mod tests {
         let mut clock = Clock::new(Drift::Extreme.draw(&mut rng));
         clock.start(500);
         assert_eq!(clock.now(500), Time(0));
-        let (mut now, mut last) = (500, Time(0));
+        let mut now = 500;
+        let mut last = Time(0);
         for _ in 0..10_000 {
             now += rng.below(1000);
             match rng.below(20) {

@@ -40,7 +40,8 @@ pub struct Failovers {
 
 /// Measures `count` leader losses from seed `from` on this many threads. Ends early if `stop` says so.
 pub fn measure(simulation: &Simulation<'_>, from: u64, count: u64, threads: usize, stop: &AtomicBool) -> Failovers {
-    let (next, found) = (AtomicU64::new(0), Mutex::new(Failovers::default()));
+    let next = AtomicU64::new(0);
+    let found = Mutex::new(Failovers::default());
     let work = || {
         while !stop.load(Ordering::Relaxed) {
             let number = next.fetch_add(1, Ordering::Relaxed);
@@ -86,10 +87,16 @@ fn local_network(rng: &mut Rng) -> Swarm {
     (shape.heartbeat, shape.leader_timeout) = TIMERS;
     let mut swarm = drawn.calm(shape, 200);
     let clients = &mut swarm.clients;
-    (clients.mean_pause, clients.in_flight) = (5_000, 1);
-    (clients.operations, clients.pace) = (u64::MAX, u64::MAX);
-    (clients.reads, clients.across, clients.largest_amount, clients.largest_batch) = (0, 0, 1, 1);
-    (clients.timeout, clients.deadline) = (PATIENCE, 2_000_000);
+    clients.mean_pause = 5_000;
+    clients.in_flight = 1;
+    clients.operations = u64::MAX;
+    clients.pace = u64::MAX;
+    clients.reads = 0;
+    clients.across = 0;
+    clients.largest_amount = 1;
+    clients.largest_batch = 1;
+    clients.timeout = PATIENCE;
+    clients.deadline = 2_000_000;
     swarm.client_count = 8;
     swarm.safety = 60_000_000;
     swarm

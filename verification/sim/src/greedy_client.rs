@@ -50,7 +50,8 @@ fn scans() -> Vec<Operation> {
 }
 
 fn command(kind: CommandKind, count: usize, body: &impl Encode) -> Call {
-    let (count, body) = (count as u32, to_vec(body).into());
+    let count = count as u32;
+    let body = to_vec(body).into();
     Call::Command(ClientCommand { kind, session: None, sequence: 0, deadline: NEVER, epoch: Epoch(1), count, body })
 }
 
@@ -88,7 +89,8 @@ impl GreedyClient {
             4 if !std::mem::replace(&mut self.has_filled, true) => calls.push(self.full_frame(group, kind, far)),
             _ => {
                 let operations = pick(&mut self.rng, &[7, 8, OPERATIONS_LIMIT]);
-                let (operations, confirmed) = (vec![Operation::Get(key(0)); operations], self.rng.chance(50));
+                let operations = vec![Operation::Get(key(0)); operations];
+                let confirmed = self.rng.chance(50);
                 calls.push(Call::Query(QueryCall { operations, confirmed, deadline: NEVER, epoch: Epoch(1) }));
             }
         }

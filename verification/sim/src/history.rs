@@ -549,7 +549,9 @@ impl History {
 
     /// A transaction is first sent.
     pub fn transact(&mut self, now: u64, txn: TxnId, transaction: &Transaction, coordinated: bool) {
-        let (transaction, answers, settled) = (transaction.clone(), Vec::new(), Vec::new());
+        let transaction = transaction.clone();
+        let answers = Vec::new();
+        let settled = Vec::new();
         let coordinated = coordinated && (transaction.writes() || !self.has_users);
         let record = TransactionRecord { transaction, coordinated, invoked: now, answers, settled };
         assert!(self.transactions.insert(txn, record).is_none(), "every transaction has its own id");
@@ -557,7 +559,9 @@ impl History {
 
     /// Like [`History::transact`], for the accounts for pending transfers.
     pub fn transact_pending(&mut self, now: u64, txn: TxnId, transaction: &Transaction, coordinated: bool) {
-        let (transaction, answers, settled) = (transaction.clone(), Vec::new(), Vec::new());
+        let transaction = transaction.clone();
+        let answers = Vec::new();
+        let settled = Vec::new();
         let record = TransactionRecord { transaction, coordinated, invoked: now, answers, settled };
         assert!(self.pending_accounts.insert(txn, record).is_none(), "every transaction has its own id");
     }
@@ -589,7 +593,8 @@ impl History {
         (txn, transaction): (TxnId, &Transaction),
         (outcome, done): (Outcome, &TransactionDone),
     ) {
-        let (answers, settled) = (Vec::new(), Vec::new());
+        let answers = Vec::new();
+        let settled = Vec::new();
         let new =
             || TransactionRecord { transaction: transaction.clone(), coordinated: false, invoked, answers, settled };
         let answer = TransactionAnswer { at, outcome, replayed: done.replayed, replies: done.replies.clone() };

@@ -123,7 +123,8 @@ impl MemberChanger {
 
     /// An order that must be refused, or can never be carried out.
     fn mistake(&mut self, view: &View<'_>) -> MembersCall {
-        let (usual, members) = (self.exchange(view, 1, 1), view.members);
+        let usual = self.exchange(view, 1, 1);
+        let members = view.members;
         let voters: Vec<NodeId> = members.voters.iter().map(|member| member.node).collect();
         let nothing = MembersCall { after: members.last, ..MembersCall::default() };
         match self.rng.below(10) {

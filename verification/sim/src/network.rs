@@ -322,9 +322,13 @@ impl Network {
     pub fn heal(&mut self, now: u64, cut: &BTreeSet<Link>) {
         for state in self.links.values_mut() {
             if state.clogged > now {
-                (state.life, state.last, state.stream) = (state.life + 1, now, Stream::default());
+                state.life = state.life + 1;
+                state.last = now;
+                state.stream = Stream::default();
             }
-            (state.cuts, state.clogged, state.broken) = (0, 0, 0);
+            state.cuts = 0;
+            state.clogged = 0;
+            state.broken = 0;
             state.weather.clear();
         }
         self.options = NetworkOptions {
@@ -425,7 +429,8 @@ mod tests {
     fn a_connection_that_breaks_takes_with_it_what_is_under_way_in_its_direction() {
         let mut network = network(calm());
         let life = |fate: Fate| fate.first.and_then(|arrival| arrival.life).unwrap();
-        let (there, back) = (life(network.send(0, A, B)), life(network.send(0, B, A)));
+        let there = life(network.send(0, A, B));
+        let back = life(network.send(0, B, A));
         network.break_off(5, (A, B));
         assert!(!network.holds((A, B), there) && network.holds((B, A), back));
         assert_eq!(network.send(5, A, B), Fate::default(), "not connected yet");

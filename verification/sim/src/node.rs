@@ -302,7 +302,8 @@ impl Node {
 
     /// The history files of a group that its ledger uses or a snapshot links, by their numbers.
     pub fn history_files(&self, group: GroupId) -> BTreeMap<u64, rows::File> {
-        let (files, ledgers) = (self.disk.history(), self.ledgers().filter(|(of, _)| *of == group));
+        let files = self.disk.history();
+        let ledgers = self.ledgers().filter(|(of, _)| *of == group);
         let used = ledgers.flat_map(|(_, ledger)| ledger.files().layout()).filter_map(|(_, it)| files.get(it.number));
         let start = self.disk.acknowledged(group).map_or(Slot(0), |it| it.start);
         let links = self.disk.device().links(group).filter(|(slot, _)| *slot >= start);
@@ -312,7 +313,8 @@ impl Node {
 
     /// The wounds that are not repaired, or not durably.
     pub fn wounds(&self) -> Vec<(Spot, Wound)> {
-        let (mut wounds, mut used) = (self.disk.wounds(), None);
+        let mut wounds = self.disk.wounds();
+        let mut used = None;
         let numbers = || Vec::from_iter(self.disk.hosted().keys().flat_map(|it| self.history_files(*it).into_keys()));
         wounds.retain(|(spot, _)| match spot {
             Spot::History(number) => used.get_or_insert_with(numbers).contains(number),
@@ -367,7 +369,8 @@ impl Node {
         }
         self.boot += 1;
         self.clocks.start(now);
-        (self.up, self.told) = (true, Time(0));
+        self.up = true;
+        self.told = Time(0);
         self.keeper = Keeper::new(self.id, Arc::new(self.disk.map.clone()), self.rng.clone().next_u64());
         inits.into_iter().for_each(|init| self.add_roles(init, assembly));
         Ok(found)
@@ -384,14 +387,17 @@ impl Node {
 
     /// Starts the roles of a new replica.
     pub fn start_group(&mut self, group: GroupId, recovered: Recovered, assembly: &dyn Assembly) {
-        let (map, known_level, seed) = (self.disk.map.clone(), self.known_level, self.rng.next_u64());
+        let map = self.disk.map.clone();
+        let known_level = self.known_level;
+        let seed = self.rng.next_u64();
         let cluster = self.disk.cluster();
         let init = RoleInit { cluster, node: self.id, group, map, recovered, ledger: None, known_level, seed };
         self.add_roles(init, assembly);
     }
 
     fn add_roles(&mut self, init: RoleInit, assembly: &dyn Assembly) {
-        let (group, first) = (init.group, self.role_slots.len());
+        let group = init.group;
+        let first = self.role_slots.len();
         let loaded = init.ledger.as_ref().map(|ledger| ledger.applied());
         let damaged = loaded.filter(|slot| self.disk.is_snapshot_damaged(group, *slot));
         for (role, hosted) in assembly.start(init) {
@@ -449,7 +455,8 @@ impl Node {
         unsynced.retain(|(role_slot, _)| role_slots[*role_slot].address.group != group);
         fetches.retain(|(_, wanted)| role_slots[wanted.role_slot].address.group != group);
         for role_slot in role_slots.iter_mut().filter(|role_slot| role_slot.address.group == group) {
-            (role_slot.role, role_slot.address.group) = (Box::new(Ended), GroupId::NONE);
+            role_slot.role = Box::new(Ended);
+            role_slot.address.group = GroupId::NONE;
             role_slot.mailbox.clear();
         }
     }
@@ -462,11 +469,15 @@ impl Node {
     /// Stops the process; everything in memory is lost.
     pub fn stop(&mut self) {
         self.role_slots.clear();
-        (self.up, self.duty) = (false, None);
+        self.up = false;
+        self.duty = None;
         self.in_sync.clear();
         self.unsynced.clear();
         self.fetches.clear();
-        (self.syncing, self.paused, self.busy, self.syncs) = (false, false, false, (0, 0));
+        self.syncing = false;
+        self.paused = false;
+        self.busy = false;
+        self.syncs = (0, 0);
     }
 
     /// The slot of a role.
@@ -521,7 +532,8 @@ impl Node {
     /// its order; the next mailbox is drawn, either for one input or for all of its inputs.
     pub fn unread(&mut self) -> Vec<(Address, Input)> {
         let Node { id, role_slots, rng, .. } = self;
-        let (mut taken, mut left): (Vec<(Address, VecDeque<Input>)>, usize) = (Vec::new(), 0);
+        let mut taken: Vec<(Address, VecDeque<Input>)> = Vec::new();
+        let mut left: usize = 0;
         for role_slot in role_slots {
             let is_sent = |input: &Input| match input {
                 Input::Message { from, .. } => from.node != *id,

@@ -192,7 +192,10 @@ const KNOBS: &[Knob] = &[
         "witnesses",
         2,
         |s| s.shape.witnesses.max(s.witnesses.into()) as u64,
-        |s, n| (s.witnesses, s.shape.witnesses) = (n > 0, n as usize),
+        |s, n| {
+            s.witnesses = n > 0;
+            s.shape.witnesses = n as usize;
+        },
     ),
     knob("placement", 1, |s| s.shape.has_placement.into(), |s, n| s.shape.has_placement = n > 0),
     knob("new-groups", 100, |s| s.new_groups as u64, |s, n| s.new_groups = n as usize),
@@ -209,7 +212,10 @@ const KNOBS: &[Knob] = &[
         "greedy",
         1,
         |s| s.is_greedy().into(),
-        |s, n| (s.malformed_client, s.greedy) = (n > 0 || s.malformed_client, n > 0),
+        |s, n| {
+            s.malformed_client = n > 0 || s.malformed_client;
+            s.greedy = n > 0;
+        },
     ),
     knob("vary", u64::MAX, |_| 0, |_, _| {}),
 ];
@@ -528,7 +534,8 @@ mod tests {
     #[test]
     fn a_variation_has_the_same_run_and_other_draws() {
         let draw = |vary| Plan { seed: 3, with: Overrides::default().set("vary", vary).expect("it is allowed") }.draw();
-        let ((plain, mut a), (varied, mut b)) = (draw(0), draw(1));
+        let (plain, mut a) = draw(0);
+        let (varied, mut b) = draw(1);
         assert_eq!(format!("{plain:?}"), format!("{varied:?}"));
         assert_ne!(a.next_u64(), b.next_u64());
         assert_eq!(draw(0).1.next_u64(), Plan::of(3).draw().1.next_u64());

@@ -391,7 +391,8 @@ fn first(
     seeds: Seeds,
     wanted: impl Fn(&Violation) -> bool + Sync,
 ) -> Option<(u64, Violation)> {
-    let (next, best) = (AtomicU64::new(seeds.from), Mutex::new(None::<(u64, Violation)>));
+    let next = AtomicU64::new(seeds.from);
+    let best = Mutex::new(None::<(u64, Violation)>);
     let lock = || best.lock().unwrap_or_else(PoisonError::into_inner);
     let end = seeds.from.saturating_add(seeds.count);
     let work = || {
@@ -419,11 +420,13 @@ fn first(
 /// A row of the table; [`HEAD`] is its header.
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, time) = (self.bug.name(), self.time.as_secs_f64());
+        let name = self.bug.name();
+        let time = self.time.as_secs_f64();
         let rule = self.bug.rule();
         match &self.found {
             Some((seed, Violation { checker, class, .. })) => {
-                let (seeds, class) = (self.seeds, format!("{class:?}").to_lowercase());
+                let seeds = self.seeds;
+                let class = format!("{class:?}").to_lowercase();
                 write!(f, "{name:26} {seeds:>6} {seed:>12}  {checker:14} {class:9} {time:>7.1}  {rule}")
             }
             None => {

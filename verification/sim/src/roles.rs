@@ -138,7 +138,8 @@ impl RealRoles {
         // As small as the shape's limits, but large enough for any batch.
         let limit = self.shape.limits.waiting.clamp(BATCH_ROOM, config.limit);
         let peer_limit = config.peer_limit.min(self.shape.limits.in_doubt_per_group);
-        let (probe_after, inquire_after) = (self.shape.probe_after, self.shape.inquire_after);
+        let probe_after = self.shape.probe_after;
+        let inquire_after = self.shape.inquire_after;
         TxnConfig { probe_after, inquire_after, limit, peer_limit, ..config }
     }
 }
@@ -147,7 +148,8 @@ impl Assembly for RealRoles {
     fn start(&self, init: RoleInit) -> Vec<(RoleKind, Box<dyn Hosted>)> {
         let RoleInit { cluster, node, group, map, recovered, ledger, known_level, seed } = init;
         let fact = map.group(group).expect("a node saves its map before it creates a replica");
-        let (founders, incarnation) = (fact.founders.clone(), recovered.incarnation);
+        let founders = fact.founders.clone();
+        let incarnation = recovered.incarnation;
         let leader = Leader::new(LeaderConfig {
             node,
             group,

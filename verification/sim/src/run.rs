@@ -168,13 +168,15 @@ impl Simulation<'_> {
                 Violation { checker: "world", class: Class::Crash, text }
             }
         };
-        let (seed, plan) = (plan.seed, plan.clone());
+        let seed = plan.seed;
+        let plan = plan.clone();
         Failure { seed, plan, violation, events: outcome.events, shrunk, lines: again.lines }
     }
 
     /// Runs seeds `from..from + count` on this many threads, and reports each failure with its trace.
     pub fn hunt(&self, from: u64, count: u64, threads: usize, report: &(dyn Fn(&Failure) + Sync)) -> Summary {
-        let (stop, progress) = (AtomicBool::new(false), Progress::default());
+        let stop = AtomicBool::new(false);
+        let progress = Progress::default();
         let with = Overrides::default();
         self.hunt_for(
             &Hunt { from, count, with, threads, lines: LINES, shrink: None, stop: &stop, progress: &progress },
@@ -186,7 +188,8 @@ impl Simulation<'_> {
     /// with its trace, the others with the command that repeats them. Without shrinking, all are reported with their
     /// traces.
     pub fn hunt_for(&self, hunt: &Hunt<'_>, report: &(dyn Fn(&Failure) + Sync)) -> Summary {
-        let (next, told) = (AtomicU64::new(0), Mutex::new(BTreeSet::new()));
+        let next = AtomicU64::new(0);
+        let told = Mutex::new(BTreeSet::new());
         // Each thread has its own summary; nothing is shared while a seed runs.
         let work = || {
             let mut summary = Summary::default();

@@ -99,7 +99,8 @@ impl ShardMover {
 
     fn new_orders(&mut self, map: &ShardMap) -> Vec<Order> {
         let shard = self.shard(map);
-        let (target, first) = (self.other(shard.owner), shard.owner);
+        let target = self.other(shard.owner);
+        let first = shard.owner;
         let start = order(shard, self.start(target));
         let soon = exponential(&mut self.rng, self.duration);
         match self.rng.below(100) {

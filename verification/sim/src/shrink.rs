@@ -170,7 +170,9 @@ impl Search<'_> {
             return false;
         }
         self.best = plan;
-        (self.events, self.length, self.faults) = (outcome.events, outcome.length, outcome.faults);
+        self.events = outcome.events;
+        self.length = outcome.length;
+        self.faults = outcome.faults;
         true
     }
 
@@ -197,7 +199,9 @@ impl Search<'_> {
             let fewer = values.iter().copied().filter(|value| *value < has(name));
             steps.extend(fewer.map(|value| Step::Number(name, value)));
         };
-        let (clients, operations, groups) = (has("clients"), has("operations"), has("groups"));
+        let clients = has("clients");
+        let operations = has("operations");
+        let groups = has("groups");
         less("groups", &[1, groups.saturating_sub(1).max(1)]);
         less("replicas", &[3]);
         less("clients", &[1, clients / 2, clients.saturating_sub(1).max(1)]);

@@ -79,7 +79,8 @@ struct Line {
 impl Trace {
     /// A trace that keeps this part of its end.
     pub fn new(keep: Keep) -> Trace {
-        let (states, before) = (BTreeMap::new(), BTreeMap::new());
+        let states = BTreeMap::new();
+        let before = BTreeMap::new();
         Trace { hash: 0, events: 0, keep, lines: VecDeque::new(), bytes: 0, left_out: 0, states, before }
     }
 

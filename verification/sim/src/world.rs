@@ -211,7 +211,8 @@ impl<'a> World<'a> {
     /// A world before its first event; it keeps `lines` of its trace.
     pub fn new(swarm: &'a Swarm, assembly: &'a dyn Assembly, checkers: Checkers, rng: &mut Rng, lines: usize) -> Self {
         // One stream for each purpose, so that fewer draws for one do not shift those of another.
-        let (mut for_nodes, mut for_clients) = (rng.fork(), rng.fork());
+        let mut for_nodes = rng.fork();
+        let mut for_clients = rng.fork();
         let for_moves = rng.clone().fork();
         let mut for_growth = Rng::new(rng.clone().next_u64() ^ 0x6772_6f77_7468);
         let broken = links::BrokenLink::new(Rng::new(rng.clone().next_u64() ^ 0x6272_6f6b_656e));
@@ -301,7 +302,8 @@ impl<'a> World<'a> {
         let recovered = self.newest.disasters.to_restore();
         let restores =
             self.ending.has_passed() && self.swarm.restores && (recovered.is_some() || !self.history.backup.is_empty());
-        let (mut rng, has_text) = (self.rng.fork(), !self.trace.has_states());
+        let mut rng = self.rng.fork();
+        let has_text = !self.trace.has_states();
         let mut outcome = self.outcome();
         if restores {
             restorer::after_run(&mut outcome, recovered, &mut rng, has_text);
@@ -698,9 +700,12 @@ impl<'a> World<'a> {
     }
 
     fn step(&mut self, node: usize, role_slot: usize, input: Input) {
-        let (now, space, memory) = (self.now, self.free_space(node), memory::of_node(self, node));
+        let now = self.now;
+        let space = self.free_space(node);
+        let memory = memory::of_node(self, node);
         let host = &mut self.nodes[node];
-        let (clock, boot) = (host.clock(now), host.boot);
+        let clock = host.clock(now);
+        let boot = host.boot;
         assert!(clock >= host.told, "the clock that roles see never goes back");
         host.told = clock;
         let place = &mut host.role_slots[role_slot];
@@ -715,13 +720,15 @@ impl<'a> World<'a> {
             }
             place.role.step(clock, Input::Memory(memory), &mut effects);
         }
-        let (occasion, mut answered) = (decay::removals::Occasion::of(&input), Vec::new());
+        let occasion = decay::removals::Occasion::of(&input);
+        let mut answered = Vec::new();
         place.role.step(clock, input, &mut effects);
         if self.trace.has_states() {
             self.trace.state(now, place.address, place.role.shown());
         }
         if let (true, Some(ledger)) = (applies, place.role.ledger()) {
-            (work.operations, work.of_entry) = (ledger.last_work() as u64, ledger.recent_cost() as u64);
+            work.operations = ledger.last_work() as u64;
+            work.of_entry = ledger.recent_cost() as u64;
         }
         self.look(node, role_slot);
         decay::audits::after_step(self, node, role_slot);

@@ -93,7 +93,8 @@ impl Parent {
                 let _ = remove(&entry.path());
             }
         }
-        let (top, version) = (self.path.join(format!("{PREFIX}{}", std::process::id())), self.version);
+        let top = self.path.join(format!("{PREFIX}{}", std::process::id()));
+        let version = self.version;
         fs::create_dir_all(&top).map_err(|error| cannot(&top, &error))?;
         let cgroups =
             Cgroups { each: (1..=count).map(|number| top.join(format!("n{number}"))).collect(), top, version };
@@ -127,7 +128,8 @@ impl Cgroups {
     /// Caps each process, except for the threads that are listed with it.
     pub(super) fn cap(&self, processes: &[(u32, Vec<u32>)], quota: Quota) -> Result<Caps<'_>, Failure> {
         assert_eq!(processes.len(), self.each.len(), "each process has its own cgroup");
-        let (caps, (quota, period)) = (Caps(self), quota.micros());
+        let caps = Caps(self);
+        let (quota, period) = quota.micros();
         for ((process, exempt), path) in processes.iter().zip(&self.each) {
             let threads = match self.version {
                 Version::V1 => {
@@ -149,7 +151,8 @@ impl Cgroups {
 
 impl Drop for Cgroups {
     fn drop(&mut self) {
-        let (mut tries, pause) = (0..REMOVALS.0, REMOVALS.1);
+        let mut tries = 0..REMOVALS.0;
+        let pause = REMOVALS.1;
         while let Err(error) = remove(&self.top) {
             if error.kind() != ErrorKind::ResourceBusy || tries.next().is_none() {
                 eprintln!("warning: cannot remove {}: {error}", self.top.display());
@@ -240,10 +243,12 @@ mod tests {
         }
         assert_eq!(caps.throttled().unwrap(), [5, 6]);
         drop(caps);
-        let (top, mut all) = (cgroups.top.clone(), Vec::new());
+        let top = cgroups.top.clone();
+        let mut all = Vec::new();
         for directory in cgroups.each.iter().chain([&top]) {
             for file in fs::read_dir(directory).unwrap().map(|it| it.unwrap().path()).filter(|it| it.is_file()) {
-                let (name, text) = (file.strip_prefix(&top).unwrap().display(), fs::read_to_string(&file).unwrap());
+                let name = file.strip_prefix(&top).unwrap().display();
+                let text = fs::read_to_string(&file).unwrap();
                 all.push(format!("{name}: {}", text.trim_end().replace('\n', ", ")));
                 // Unlike the kernel's files, these would keep their directory from being removed.
                 fs::remove_file(&file).unwrap();
@@ -283,7 +288,8 @@ mod tests {
 
     #[test]
     fn the_hierarchy_with_the_cpu_controller_is_found() {
-        let (v1, bare) = (tree(&[("cpu.cfs_quota_us", "-1")]), tree(&[("cgroup.controllers", "cpuset io")]));
+        let v1 = tree(&[("cpu.cfs_quota_us", "-1")]);
+        let bare = tree(&[("cgroup.controllers", "cpuset io")]);
         let v2 = tree(&[("cgroup.controllers", "cpu io"), ("cgroup.subtree_control", "cpu")]);
         let off = tree(&[("cgroup.controllers", "cpu io"), ("cgroup.subtree_control", "io")]);
         let mount = |root: &TempDir, rest: &str| format!("cgroup {} {rest} 0 0\n", root.path().display());

@@ -167,7 +167,9 @@ impl Setup {
 impl ScaleOptions {
     fn setups(&self) -> Vec<Setup> {
         let workloads = if self.workloads.is_empty() { Workload::value_variants() } else { &self.workloads };
-        let (replicas, quota, mut setups) = (self.replicas, self.quota, Vec::new());
+        let replicas = self.replicas;
+        let quota = self.quota;
+        let mut setups = Vec::new();
         for &workload in workloads {
             let clients = self.clients.unwrap_or((workload.clients() * quota).div_ceil(USUAL_QUOTA).max(2));
             for &partners in &self.partners {
@@ -199,7 +201,8 @@ pub(crate) async fn measure(options: &ScaleOptions) -> Outcome {
     // Each HTTP client has a connection. If the limit stays too low, connecting says so.
     let most = getrlimit(Resource::Nofile).maximum;
     let _ = setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most });
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let work = async { if options.overload { overload(options).await } else { compare(options).await } };
     // Dropping a run ends its nodes and removes its cgroups.
     tokio::select! {
@@ -251,7 +254,9 @@ async fn compare(options: &ScaleOptions) -> Outcome {
 
 /// Compares overloaded runs of every setup with a usual one.
 async fn overload(options: &ScaleOptions) -> Outcome {
-    let (parent, mut runs, mut collapses) = (options.parent()?, 0, 0);
+    let parent = options.parent()?;
+    let mut runs = 0;
+    let mut collapses = 0;
     for setup in options.setups() {
         let usual = run::run(setup, options, &parent).await?;
         line(format!("usual load: {}", report::summary(setup, &usual)))?;
@@ -264,7 +269,8 @@ async fn overload(options: &ScaleOptions) -> Outcome {
             let collapse = measured.collapse(usual.rate);
             let verdict = collapse.as_ref().map_or_else(String::new, |why| format!("; COLLAPSE: {why}"));
             line(format!("overload {round}: {}{verdict}", report::summary(setup, &measured)))?;
-            (runs, collapses) = (runs + 1, collapses + u64::from(collapse.is_some()));
+            runs = runs + 1;
+            collapses = collapses + u64::from(collapse.is_some());
         }
     }
     line(format!("{collapses} of {} collapsed; every audit was clean", drachma_admin::count(runs, "overloaded run")))?;

@@ -201,7 +201,8 @@ mod tests {
     use super::*;
 
     fn record(groups: u64, rate: f64, one_group_rate: f64) -> Record {
-        let (workload, partners) = (Workload::Singles, Partners::Random);
+        let workload = Workload::Singles;
+        let partners = Partners::Random;
         let setup = Setup { workload, partners, replicas: 1, accounts: 1000, quota: 7, clients: 10, groups };
         let measured = Measured { rate, throttled: 99.0, generator: 30.0, ..Measured::default() };
         Record { setup, measured, one_group_rate }

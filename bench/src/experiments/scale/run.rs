@@ -124,7 +124,9 @@ pub(super) async fn run(setup: Setup, options: &ScaleOptions, parent: &Parent) -
     // Before the load begins, so that no backlog is left from a time of higher speed.
     let caps = cgroups.cap(&Vec::from_iter(nodes.iter().map(|node| (*node, exempt(*node)))), Quota(setup.quota))?;
 
-    let (progress, mut clients, count) = (Rc::new(Progress::default()), JoinSet::new(), payers.len());
+    let progress = Rc::new(Progress::default());
+    let mut clients = JoinSet::new();
+    let count = payers.len();
     for (turn, payer) in payers.into_iter().enumerate() {
         clients.spawn_local(pay(payer, options.warmup.mul_f64(turn as f64 / count as f64 / 2.0), progress.clone()));
     }
@@ -145,7 +147,8 @@ pub(super) async fn run(setup: Setup, options: &ScaleOptions, parent: &Parent) -
 
 /// How the clients draw their accounts. For communities it moves the accounts first.
 async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Result<Draw, Failure> {
-    let (work, accounts) = (setup.workload.work(), setup.accounts);
+    let work = setup.workload.work();
+    let accounts = setup.accounts;
     match setup.partners {
         Partners::Random => Ok(Rc::new(move |rng| pair(rng, accounts))),
         Partners::Local => {
@@ -163,7 +166,8 @@ async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Res
             let settings = Settings { accounts: accounts / size * size, size, noise_percent };
             let communities = RefCell::new(Communities::new(settings, 1));
             let draw = move || communities.borrow_mut().draw().map(|AccountId(id)| id as u64 - 1);
-            let (ids, mut sample) = (Vec::from_iter((0..accounts).map(|index| work.account(index))), Sample::default());
+            let ids = Vec::from_iter((0..accounts).map(|index| work.account(index)));
+            let mut sample = Sample::default();
             for _ in 0..(accounts * SAMPLED).min(SAMPLE_LIMIT as u64) {
                 sample.push(draw().map(|index| ids[index as usize]));
             }
@@ -179,7 +183,9 @@ async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Res
 
 /// Connects all clients.
 async fn payers(setup: Setup, cluster: &Cluster, site: Option<&Site>, draw: &Draw) -> Result<Vec<Payer>, Failure> {
-    let (work, mut connections, mut payers) = (setup.workload.work(), Vec::new(), Vec::new());
+    let work = setup.workload.work();
+    let mut connections = Vec::new();
+    let mut payers = Vec::new();
     for _ in 0..CONNECTIONS {
         let client = cluster.connect().await?;
         // A client that has run for a while knows which accounts have moved.
@@ -215,7 +221,9 @@ async fn watch(
     duration: Duration,
 ) -> Result<Measured, Failure> {
     let own = [std::process::id()];
-    let (throttled, nodes_cpu, own_cpu) = (caps.throttled()?, CpuTimes::of(nodes), CpuTimes::of(&own));
+    let throttled = caps.throttled()?;
+    let nodes_cpu = CpuTimes::of(nodes);
+    let own_cpu = CpuTimes::of(&own);
     let mut marks = vec![(Instant::now(), progress.committed.get())];
     for _ in 0..2 {
         sleep(duration / 2).await;

@@ -33,7 +33,8 @@ impl Books {
     pub async fn create(&self, create: &Create, deadline: Option<Duration>) -> Result<Made<Account>, Error> {
         let until = self.until(deadline);
         let ledger = self.resolve(&create.ledger, until).await?;
-        let (new, name) = (create.in_ledger(ledger.number), &create.account);
+        let new = create.in_ledger(ledger.number);
+        let name = &create.account;
         let different = || {
             let detail = format!("{name} exists with another ledger, rule, code or history; these never change");
             Error::refused(Code::ExistsDifferent, detail)
@@ -114,7 +115,8 @@ impl Books {
         let until = self.until(deadline);
         let raw = self.find_account(ledger, account, until).await?.raw;
         let from = Key::of_account(raw.ledger, raw.id, "").expect("two numbers fit a key");
-        let (start, scan) = (from.as_bytes().len(), Operation::Scan(Scan { from, to: None, limit: SCAN_LIMIT }));
+        let start = from.as_bytes().len();
+        let scan = Operation::Scan(Scan { from, to: None, limit: SCAN_LIMIT });
         let replies = self.client.query(&[scan], until.left()).await?;
         let [Reply::Rows(found)] = &replies[..] else { return Err(Status::Unknown.into()) };
         // A manager can write other bytes with a raw transaction.
@@ -183,7 +185,9 @@ impl Books {
         if reads.len() > PAGE_LIMIT as usize {
             return Err(Error::refused(Code::Invalid, format!("a snapshot has at most {PAGE_LIMIT} reads")));
         }
-        let (until, mut operations, mut ledgers) = (self.until(deadline), Vec::new(), Vec::new());
+        let until = self.until(deadline);
+        let mut operations = Vec::new();
+        let mut ledgers = Vec::new();
         for (index, read) in reads.iter().enumerate() {
             let at = |error: Error| error.at(format_args!("/{index}"));
             operations.push(match read {

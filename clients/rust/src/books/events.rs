@@ -84,13 +84,15 @@ impl Events {
             Some(held) => held,
             empty => {
                 let Some(window) = self.changes.next(until.left()).await? else { return Ok(None) };
-                let (mut batch, mut before) = (EventBatch::new(self.grant.clone()).only(&self.kinds), self.cursor);
+                let mut batch = EventBatch::new(self.grant.clone()).only(&self.kinds);
+                let mut before = self.cursor;
                 batch.select(&self.filter);
                 for rows in window.transactions() {
                     batch.push(before, rows);
                     before = rows.first().map_or(before, |row| ChangeCursor::after(before.cluster, row));
                 }
-                let (cursor, is_current) = (self.changes.cursor(), window.is_current);
+                let cursor = self.changes.cursor();
+                let is_current = window.is_current;
                 empty.insert((batch, EventPage { events: Vec::new(), cursor, is_current, until: window.until }))
             }
         };
@@ -129,12 +131,14 @@ impl Books {
         filter: ChangeFilter,
         deadline: Option<Duration>,
     ) -> Result<Events, ChangesError> {
-        let (until, filter) = (self.until(deadline), ChangeFilter { keys: None, ..filter });
+        let until = self.until(deadline);
+        let filter = ChangeFilter { keys: None, ..filter };
         let changes = self.client.changes(EventBatch::start(from), EventBatch::source(&filter), until.left()).await?;
         let grant = self.client.grant(until.left().map_or(GRANT_TIMEOUT, |left| left.min(GRANT_TIMEOUT))).await;
         let all_groups = || Vec::from_iter(BTreeSet::from_iter(self.client.map().map.owners.iter().copied()));
         let grant = grant.map_err(|_| ChangesError::Waiting(all_groups()))?;
-        let (cursor, changes) = (changes.cursor(), changes.window_bytes(WINDOW_BYTES).with_all_commits());
+        let cursor = changes.cursor();
+        let changes = changes.window_bytes(WINDOW_BYTES).with_all_commits();
         Ok(Events { books: self.clone(), grant, filter, kinds: Vec::new(), changes, cursor, held: None })
     }
 
@@ -143,7 +147,8 @@ impl Books {
     /// # Errors
     /// [`Error::Unknown`] if a group does not respond; [`Code::Denied`] if the user has lost a right since it read the rows.
     pub async fn look_up_all(&self, needs: &Needs, deadline: Option<Duration>) -> Result<Known, Error> {
-        let (until, mut ledgers) = (self.until(deadline), Ledgers::default());
+        let until = self.until(deadline);
+        let mut ledgers = Ledgers::default();
         for some in needs.ledgers.chunks(READS_AT_ONCE) {
             let wanted: Vec<LedgerRef> = some.iter().copied().map(LedgerRef::Number).collect();
             let lookups: Vec<_> = wanted.iter().map(|ledger| self.resolve(ledger, until)).collect();
@@ -179,7 +184,9 @@ impl Books {
         pattern: &Pattern,
         deadline: Option<Duration>,
     ) -> Result<Vec<Account>, Error> {
-        let (until, mut wanted, mut found) = (self.until(deadline), BTreeMap::new(), Vec::new());
+        let until = self.until(deadline);
+        let mut wanted = BTreeMap::new();
+        let mut found = Vec::new();
         for (ledger, account) in events.iter().flat_map(Event::accounts) {
             if let AccountRef::Name(name) = account
                 && pattern.matches(name.as_str())

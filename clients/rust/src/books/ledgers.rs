@@ -94,7 +94,8 @@ impl Books {
         deadline: Option<Duration>,
     ) -> Result<Made<Ledger>, Error> {
         check_scale(definition.scale)?;
-        let (until, value) = (self.until(deadline), Ledger::from(definition.clone()));
+        let until = self.until(deadline);
+        let value = Ledger::from(definition.clone());
         match self.named(&definition.name, until.left()).await? {
             Some(known) if known == value => return Ok(Made { value, is_new: false }),
             Some(it) => return Err(different(format!("{it} is ledger {} with scale {}", it.number, it.scale))),
@@ -163,7 +164,8 @@ impl Books {
     /// The error for an unknown name. A definition is permanent, so it must not advise one for `eur` if `EUR` exists. It tries the
     /// usual spellings, because a list of all ledgers would let one wrong request ask every group.
     async fn unknown(&self, name: &LedgerName, until: Until) -> Error {
-        let (upper, lower) = (name.as_str().to_ascii_uppercase(), name.as_str().to_ascii_lowercase());
+        let upper = name.as_str().to_ascii_uppercase();
+        let lower = name.as_str().to_ascii_lowercase();
         let capitalised = upper.chars().take(1).chain(lower.chars().skip(1)).collect();
         let others = BTreeSet::from([upper, lower, capitalised]).into_iter().filter(|other| other != name.as_str());
         let deadline = until.left().min(Some(SUGGESTION_TIMEOUT));

@@ -85,7 +85,8 @@ impl Books {
     ) -> Result<(Vec<ListedRows>, Option<Walk>), Error> {
         let once = || async {
             let map = self.client.inner.router.map().0;
-            let (epoch, groups) = (map.map.epoch, BTreeSet::from_iter(map.map.owners.iter().copied()));
+            let epoch = map.map.epoch;
+            let groups = BTreeSet::from_iter(map.map.owners.iter().copied());
             let (since, start, mut cursor) = from.clone().unwrap_or((epoch, (GroupId(0), 0), None));
             // No error, so that it is repeated if it is this client's map that is behind.
             if since != epoch {
@@ -96,11 +97,14 @@ impl Books {
                 .flat_map(|group| (0..lists.len() as u8).map(|list| (*group, list)))
                 .filter(|it| *it >= start)
                 .collect();
-            let (mut places, mut pages, mut left) = (&places[..], Vec::new(), limit);
+            let mut places = &places[..];
+            let mut pages = Vec::new();
+            let mut left = limit;
             while let Some(&(group, list)) = places.first().filter(|_| left > 0 && pages.len() < REQUESTS) {
                 let list = List { from: cursor, limit: left, ..first_page(lists[usize::from(list)]) };
                 let listed = self.client.list(group, list, until.left()).await?;
-                (left, cursor) = (left.saturating_sub(listed.rows.len() as u32), listed.next);
+                left = left.saturating_sub(listed.rows.len() as u32);
+                cursor = listed.next;
                 pages.push(listed.rows);
                 places = &places[usize::from(cursor.is_none())..];
             }
@@ -130,7 +134,8 @@ impl Books {
         let mut pages = Vec::new();
         loop {
             let listed = self.client.list(GroupId::NONE, list.clone(), until.left()).await.map_err(unlisted)?;
-            (list.limit, list.from) = (list.limit.saturating_sub(listed.rows.len() as u32), listed.next);
+            list.limit = list.limit.saturating_sub(listed.rows.len() as u32);
+            list.from = listed.next;
             pages.push(listed.rows);
             if list.from.is_none() || list.limit == 0 || pages.len() == REQUESTS {
                 return Ok((pages, list.from));
@@ -144,7 +149,10 @@ impl Books {
     /// [`Error::Unknown`] if a group does not respond.
     pub async fn ledgers(&self, paging: &Paging, deadline: Option<Duration>) -> Result<Page<Ledger>, Error> {
         let (_, after) = open::<Nothing, LedgerName>(paging, Of::Ledgers)?;
-        let (until, limit, mut rows, mut from) = (self.until(deadline), paging.limit as usize, BTreeSet::new(), None);
+        let until = self.until(deadline);
+        let limit = paging.limit as usize;
+        let mut rows = BTreeSet::new();
+        let mut from = None;
         loop {
             let (pages, next) = match self.walk(&[ListOf::Ledgers(Nothing {})], from, LIST_LIMIT, until).await {
                 Err(error) if error.code() == Some(Code::CursorExpired) => {
@@ -182,7 +190,8 @@ impl Books {
         paging: &Paging,
         deadline: Option<Duration>,
     ) -> Result<Page<Account>, Error> {
-        let (until, (filter, from)) = (self.until(deadline), open(paging, Of::Accounts)?);
+        let until = self.until(deadline);
+        let (filter, from) = open(paging, Of::Accounts)?;
         let ledger = self.resolve(ledger, until).await?;
         let filter: (u32, Option<u16>) = filter.unwrap_or((ledger.number, code));
         if filter.0 != ledger.number || !agrees(code, filter.1) {
@@ -214,7 +223,8 @@ impl Books {
         paging: &Paging,
         deadline: Option<Duration>,
     ) -> Result<Page<Account>, Error> {
-        let (until, (filter, last)) = (self.until(deadline), open::<(u32, Selector), AccountId>(paging, Of::Sorted)?);
+        let until = self.until(deadline);
+        let (filter, last) = open::<(u32, Selector), AccountId>(paging, Of::Sorted)?;
         let ledger = self.resolve(ledger, until).await?;
         let (number, selector) =
             filter.unwrap_or_else(|| (ledger.number, Selector { pattern: pattern.cloned(), code }));
@@ -245,7 +255,8 @@ impl Books {
         paging: &Paging,
         deadline: Option<Duration>,
     ) -> Result<Page<OpenHold>, Error> {
-        let (until, (filter, from)) = (self.until(deadline), open::<AccountId, _>(paging, Of::Holds)?);
+        let until = self.until(deadline);
+        let (filter, from) = open::<AccountId, _>(paging, Of::Holds)?;
         let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
         if filter.is_some_and(|id| id != raw.id) {
             return Err(other_list());
@@ -262,8 +273,10 @@ impl Books {
         let (names, titles) =
             tokio::try_join!(self.names(&accounts, until.left()), self.titles(&transactions, until.left()))?;
         let rows = holds.iter().zip(names.as_chunks().0).map(|(it, [from, to])| {
-            let (amount, code) = (ledger.amount(it.transfer.amount), it.transfer.code);
-            let (from, to) = (from.clone(), to.clone());
+            let amount = ledger.amount(it.transfer.amount);
+            let code = it.transfer.code;
+            let from = from.clone();
+            let to = to.clone();
             let transfer = Line { ledger: ledger.clone(), from, to, amount, code, effect: Effect::Held, forced: false };
             let title = titles.get(&it.begun_by);
             // Only the debit account's group knows the date by its own clock.
@@ -293,7 +306,8 @@ impl Books {
         paging: &Paging,
         deadline: Option<Duration>,
     ) -> Result<Statement, Error> {
-        let (until, (filter, from)) = (self.until(deadline), open(paging, Of::Statement)?);
+        let until = self.until(deadline);
+        let (filter, from) = open(paging, Of::Statement)?;
         let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
         let filter: StatementOf = filter.unwrap_or((
             raw.id,
@@ -357,7 +371,8 @@ impl Books {
         paging: &Paging,
         deadline: Option<Duration>,
     ) -> Result<Page<TermsChange>, Error> {
-        let (until, (filter, from)) = (self.until(deadline), open(paging, Of::Updates)?);
+        let until = self.until(deadline);
+        let (filter, from) = open(paging, Of::Updates)?;
         let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
         let filter: UpdatesOf = filter.unwrap_or((raw.id, (period.since, period.until), period.newest == Some(true)));
         let (id, dates, newest) = filter;
@@ -378,7 +393,8 @@ impl Books {
     ) -> Result<Page<TermsChange>, Error> {
         let (id, (since, end), newest) = filter;
         let list = List { of: ListOf::Updates(id), newest, since, until: end, from, limit };
-        let ((pages, next), mut found) = (self.fill(list, until).await?, Vec::new());
+        let (pages, next) = self.fill(list, until).await?;
+        let mut found = Vec::new();
         for rows in pages {
             let ListedRows::Updates(rows) = rows else { return Err(unexpected()) };
             found.extend(rows.into_iter().filter(|it| !it.updated.only_forces()));
@@ -471,7 +487,8 @@ impl Books {
         paging: &Paging,
         deadline: Option<Duration>,
     ) -> Result<Page<Receipt>, Error> {
-        let (until, (filter, from)) = (self.until(deadline), open::<String, _>(paging, Of::Search)?);
+        let until = self.until(deadline);
+        let (filter, from) = open::<String, _>(paging, Of::Search)?;
         let filter = filter.unwrap_or_else(|| reference.unwrap_or_default().to_owned());
         if reference.is_some_and(|given| given != filter) {
             return Err(other_list());
@@ -498,7 +515,8 @@ impl Books {
             }
         }
         let named: BTreeSet<TxnId> = hits.iter().map(|(txn, _)| *txn).filter(|txn| txn.first.is_name_home()).collect();
-        let (named, mut rows) = (Vec::from_iter(named), Vec::new());
+        let named = Vec::from_iter(named);
+        let mut rows = Vec::new();
         for (txn, reply) in named.iter().zip(self.client.records(&named, until.left()).await?) {
             let RecordReply::Found(record, _) = reply else { continue };
             let stored = Stored::from(*record);

@@ -38,7 +38,8 @@ impl<'a> Driver<'a> {
     }
 
     async fn answer(&mut self, question: Question<'_>) -> Result<Answer, Error> {
-        let (client, until) = (&self.books.client, self.until);
+        let client = &self.books.client;
+        let until = self.until;
         // The reads are boxed, so that the future of a common payment stays small.
         Ok(match question {
             Question::Ledger(wanted) => Answer::Ledger(self.books.resolve(&wanted, until).await?),
@@ -91,7 +92,8 @@ impl Books {
         payments: &[(TxnName, Payment)],
         deadline: Option<Duration>,
     ) -> Vec<Result<Receipt, Error>> {
-        let (until, mut results) = (self.until(deadline), Vec::with_capacity(payments.len()));
+        let until = self.until(deadline);
+        let mut results = Vec::with_capacity(payments.len());
         for some in payments.chunks(SIDE_BY_SIDE) {
             // Otherwise each payment would look its ledgers up. Errors come again below.
             let ledgers: HashSet<&LedgerRef> =
@@ -142,7 +144,8 @@ impl Books {
     /// [`Error::Unknown`] if a group does not respond.
     pub async fn titles(&self, transactions: &[TxnId], deadline: Option<Duration>) -> Result<Titles, Error> {
         let named: BTreeSet<TxnId> = transactions.iter().copied().filter(|txn| txn.first.is_name_home()).collect();
-        let (until, mut titles) = (self.until(deadline), Titles::new());
+        let until = self.until(deadline);
+        let mut titles = Titles::new();
         for some in Vec::from_iter(named).chunks(RECORDS_AT_ONCE) {
             let replies = some.iter().zip(self.client.records(some, until.left()).await?);
             titles.extend(replies.filter_map(|(txn, reply)| Some((*txn, title(reply)?))));
@@ -173,7 +176,8 @@ impl Books {
     /// # Errors
     /// [`Code::NoSuchTransaction`](super::Code::NoSuchTransaction), which is not final: only [`Books::cancel`] makes sure that a name never commits.
     pub async fn get(&self, name: &TxnName, deadline: Option<Duration>) -> Result<Details, Error> {
-        let (mut lookup, mut driver) = (Lookup::new(name), Driver::new(self, self.until(deadline)));
+        let mut lookup = Lookup::new(name);
+        let mut driver = Driver::new(self, self.until(deadline));
         let details = loop {
             let answer = driver.answer(lookup.question()).await;
             if let Some(result) = lookup.on_answer(answer) {

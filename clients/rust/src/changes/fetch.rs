@@ -69,7 +69,8 @@ impl Reading {
         let is_disconnected = self.is_disconnected(client);
         if is_disconnected {
             self.reader.forget();
-            (self.disconnections, self.unanswered) = (Some(client.inner.router.disconnections()), None);
+            self.disconnections = Some(client.inner.router.disconnections());
+            self.unanswered = None;
             self.is_new = false;
         }
         is_disconnected
@@ -95,7 +96,9 @@ impl Fetcher {
 
     /// The next window; `None` if a connection has ended meanwhile.
     pub(super) async fn read(&mut self, reading: &mut Reading) -> Result<Option<Window>, ChangesError> {
-        let (client, mut backoff, mut rounds) = (self.client.clone(), Backoff::of_moves(), 0);
+        let client = self.client.clone();
+        let mut backoff = Backoff::of_moves();
+        let mut rounds = 0;
         sleep_until(reading.poll_at).await;
         let poll_at = Instant::now() + POLL_EVERY;
         let groups = data_groups(&client.inner);
@@ -166,7 +169,9 @@ impl Fetcher {
 
     /// A page of a list of transactions.
     pub(super) async fn list(&mut self, lister: &mut Lister) -> Result<Listing, ChangesError> {
-        let (client, mut backoff, mut rounds) = (self.client.clone(), Backoff::of_moves(), 0);
+        let client = self.client.clone();
+        let mut backoff = Backoff::of_moves();
+        let mut rounds = 0;
         let mut step = lister.begin(&data_groups(&client.inner));
         loop {
             step = match step {
@@ -192,7 +197,8 @@ impl Fetcher {
         prefers_leaders: bool,
     ) -> Result<Vec<Option<Response>>, ChangesError> {
         self.awaited = questions.iter().map(|(group, _)| *group).collect();
-        let (inner, awaited) = (&*self.client.inner, std::sync::Mutex::new(&mut self.awaited));
+        let inner = &*self.client.inner;
+        let awaited = std::sync::Mutex::new(&mut self.awaited);
         let asked = questions.iter().map(|(group, question)| async {
             let answer = ask(inner, *group, question, prefers_leaders).await;
             if let (Ok(Some(_)), Ok(mut awaited)) = (&answer, awaited.lock()) {
@@ -205,7 +211,8 @@ impl Fetcher {
 
     /// A cut above everything that was acknowledged before `oldest`.
     pub(super) async fn cut(&mut self, oldest: Instant) -> Result<Timestamp, ChangesError> {
-        let (client, mut backoff) = (self.client.clone(), Backoff::of_moves());
+        let client = self.client.clone();
+        let mut backoff = Backoff::of_moves();
         self.awaited = data_groups(&client.inner);
         loop {
             let mut sighting = client.inner.sighting.lock().await;
@@ -213,7 +220,8 @@ impl Fetcher {
                 self.awaited.clear();
                 return Ok(cut);
             }
-            let (asked, question) = (Instant::now(), Question::Leader(CutQuestion::Reach(Moment::default())));
+            let asked = Instant::now();
+            let question = Question::Leader(CutQuestion::Reach(Moment::default()));
             let questions = Vec::from_iter(data_groups(&client.inner).into_iter().map(|it| (it, question.clone())));
             let now = |answer| if let Some(Response::Cut(CutAnswer::Now(now))) = answer { Some(now) } else { None };
             let nows = Vec::from_iter(self.ask_all(&questions, true).await?.into_iter().filter_map(now));
@@ -238,7 +246,9 @@ impl Fetcher {
         if !cursor.needs_proof() {
             return Ok(());
         }
-        let (at, begun, lost) = (cursor.timestamp, Instant::now(), ChangesError::Cursor(CursorError::Lost));
+        let at = cursor.timestamp;
+        let begun = Instant::now();
+        let lost = ChangesError::Cursor(CursorError::Lost);
         let through = ChangeCursor::through(cursor.cluster, at);
         let is_exact =
             cursor != through && self.client.grant(GROUP_TIMEOUT).await.is_ok_and(|it| it.reads_everything());
@@ -264,7 +274,10 @@ impl Fetcher {
     /// The timestamp of the last transaction below a cut; 0 if there is none. It looks further and further back, and bisects a part that
     /// has too many rows.
     pub(super) async fn newest_before(&mut self, cut: Timestamp) -> Result<Timestamp, ChangesError> {
-        let (mut newest, mut low, mut high, mut width) = (Timestamp(0), 1, cut.0, FIRST_SEARCH);
+        let mut newest = Timestamp(0);
+        let mut low = 1;
+        let mut high = cut.0;
+        let mut width = FIRST_SEARCH;
         while low < high {
             let since = if newest > Timestamp(0) { low.midpoint(high) } else { high.saturating_sub(width).max(low) };
             let mut reading = self.search(Timestamp(since)..Timestamp(high), ChangeFilter::NONE);
@@ -274,9 +287,11 @@ impl Fetcher {
                 found = self.read(&mut reading).await?.map_or(found, |window| window.newest);
             }
             if found == Timestamp(0) {
-                (high, width) = (since, width.saturating_mul(SEARCH_GROWTH));
+                high = since;
+                width = width.saturating_mul(SEARCH_GROWTH);
             } else {
-                (newest, low) = (found, if reading.reader.has_ended() { high } else { found.0 + 1 });
+                newest = found;
+                low = if reading.reader.has_ended() { high } else { found.0 + 1 };
             }
         }
         Ok(newest)
@@ -286,7 +301,8 @@ impl Fetcher {
 /// Tells a node of a row that ends the stream, so that `cluster health` and the alerts show it.
 async fn report(client: &Client, error: StreamError) -> ChangesError {
     let StreamError::Unpaired(row) = error else { return error.into() };
-    let (inner, call) = (&*client.inner, ChangesCall::Rows(RowsQuestion::report(row.at.timestamp)));
+    let inner = &*client.inner;
+    let call = ChangesCall::Rows(RowsQuestion::report(row.at.timestamp));
     if let Some(group) = data_groups(inner).first() {
         // The consumer learns of the row whether a node does or not.
         let _ = any_replica(inner, *group, (&call, false), Some(Instant::now() + REPORT_TIMEOUT)).await;
@@ -370,7 +386,8 @@ pub(super) async fn insist(
 ) -> Result<ChangesAnswer, ChangesError> {
     let mut backoff = Backoff::of_moves();
     loop {
-        let (group, soon) = (group(inner), Instant::now() + GROUP_TIMEOUT);
+        let group = group(inner);
+        let soon = Instant::now() + GROUP_TIMEOUT;
         if let Some(answer) =
             any_replica(inner, group, (call, false), Some(until.map_or(soon, |it| it.min(soon)))).await?
         {

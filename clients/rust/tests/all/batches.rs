@@ -146,7 +146,8 @@ async fn moved_fetches_the_map_and_asks_the_new_owner() {
     let seen: Seen = Arc::default();
     let asked = Arc::clone(&seen);
     let fake = Fake::start(&[&[1], &[2]], &[], move |question| {
-        let (group, epoch) = (question.request.group, question.command().epoch);
+        let group = question.request.group;
+        let epoch = question.command().epoch;
         asked.lock().unwrap().push(question);
         match (group, epoch) {
             (GroupId(1), Epoch(1)) => refused(Why::Moved, None),

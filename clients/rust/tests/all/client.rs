@@ -203,7 +203,8 @@ async fn a_lost_connection_is_followed_by_the_same_id_and_body() {
     let answer = fake.client().await.transfer(transfer(7, 1, 2), None).await;
     assert_eq!((answer.status, answer.attempts, answer.replayed), (Status::Committed, 2, true));
     let seen = seen.lock().unwrap();
-    let (first, second) = (seen[0].command(), seen[1].command());
+    let first = seen[0].command();
+    let second = seen[1].command();
     assert_ne!(seen[0].connection, seen[1].connection);
     assert_eq!(first.body, second.body);
     assert_eq!((first.kind, first.sequence, first.count), (second.kind, second.sequence, second.count));
@@ -275,7 +276,8 @@ async fn the_answer_to_an_earlier_try_is_taken() {
 async fn a_session_is_registered_once_and_anew_when_it_is_lost() {
     let registrations = Arc::new(AtomicU64::new(0));
     let seen: Seen = Arc::default();
-    let (asked, registered) = (Arc::clone(&seen), Arc::clone(&registrations));
+    let asked = Arc::clone(&seen);
+    let registered = Arc::clone(&registrations);
     let fake = Fake::start(&[&[1]], &[], move |question| {
         let command = question.command();
         if command.kind == CommandKind::Register {
@@ -304,7 +306,9 @@ async fn a_session_is_registered_once_and_anew_when_it_is_lost() {
     assert_eq!(registrations.load(Ordering::SeqCst), 2);
     let seen = seen.lock().unwrap();
     let envelope = |n: usize| (seen[n].command().session.unwrap().registered, seen[n].command().sequence);
-    let ((first, sequence), (second, again), (third, next)) = (envelope(0), envelope(1), envelope(2));
+    let (first, sequence) = envelope(0);
+    let (second, again) = envelope(1);
+    let (third, next) = envelope(2);
     assert_eq!((first, second, third), (Slot(1), Slot(2), Slot(2)));
     assert_eq!(sequence, again, "a retry keeps its number");
     assert!(next > again);
@@ -347,7 +351,10 @@ async fn no_cancel_denies_what_has_committed_under_another_account() {
     let txn = |id, first| TxnId { id: TransferId(id), first: AccountId(first) };
     let paid = move |id| {
         let paid = transfer(2, 101, 1);
-        let (txn, outcome, at, transfer) = (TxnId::from(&paid), Outcome::Committed, Date(5), Some(paid));
+        let txn = TxnId::from(&paid);
+        let outcome = Outcome::Committed;
+        let at = Date(5);
+        let transfer = Some(paid);
         if id == TransferId(2) {
             vec![Recorded { txn, outcome, at, transfer, state: None, blame: None, transaction: None }]
         } else {

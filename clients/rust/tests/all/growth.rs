@@ -14,7 +14,8 @@ use crate::moves::{KINDS, serve, succeeds};
 
 /// A client that only knows g1, on n1 and n2, with all shards. The nodes' map then has all nodes again, and no other change.
 async fn early_client(fake: &Fake) -> Client {
-    let (options, nodes) = (Options { endpoints: vec![fake.address(1)], ..fake.options() }, map(fake).nodes.clone());
+    let options = Options { endpoints: vec![fake.address(1)], ..fake.options() };
+    let nodes = map(fake).nodes.clone();
     {
         let mut map = map(fake);
         map.map.owners.fill(GroupId(1));
@@ -38,7 +39,8 @@ fn relocate(fake: &Fake) {
 fn replace_group(fake: &Fake) {
     (0..2).for_each(|shard| fake.move_shard(shard, 2));
     let mut map = map(fake);
-    (map.groups, map.closed) = (vec![group(2, &[3])], vec![GroupId(1)]);
+    map.groups = vec![group(2, &[3])];
+    map.closed = vec![GroupId(1)];
 }
 
 /// Starts n1 and n2, which react with `old`, and n3, which serves everything.
@@ -152,7 +154,8 @@ async fn reads_use_read_only_members_and_nothing_goes_to_a_witness() {
     })
     .await;
     let client = fake.client().await;
-    let (witnesses, read_only) = (vec![NodeId(2)], vec![NodeId(4)]);
+    let witnesses = vec![NodeId(2)];
+    let read_only = vec![NodeId(4)];
     map(&fake).groups = vec![GroupNodes { witnesses, read_only, version: ReplicaId(9), ..group(1, &[1, 2, 3]) }];
     client.refresh_map(Duration::from_secs(10)).await;
     assert_eq!(client.map().groups, map(&fake).groups);

@@ -165,7 +165,8 @@ async fn with_election(millis: u64, watches: Arc<AtomicU32>) -> Fake {
 
 #[tokio::test(start_paused = true)]
 async fn all_requests_reach_the_successor_as_soon_as_it_is_named() {
-    let (began, watches) = (Instant::now(), Arc::new(AtomicU32::new(0)));
+    let began = Instant::now();
+    let watches = Arc::new(AtomicU32::new(0));
     let fake = with_election(330, Arc::clone(&watches)).await;
     let client = connect(&fake, &[1]).await;
     // More reads than the budget for copies allows, and a batch that is too large for copies.
@@ -348,7 +349,8 @@ async fn a_node_that_hangs_does_not_hold_up_the_command_line() {
             Hang::Gone => fake.cut_off(1).await,
             Hang::Mute => {}
         }
-        let (client, timeout) = (connect(&fake, &[2]).await, Duration::from_secs(5));
+        let client = connect(&fake, &[2]).await;
+        let timeout = Duration::from_secs(5);
         let (leader, took) = millis(client.leader(GroupId(1), timeout)).await;
         assert_eq!((leader.unwrap().0, took), (NodeId(3), 0), "{hang:?}");
         let call = |node| (NodeId(node), GroupId(1), OperatorCall::LeaderStatus(NoArguments {}));

@@ -19,7 +19,8 @@ const LIST: List =
 
 /// The responses of a group that has every shard, at slot 70.
 pub(crate) fn serve(question: &Question) -> Reply {
-    let (slot, found) = (Slot(70), |reply| Some(vec![Found { reply, version: Slot(1) }]));
+    let slot = Slot(70);
+    let found = |reply| Some(vec![Found { reply, version: Slot(1) }]);
     Reply::Answer(match &question.request.call {
         Call::Command(command) if command.kind == CommandKind::Register => {
             let id: SessionId = from_slice(&command.body).unwrap();
@@ -56,7 +57,8 @@ pub(crate) const KINDS: usize = 8;
 
 /// Whether a request of this kind in shard s0 succeeds.
 pub(crate) async fn succeeds(client: &Client, kind: usize) -> bool {
-    let (account, transfers) = (AccountId(1), [transfer(1, 1, 2), transfer(2, 1, 2)]);
+    let account = AccountId(1);
+    let transfers = [transfer(1, 1, 2), transfer(2, 1, 2)];
     match kind {
         0 => client.transfer(transfers[0], None).await.status == Status::Committed,
         1 => client.transfers(&transfers, None).await.iter().all(|answer| answer.status == Status::Committed),
@@ -167,7 +169,8 @@ async fn p7_a_read_of_all_groups_waits_while_accounts_are_between_two_groups() {
         _ => serve(&question),
     };
     let fake = Fake::start(&[&[1], &[2]], &[], handler).await;
-    let (client, walks) = (fake.client().await, Cell::new(0));
+    let client = fake.client().await;
+    let walks = Cell::new(0);
     let walk = async || Ok::<_, ()>(walks.replace(walks.get() + 1));
     fake.cross(0, 0, 1);
     client.current_map(None).await.unwrap();

@@ -24,7 +24,8 @@ const MOST_ATTEMPTS: usize = 1000;
 
 /// Two groups. During the outage, `during` responds to the requests that need the second one.
 async fn cluster(during: fn(&Question) -> Reply) -> (Fake, Arc<AtomicUsize>) {
-    let (began, attempts) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
+    let began = Instant::now();
+    let attempts = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&attempts);
     let fake = Fake::start(&[&[1, 2, 3], &[4, 5, 6]], &[], move |question| {
         let is_read = matches!(question.request.call, Call::Read(_));

@@ -156,7 +156,8 @@ async fn transactions_of_many_callers_go_out_together_and_each_is_told_its_own()
     let client = fake.client().await;
     let mut callers = tokio::task::JoinSet::new();
     for id in 1..=50 {
-        let (client, add) = (client.clone(), Operation::Add(Add { key: key(1, 0), delta: 1 }));
+        let client = client.clone();
+        let add = Operation::Add(Add { key: key(1, 0), delta: 1 });
         let transaction = Transaction { id: TransferId(id), ..of(vec![add]) };
         callers.spawn(async move { (id, client.transact(&transaction, None).await.replies) });
     }
@@ -193,7 +194,8 @@ async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() 
     .await;
     let client = fake.client().await;
     let pay = |id, credits| {
-        let (client, payment) = (client.clone(), payment(id, credits));
+        let client = client.clone();
+        let payment = payment(id, credits);
         tokio::spawn(async move { client.transact(&payment, None).await })
     };
     let _waiting = Vec::from_iter((1..=100).map(|id| pay(id, &[101, 201])));
@@ -225,7 +227,8 @@ async fn a_transaction_across_groups_goes_alone_if_it_is_large_or_has_to_be_retr
     })
     .await;
     let client = fake.client().await;
-    let (together, alone) = (CommandKind::TransactionsAcrossAtOnce, CommandKind::TransactionAcross);
+    let together = CommandKind::TransactionsAcrossAtOnce;
+    let alone = CommandKind::TransactionAcross;
     let cases: [(&[u128], &[CommandKind]); 5] = [
         (&[101], &[together]),
         (&[101], &[together, alone]),

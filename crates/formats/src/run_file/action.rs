@@ -117,7 +117,9 @@ fn money(inner: &Span<'_>, usual: &Transfer) -> Result<(Action, Level), Wrong> {
         [account] => Ok((Action::Balance(account.read()?), Level::default())),
         [account, level] => Ok((Action::Balance(account.read()?), level.level()?)),
         [debit, credit, amount, rest @ ..] if rest.len() <= 1 => {
-            let (debit, credit, amount) = (debit.read()?, credit.read()?, amount.amount()?);
+            let debit = debit.read()?;
+            let credit = credit.read()?;
+            let amount = amount.amount()?;
             let level = rest.first().map_or(Ok(Level::default()), Span::level)?;
             Ok((Action::Transfer(Transfer { debit, credit, amount, ..*usual }), level))
         }

@@ -182,7 +182,8 @@ impl Layout {
     ) -> Result<Layout, Wrong> {
         let mut layout =
             Layout { separator, columns: Vec::with_capacity(cells.len()), keys: Vec::new(), is_named: true };
-        let (mut form, mut used) = (None, vec![false; mappings.len()]);
+        let mut form = None;
+        let mut used = vec![false; mappings.len()];
         for (index, cell) in cells.iter().enumerate() {
             let name = &text[cell.clone()];
             let mapping = mappings.iter().position(|mapping| mapping.is_for(index, name));
@@ -274,8 +275,10 @@ pub(super) fn is_header(text: &str, cells: &[Range<usize>]) -> bool {
 /// The separator between the cells of a file, according to its first row: a comma, else a tab, else a semicolon. A
 /// semicolon after a transaction separates transactions within a cell.
 pub(super) fn separator(line: &str) -> u8 {
-    let (mut quoted, mut depth) = (false, 0usize);
-    let (mut tab, mut semicolon) = (false, false);
+    let mut quoted = false;
+    let mut depth = 0usize;
+    let mut tab = false;
+    let mut semicolon = false;
     for (at, byte) in line.bytes().enumerate() {
         match byte {
             b'"' => quoted = !quoted,

@@ -143,7 +143,8 @@ impl<'a> Reader<'a> {
         let contact_nodes = self.node_list(contact.clone())?;
         let Some(set) = self.scenario.sets.last_mut() else { return Ok(()) };
         if begins {
-            (set.live_at, set.contact_at) = (live.start, contact.start);
+            set.live_at = live.start;
+            set.contact_at = contact.start;
             set.live = live_nodes;
             set.contact = contact_nodes.unwrap_or_default();
         } else if live_nodes.is_some() && live_nodes != set.live {

@@ -18,7 +18,8 @@ fn try_read(text: &str) -> Result<Scenario, FileError> {
 }
 
 fn of(debit: u128, credit: u128, amount: u128) -> Transfer {
-    let (debit, credit) = (AccountId(debit), AccountId(credit));
+    let debit = AccountId(debit);
+    let credit = AccountId(credit);
     Transfer { debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() }
 }
 

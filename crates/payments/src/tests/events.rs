@@ -70,7 +70,8 @@ fn recorded(id: TxnId) -> Changed {
 }
 
 fn outcome(id: TxnId, record: &Record) -> Changed {
-    let (outcome, record) = (record.decision.outcome, Some(to_vec(record).into()));
+    let outcome = record.decision.outcome;
+    let record = Some(to_vec(record).into());
     Changed::Outcome(Box::new(Decided { id, outcome, digest: None, blame: None, record }))
 }
 

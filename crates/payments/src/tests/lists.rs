@@ -27,7 +27,9 @@ fn text(text: &str) -> TransactionFilter {
 }
 
 fn in_euros(account: Option<&str>, amount: Option<&str>) -> TransactionFilter {
-    let (ledger, account, amount) = (Some(parse("EUR")), account.map(parse), amount.map(parse));
+    let ledger = Some(parse("EUR"));
+    let account = account.map(parse);
+    let amount = amount.map(parse);
     TransactionFilter { ledger, account, min_amount: amount, max_amount: amount, text: None, ..text("") }
 }
 
@@ -95,7 +97,8 @@ fn answer(records: &[ListedRecord], (group, question): (GroupId, stream::Questio
     own.chunks_mut(3).for_each(<[_]>::reverse);
     let next = position.map_or(0, |it| usize::from(it.as_bytes()[0]));
     let mut left = own.into_iter().enumerate().skip(next).filter(|(_, it)| (since..until).contains(&it.timestamp));
-    let (found, rest) = (left.next(), left.map(|(_, it)| it.timestamp.next()).max());
+    let found = left.next();
+    let rest = left.map(|(_, it)| it.timestamp.next()).max();
     let position = rest.and(found).and_then(|(index, _)| model::Cursor::new(&[index as u8 + 1]));
     let rows = Vec::from_iter(found.map(|(_, it)| it.clone()));
     Response::Changes(ChangesAnswer::Records(RecordsPage { rows, searched: rest.unwrap_or(since), position }))
@@ -137,10 +140,12 @@ fn history(count: u64, bytes: usize) -> Vec<ListedRecord> {
 
 #[test]
 fn r1_the_pages_have_each_match_once_and_newest_first_whatever_their_limits() {
-    let (records, mut asked) = (history(30, 0), 0);
+    let records = history(30, 0);
+    let mut asked = 0;
     for (filter, step) in [(TransactionFilter::default(), 1), (text("rare"), 4)] {
         for (limit, rounds) in [(1, 64), (3, 1), (4, 0), (5, 2), (100, 3), (100, 64)] {
-            let (mut cursor, mut found) = (None, Vec::new());
+            let mut cursor = None;
+            let mut found = Vec::new();
             loop {
                 let mut lister = lister(1, &filter, cursor, limit).unwrap();
                 lister.set_rounds(rounds);
@@ -162,8 +167,10 @@ fn r1_the_pages_have_each_match_once_and_newest_first_whatever_their_limits() {
 fn a_short_page_asks_for_more_candidates_after_false_ones() {
     // Nodes ignore the case, so each group keeps returning candidates that do not match.
     let near = TransactionFilter { reference: Some("OTHER".to_owned()), ..TransactionFilter::default() };
-    let (records, mut short) = (history(8, 0), lister(1, &near, None, 1).unwrap());
-    let (mut step, mut limits) = (short.begin(&GROUPS), Vec::new());
+    let records = history(8, 0);
+    let mut short = lister(1, &near, None, 1).unwrap();
+    let mut step = short.begin(&GROUPS);
+    let mut limits = Vec::new();
     while let ListStep::Ask(questions) = step {
         if let Some((_, stream::Question::Replica(ChangesCall::Records(question)))) = questions.first() {
             limits.push(question.limit);

@@ -116,7 +116,8 @@ fn h8_a_reversal_that_loses_its_slot_reads_on_and_takes_the_rest() {
     let paid = made("p", &pay("alice bob 20.00"), None);
     let start =
         |name, amounts| payer(name, reverse("p", amounts), [found(&paid), euros(), Answer::Outcomes(vec![None; 2])]);
-    let (winner, mut loser) = (sending(&start("r1", "15.00")), start("r2", ""));
+    let winner = sending(&start("r1", "15.00"));
+    let mut loser = start("r2", "");
     for answer in [CONFLICT, Answer::Record(RecordReply::Absent)] {
         assert_eq!(loser.on_answer(Ok(answer)), None);
     }
@@ -142,7 +143,8 @@ fn b29_a_date_after_9998_is_refused_unless_the_name_has_its_outcome() {
 
 #[test]
 fn a_hold_takes_another_id_in_each_round_but_not_for_ever() {
-    let (mut payer, mut ids) = (payer("h", hold("alice bob 1.00"), [euros()]), std::collections::BTreeSet::new());
+    let mut payer = payer("h", hold("alice bob 1.00"), [euros()]);
+    let mut ids = std::collections::BTreeSet::new();
     let result = loop {
         assert!(ids.insert(sending(&payer).operations[0].named()));
         let answers = [CONFLICT, Answer::Record(RecordReply::Absent), Answer::Paused(ids.len() as u32)];
@@ -164,7 +166,8 @@ fn a_reversal_under_the_name_of_its_payment_sends_nothing() {
 #[test]
 fn a_raw_account_in_a_condition_must_be_in_its_ledger() {
     let bound = |account| {
-        let (ledger, amount) = (parse("EUR"), parse("1.00"));
+        let ledger = parse("EUR");
+        let amount = parse("1.00");
         Check::AtLeast(Bound { ledger, account: parse(account), measure: Measure::Balance, amount })
     };
     let payment = Payment { conditions: ["~7", "alice", "~8"].map(bound).to_vec(), ..pay("alice bob 1.00") };
@@ -189,7 +192,8 @@ fn a_lookup_shows_what_was_reversed_and_captured_of_each_transfer() {
     let again = Payment { action: capture("h", "5.00").action, ..hold("alice tip 0.00, alice bob 10.00") };
     let first = made("c", &again, Some(&held));
     let reversal = sent(&plan("r", &reverse("c", "2.00"), Some(&first)), |_| {});
-    let (slot, last) = (taken(&reversal), TxnId { id: TransferId(9), first: AccountId::name_home(ShardId(0)) });
+    let slot = taken(&reversal);
+    let last = TxnId { id: TransferId(9), first: AccountId::name_home(ShardId(0)) };
     let pending = PendingTransfer {
         transfer: Transfer::default(),
         sides: Sides::Both,
@@ -223,7 +227,8 @@ fn a_lookup_shows_what_was_reversed_and_captured_of_each_transfer() {
 fn a_mistaken_date_is_refused_unless_the_name_has_an_outcome() {
     const DAY: u64 = 86_400_000_000;
     let dated = |payment, day| Payment { effective_at: Some(Date(day * DAY)), ..payment };
-    let (paid, imported) = (made("p", &pay("a b 1.00"), None), made("p", &dated(pay("a b 1.00"), 50), None));
+    let paid = made("p", &pay("a b 1.00"), None);
+    let imported = made("p", &dated(pay("a b 1.00"), 50), None);
     let paid =
         Stored::from(Record { decision: Decision { at: Date(90 * DAY), ..paid.record.decision }, ..paid.record });
     let start = |payment: &Payment, original: Option<&Stored>| {

@@ -117,7 +117,9 @@ fn kept(before: u64, amount: u128) -> Put {
 }
 
 fn october(recompute: bool) -> Reporting {
-    let (since, until, dates) = (Some(Date(20)), Some(OCTOBER.before), Dated::Effective);
+    let since = Some(Date(20));
+    let until = Some(OCTOBER.before);
+    let dates = Dated::Effective;
     let request = ReportRequest { since, until, dates, recompute, ..ReportRequest::new(By::Chart) };
     Reporting::new(ledgers(&["EUR"]).0.remove(0), request)
 }
@@ -135,7 +137,8 @@ fn r35_only_a_closing_from_before_the_cut_makes_a_report_complete() {
 
 #[test]
 fn a_report_between_two_closings_reads_their_totals_unless_these_are_missing_or_wrong() {
-    let (start, end) = (kept(20, 300), kept(50, 1_000));
+    let start = kept(20, 300);
+    let end = kept(50, 1_000);
     let keys = PeriodQuestion::Keys(vec![end.key.clone(), start.key.clone()]);
     assert_eq!(after(&mut october(false), [closed(50), chart()]), Continue(keys));
     let with = |values: [Option<&Value>; 2]| {

@@ -136,7 +136,8 @@ fn r26_a_request_forces_all_its_transfers_from_an_account_or_none() {
     assert_eq!(refusal(try_plan("f", &aliased, None)), "invalid /transfers/1/force");
 
     let with = |earlier: Payment, legs| Payment { action: earlier.action, ..forcing(pay(legs), &[0]) };
-    let (paid, held) = (made("p", &pay("alice bob 9.00"), None), made("h", &hold("alice bob 9.00"), None));
+    let paid = made("p", &pay("alice bob 9.00"), None);
+    let held = made("h", &hold("alice bob 9.00"), None);
     let refund = with(reverse("p", ""), "bob fees 1.00");
     assert_eq!(refusal(try_plan("f", &refund, Some(&paid))), "invalid /transfers/0/force");
     assert!(try_plan("f", &with(capture("h", ""), "alice bob 1.00"), Some(&held)).is_ok());
@@ -154,7 +155,8 @@ fn r27_a_record_answers_a_request_only_with_its_updates() {
         with(vec![pair("alice", "k", "v")]),
     ];
     for request in &requests {
-        let (plan, digest) = (plan("u", request, None), made("u", request, None).note.unwrap().digest);
+        let plan = plan("u", request, None);
+        let digest = made("u", request, None).note.unwrap().digest;
         for other in &requests {
             let mut forged = made("u", other, None);
             assert_eq!(forged.note.as_ref().unwrap().digest == digest, other == request);

@@ -78,7 +78,8 @@ impl Period {
         let mut sums: BTreeMap<u64, Period> =
             numbers.map(|number| (number, Period { number, ..Period::default() })).collect();
         for page in pages {
-            let (behind, ahead) = (now.since(page.date).0 / PERIOD.0, page.date.since(now).0 / PERIOD.0);
+            let behind = now.since(page.date).0 / PERIOD.0;
+            let ahead = page.date.since(now).0 / PERIOD.0;
             for period in page.periods {
                 let Some(sum) = sums.get_mut(&period.number.saturating_add(behind).saturating_sub(ahead)) else {
                     continue;
@@ -143,7 +144,8 @@ mod tests {
 
     #[test]
     fn nodes_add_up_although_their_clocks_differ() {
-        let (mut fast, mut slow) = (Activity::default(), Activity::default());
+        let mut fast = Activity::default();
+        let mut slow = Activity::default();
         (0..98).for_each(|_| fast.record(at(508), Span(1_000), 2, 0));
         (0..2).for_each(|_| slow.record(at(8), Span(64_000), 0, 1));
         slow.record(at(10), Span(1), 1, 1);

@@ -57,15 +57,19 @@ impl Steps {
     fn decode(&self, reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
         let is_home = self.bundle.home == self.bundle.target;
         let fields = reader.array_len()?;
-        let (tag, txn, attempt) = (u8::decode(reader)?, TxnId::decode(reader)?, Attempt::decode(reader)?);
+        let tag = u8::decode(reader)?;
+        let txn = TxnId::decode(reader)?;
+        let attempt = Attempt::decode(reader)?;
         if attempt.home != self.bundle.home {
             return Err(DecodeError::Expected("an attempt of the bundle's home"));
         }
         Ok(match (tag, fields) {
             (PREPARE, 7) => {
                 let age = Age { counter: u64::decode(reader)?, id: txn.id };
-                let (participants, action) = (Decode::decode(reader)?, Decode::decode(reader)?);
-                let (deadline, by) = (Decode::decode(reader)?, self.bundle.by.of(self.index).clone());
+                let participants = Decode::decode(reader)?;
+                let action = Decode::decode(reader)?;
+                let deadline = Decode::decode(reader)?;
+                let by = self.bundle.by.of(self.index).clone();
                 if is_home {
                     Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by })
                 } else {
@@ -73,7 +77,8 @@ impl Steps {
                 }
             }
             (COMMIT, 4) => {
-                let (verdict, at) = (Verdict::Commit, Moment::decode(reader)?);
+                let verdict = Verdict::Commit;
+                let at = Moment::decode(reader)?;
                 if is_home {
                     Command::Decide(Decide { txn, attempt, verdict, at, replies: Vec::new() })
                 } else {
@@ -94,7 +99,8 @@ impl Iterator for Steps {
         }
         let mut reader = Reader::sharing(&self.bundle.body, self.at);
         let step = self.decode(&mut reader).ok()?;
-        (self.at, self.index) = (self.bundle.body.len() - reader.remaining(), self.index + 1);
+        self.at = self.bundle.body.len() - reader.remaining();
+        self.index = self.index + 1;
         Some(step)
     }
 }
@@ -157,7 +163,8 @@ impl Packer {
             }
             _ => unreachable!("only steps of transactions are bundled"),
         }
-        (self.between, self.count) = (between, self.count + 1);
+        self.between = between;
+        self.count = self.count + 1;
         true
     }
 
@@ -183,7 +190,8 @@ pub fn bundled(proposals: impl IntoIterator<Item = Command>, group: GroupId) -> 
     if proposals.size_hint().1 == Some(1) {
         return proposals.collect();
     }
-    let (mut commands, mut packer) = (Vec::new(), Packer::default());
+    let mut commands = Vec::new();
+    let mut packer = Packer::default();
     for command in proposals {
         match command.bundled_between(group) {
             Some(between) if packer.push(between, &command) => {}
@@ -229,8 +237,8 @@ impl TxnBundleReply {
                 if values.is_empty() && planted!(Bug::BundledVotesAllYes => true, else *vote == VoteKind::Yes) =>
             {
                 let is_later = planted!(Bug::BundledVotesAtFirst => self.yes.is_empty(), else true);
-                (self.counter, self.at) =
-                    (self.counter.max(*counter), if is_later { self.at.latest(*at) } else { self.at });
+                self.counter = self.counter.max(*counter);
+                self.at = if is_later { self.at.latest(*at) } else { self.at };
                 self.yes.push((*txn, *attempt));
             }
             TxnMessage::Resolved(Resolved { txn, attempt, .. }) => self.resolved.push((*txn, *attempt)),
@@ -245,7 +253,10 @@ impl TxnBundleReply {
 
     /// Its votes.
     pub fn votes(&self) -> impl Iterator<Item = Vote> {
-        let (group, vote, counter, at) = (self.group, VoteKind::Yes, self.counter, self.at);
+        let group = self.group;
+        let vote = VoteKind::Yes;
+        let counter = self.counter;
+        let at = self.at;
         self.yes.iter().map(move |&(txn, attempt)| Vote { txn, attempt, group, vote, counter, at, values: Vec::new() })
     }
 

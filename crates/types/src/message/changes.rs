@@ -123,7 +123,9 @@ wire_struct!(RowsQuestion { epoch, since, until, filter, position, needs_all_rig
 impl RowsQuestion {
     /// Tells a node that a reader cannot get past a row with this timestamp. It asks for nothing, so nodes of any version take it.
     pub fn report(unreadable: Timestamp) -> RowsQuestion {
-        let (epoch, until, filter) = (Epoch(0), Timestamp(0), ChangeFilter::NONE);
+        let epoch = Epoch(0);
+        let until = Timestamp(0);
+        let filter = ChangeFilter::NONE;
         RowsQuestion { epoch, since: unreadable, until, filter, position: None, needs_all_rights: false }
     }
 

@@ -225,7 +225,8 @@ impl CodeTotals {
 
     fn row(&self) -> CodeRow {
         let CodeTotals { code, accounts, debits, credits } = *self;
-        let (debit_carries, credit_carries) = (debits.carries, credits.carries);
+        let debit_carries = debits.carries;
+        let credit_carries = credits.carries;
         CodeRow { code, accounts, debits: debits.low, credits: credits.low, debit_carries, credit_carries }
     }
 

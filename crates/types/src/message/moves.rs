@@ -312,8 +312,10 @@ wire_struct!(HistoryCursor { posted, outcomes, balances, transitions });
 
 impl HistoryCursor {
     fn zip(self, other: HistoryCursor, of: fn(u64, u64) -> u64) -> HistoryCursor {
-        let (posted, outcomes) = (of(self.posted, other.posted), of(self.outcomes, other.outcomes));
-        let (balances, transitions) = (of(self.balances, other.balances), of(self.transitions, other.transitions));
+        let posted = of(self.posted, other.posted);
+        let outcomes = of(self.outcomes, other.outcomes);
+        let balances = of(self.balances, other.balances);
+        let transitions = of(self.transitions, other.transitions);
         HistoryCursor { posted, outcomes, balances, transitions }
     }
 

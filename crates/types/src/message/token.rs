@@ -183,7 +183,8 @@ mod tests {
 
     #[test]
     fn g13_a_shard_that_was_seen_in_another_group_needs_a_position() {
-        let (shard, [g1, g2]) = (ShardId(5), [1, 2].map(GroupId));
+        let shard = ShardId(5);
+        let [g1, g2] = [1, 2].map(GroupId);
         let mut token = SessionToken::new(ClusterId(1));
         token.see_shard(shard, g1);
         assert!(!token.needs_position(shard, g1) && !token.needs_position(ShardId(6), g2));

@@ -222,7 +222,8 @@ impl Account {
     /// The balance after posting everything that is pending against it: pending debits, or pending credits for accounts
     /// whose credits must not exceed their debits. The maximum that can be moved, if the account has such a rule.
     pub fn available(&self) -> Balance {
-        let (mut debits, mut credits) = (self.debits_posted, self.credits_posted);
+        let mut debits = self.debits_posted;
+        let mut credits = self.credits_posted;
         let limited = if self.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS) {
             (&mut credits, self.credits_pending)
         } else {
@@ -246,7 +247,8 @@ impl Account {
 
     /// The [available](Account::available) amount plus the overdraft limit. Below zero if the account is below its floor.
     pub fn spendable(&self) -> Balance {
-        let (Balance { negative, magnitude }, limit) = (self.available(), self.terms.overdraft_limit);
+        let Balance { negative, magnitude } = self.available();
+        let limit = self.terms.overdraft_limit;
         if negative { Balance::of(limit, magnitude) } else { Balance::of(magnitude.saturating_add(limit), 0) }
     }
 }

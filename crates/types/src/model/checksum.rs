@@ -88,7 +88,8 @@ impl Checksums {
 
     /// Makes these the digests of the state without a row.
     pub fn take_back(&mut self, row: &Change) {
-        let (mut effect, mut is_undone) = (Checksums::default(), false);
+        let mut effect = Checksums::default();
+        let mut is_undone = false;
         let mut parts = [Part::DebitsPosted, Part::CreditsPosted];
         match &row.what {
             Changed::Posted(_) | Changed::Key(_) => {}
@@ -96,15 +97,16 @@ impl Checksums {
             Changed::Transition(transition) => match &**transition {
                 Transition::Created((new, _)) => effect.add_account(&(*new).into()),
                 Transition::Switched(it) => {
-                    (effect.accounts, is_undone) = (weighted(it.account, Part::Closed, 1), !it.is_closed);
+                    effect.accounts = weighted(it.account, Part::Closed, 1);
+                    is_undone = !it.is_closed;
                 }
                 Transition::Updated(it) => {
                     effect.accounts = of_terms(it.account, it.after).wrapping_sub(of_terms(it.account, it.before));
                 }
                 Transition::Hold(hold) => {
                     effect.add_hold(hold);
-                    (parts, is_undone) =
-                        ([Part::DebitsPending, Part::CreditsPending], hold.state != PendingState::Open);
+                    parts = [Part::DebitsPending, Part::CreditsPending];
+                    is_undone = hold.state != PendingState::Open;
                 }
             },
         }

@@ -527,7 +527,8 @@ mod tests {
 
     #[test]
     fn a_name_says_its_home() {
-        let (order, alice) = (name("order-4711"), "customer:alice@example.org".parse::<AccountName>().unwrap());
+        let order = name("order-4711");
+        let alice = "customer:alice@example.org".parse::<AccountName>().unwrap();
         assert_eq!(order.home(), None);
 
         let named = order.at_named(978, &alice).unwrap();

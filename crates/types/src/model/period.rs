@@ -67,7 +67,8 @@ impl KeptTotals {
     /// The totals in a value, for a chart with this many lines. Any manager of the ledger can write the key, so it may have none.
     pub fn from_value(value: &Value, lines: usize) -> Option<KeptTotals> {
         let (version, rows): (u8, Vec<(LineKey, Turnover)>) = from_slice(value.as_bytes()).ok()?;
-        let (totals, mut all) = (BTreeMap::from_iter(rows), Turnover::default());
+        let totals = BTreeMap::from_iter(rows);
+        let mut all = Turnover::default();
         totals.values().for_each(|turnover| all += *turnover);
         let is_line = |key: &LineKey| match key {
             LineKey::Chart(index) => usize::from(*index) < lines,

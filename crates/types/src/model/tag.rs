@@ -75,7 +75,8 @@ impl Facets {
     }
 
     fn with_note(record: &Record, note: &Note<'_>) -> Facets {
-        let (mut tags, mut moves) = (Vec::with_capacity(16), 0);
+        let mut tags = Vec::with_capacity(16);
+        let mut moves = 0;
         for (_, operation) in &record.operations {
             moves += usize::from(!matches!(operation, Operation::Create(_) | Operation::Update(_)));
             tags.extend(operation.subjects().into_iter().flatten().filter_map(|it| it.account()).map(Tag::of_account));
@@ -147,17 +148,20 @@ struct Step<'a> {
 
 impl<'a> Note<'a> {
     fn read(bytes: &'a [u8]) -> Result<Note<'a>, DecodeError> {
-        let (reader, mut note) = (&mut Reader::new(bytes), Note::default());
+        let reader = &mut Reader::new(bytes);
+        let mut note = Note::default();
         reader.array_of(11)?;
         if reader.uint()? != 1 {
             return Err(DecodeError::Number);
         }
-        let (_digest, _kind) = (reader.bin()?, reader.uint()?);
+        let _digest = reader.bin()?;
+        let _kind = reader.uint()?;
         note.earlier = reader.optional_text()?;
         note.texts.extend(note.earlier);
         for _ in 0..reader.array_within(0, Facets::STEPS_LIMIT)? {
             reader.array_of(8)?;
-            let (_effect, ledger) = (reader.uint()?, u32::decode(reader)?);
+            let _effect = reader.uint()?;
+            let ledger = u32::decode(reader)?;
             let accounts = [reader.text()?, reader.text()?];
             let amount = reader.uint128()?;
             let _code = reader.uint()?;

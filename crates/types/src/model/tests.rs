@@ -35,7 +35,8 @@ fn keys_and_values_have_their_limits() {
     assert!(Key::new(Vec::new()).is_none());
     assert!(Value::new(vec![0; VALUE_LIMIT]).is_some());
     assert!(Value::new(vec![0; VALUE_LIMIT + 1]).is_none());
-    let (mut bytes, mut long) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut long = Vec::new();
     encode_bin(&mut bytes, &vec![b'k'; KEY_LIMIT + 1]);
     assert!(from_slice::<Key>(&bytes).is_err());
     encode_bin(&mut long, &vec![0; VALUE_LIMIT + 1]);

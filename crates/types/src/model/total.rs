@@ -67,7 +67,8 @@ impl fmt::Display for Total {
         // Long division, in digits of 64 bits.
         let upper = u128::from(self.carries) << 64 | self.low >> 64;
         let lower = (upper % BASE) << 64 | self.low & u128::from(u64::MAX);
-        let (upper, rest) = (upper / BASE, lower % BASE);
+        let upper = upper / BASE;
+        let rest = lower % BASE;
         let quotient = Total { carries: (upper >> 64) as u64, low: (upper << 64) | (lower / BASE) };
         write!(f, "{quotient}{rest:019}")
     }

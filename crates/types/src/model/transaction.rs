@@ -371,7 +371,8 @@ impl Transaction {
         {
             return None;
         }
-        let (txn, mut ids) = (txn(), BTreeMap::from_iter(own()));
+        let txn = txn();
+        let mut ids = BTreeMap::from_iter(own());
         all().filter(|(_, operation)| posts(operation)).find_map(|(index, _)| ids.insert(txn.posting(index), index))
     }
 

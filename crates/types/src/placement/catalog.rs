@@ -206,7 +206,8 @@ impl Catalog {
     }
 
     fn replace_access(&mut self, list: Arc<AccessList>) -> CatalogResult {
-        let (last, number) = (self.access.as_ref().map_or(0, |last| last.version.number), list.version.number);
+        let last = self.access.as_ref().map_or(0, |last| last.version.number);
+        let number = list.version.number;
         // Of two changes to one list, the second fails here. A gap is allowed: if the group has lost entries, the nodes hold a later
         // list than this catalog, and the leader's gateway only passes on a change to that one.
         if !list.is_sound() || number <= last {
@@ -330,7 +331,8 @@ impl Catalog {
             Some(_) => {}
         }
         if let Some(event) = self.change(number, date) {
-            (event.state, event.waits_for) = (wanted, None);
+            event.state = wanted;
+            event.waits_for = None;
             if wanted == EventState::Running {
                 restart_moves(event);
             }
@@ -353,7 +355,8 @@ impl Catalog {
             if step.started == Date(0) {
                 step.started = date;
             }
-            (step.stage, step.took) = (stage, date.since(step.started));
+            step.stage = stage;
+            step.took = date.since(step.started);
         }
         self.settle(number);
         DONE
@@ -362,7 +365,8 @@ impl Catalog {
     /// An open event, to be changed.
     fn change(&mut self, number: u64, date: Date) -> Option<&mut Event> {
         let event = Arc::make_mut(self.open.get_mut(&number)?);
-        (event.version, event.changed) = (event.version.wrapping_add(1), date);
+        event.version = event.version.wrapping_add(1);
+        event.changed = date;
         event.configuration = self.configurations.newest().number;
         Some(event)
     }
@@ -418,7 +422,8 @@ impl Catalog {
         let active = self.open().filter(|event| matches!(event.state, EventState::Waiting | EventState::Running));
         let (repairs, others): (Vec<_>, Vec<_>) = active.partition(|event| event.request.kind == EventKind::Replace);
         let repair = repairs.first().map(|event| event.number);
-        let (mut users, mut changes) = (BTreeMap::<GroupId, u64>::new(), Vec::new());
+        let mut users = BTreeMap::<GroupId, u64>::new();
+        let mut changes = Vec::new();
         for event in repairs.into_iter().chain(others) {
             let earlier =
                 event.request.groups().into_iter().filter_map(|group| users.insert(group, event.number)).max();

@@ -118,8 +118,13 @@ wire_struct!(GroupFact {
 impl GroupFact {
     /// The order to found a data group. `witnesses` are among the `founders`.
     pub fn founding(group: GroupId, founders: Vec<NodeId>, witnesses: Vec<NodeId>) -> GroupFact {
-        let (stage, version, voters) = (GroupStage::Open, ReplicaId(0), founders.clone());
-        let (joining, read_only, retired, kind) = (Vec::new(), Vec::new(), Vec::new(), GroupKind::Data);
+        let stage = GroupStage::Open;
+        let version = ReplicaId(0);
+        let voters = founders.clone();
+        let joining = Vec::new();
+        let read_only = Vec::new();
+        let retired = Vec::new();
+        let kind = GroupKind::Data;
         GroupFact {
             group,
             stage,
@@ -297,7 +302,8 @@ impl ClusterMap {
     ) -> ClusterMap {
         let fact =
             |(node, address)| NodeFact { node, is_removed: false, version: 0, address, joined_with: None, zone: None };
-        let (nodes, groups) = (nodes.into_iter().map(fact).collect(), groups.into_iter().collect());
+        let nodes = nodes.into_iter().map(fact).collect();
+        let groups = groups.into_iter().collect();
         let mut map = ClusterMap { nodes, groups, ..ClusterMap::default() };
         map.nodes.sort_by_key(|fact| fact.node);
         map.groups.sort_by_key(|fact| fact.group);
@@ -438,7 +444,9 @@ impl ClusterMap {
                 let known = &mut self.nodes[at];
                 // A removal ends the conflict, whichever of the two it names.
                 if known.joined_with != fact.joined_with && !known.is_removed && !fact.is_removed {
-                    let (node, one, two) = (fact.node, &known.address, &fact.address);
+                    let node = fact.node;
+                    let one = &known.address;
+                    let two = &fact.address;
                     return merged.conflicts.push(format!("two nodes have joined as {node}, at {one} and at {two}"));
                 }
                 if (fact.is_removed, fact.version) <= (known.is_removed, known.version) {
@@ -629,7 +637,8 @@ mod tests {
 
     #[test]
     fn g42_maps_are_merged_fact_by_fact_in_any_order() {
-        let (mut one, mut two) = (founded(), founded());
+        let mut one = founded();
+        let mut two = founded();
         one.learn_group(&at(9, &[1, 2, 4]));
         two.learn_group(&at(4, &[1, 2, 3]));
         assert!(two.assert_address(NodeId(5), "new:5", None, Date(0)));
@@ -648,7 +657,8 @@ mod tests {
 
     #[test]
     fn the_address_of_the_last_start_counts_even_from_an_older_map() {
-        let (mut original, mut copy) = (founded(), founded());
+        let mut original = founded();
+        let mut copy = founded();
         copy.assert_address(NodeId(5), "copy:5", None, Date(100));
         original.assert_address(NodeId(5), "host:5", None, Date(200));
         assert!(!original.merge(&copy).is_new && copy.merge(&original).is_new);
@@ -659,14 +669,16 @@ mod tests {
 
     #[test]
     fn a_node_creates_and_deletes_replicas_as_its_map_says() {
-        let (full, witness) = (Incarnation::new(7, false), Incarnation::new(7, true));
+        let full = Incarnation::new(7, false);
+        let witness = Incarnation::new(7, true);
         let duties = |fact: GroupFact, hosted: Option<Incarnation>| {
             let mut map = founded();
             map.learn_group(&fact);
             map.duties(NodeId(4), hosted.map(|incarnation| (G1, incarnation)))
         };
         let enter = |is_witness| Duty::Enter { group: G1, is_witness };
-        let (without, n4) = (at(9, &[1, 2, 3]), nodes(&[4]));
+        let without = at(9, &[1, 2, 3]);
+        let n4 = nodes(&[4]);
         let joining = GroupFact { joining: n4.clone(), ..without.clone() };
         let retired = GroupFact { retired: n4.clone(), ..without.clone() };
         assert_eq!((duties(joining.clone(), None), duties(joining.clone(), Some(full))), (vec![enter(false)], vec![]));
@@ -692,7 +704,8 @@ mod tests {
 
     #[test]
     fn g43_a_second_node_of_the_same_name_is_refused() {
-        let (mut one, mut two) = (founded(), founded());
+        let mut one = founded();
+        let mut two = founded();
         assert_eq!(
             [join(6, "a:6", 1), join(6, "a:6", 1), join(6, "b:6", 2), join(5, "b:5", 2)].map(|it| one.order(it)),
             [DONE, DONE, TAKEN, TAKEN]
@@ -708,8 +721,10 @@ mod tests {
 
     #[test]
     fn g43_a_second_group_of_the_same_name_is_refused() {
-        let (mut one, mut two) = (founded(), founded());
-        let (first, second) = (order(2, &[4]), order(2, &[5]));
+        let mut one = founded();
+        let mut two = founded();
+        let first = order(2, &[4]);
+        let second = order(2, &[5]);
         assert_eq!(
             [first.clone(), first.clone(), second.clone()].map(|it| one.order(ClusterOrder::ReserveGroup(it))),
             [DONE, DONE, TAKEN]
@@ -744,7 +759,8 @@ mod tests {
 
     #[test]
     fn only_a_group_that_has_not_begun_is_abandoned() {
-        let (mut map, abandon) = (founded(), ClusterOrder::AbandonGroup(G1));
+        let mut map = founded();
+        let abandon = ClusterOrder::AbandonGroup(G1);
         let mut begun = ClusterMap { groups: vec![at(3, &[1, 2, 3])], ..founded() };
         assert_eq!((begun.order(abandon.clone()), begun.open_groups().count()), (ClusterResult::InUse(G1), 1));
         assert_eq!([map.order(abandon.clone()), map.order(abandon)], [DONE, DONE]);

@@ -57,7 +57,8 @@ impl Configuration {
     }
 
     fn apply(&mut self, difference: &Configuration) {
-        (self.number, self.date) = (difference.number, difference.date);
+        self.number = difference.number;
+        self.date = difference.date;
         upsert(&mut self.groups, &difference.groups, |fact| fact.group);
         upsert(&mut self.owners, &difference.owners, |it| it.shard);
     }
@@ -121,7 +122,8 @@ impl Configurations {
     /// Appends the next difference, and drops what exceeds the limits. Returns false if it is not the next one, or invalid.
     pub(super) fn push(&mut self, difference: Configuration, policy: &Policy) -> bool {
         let before = self.newest.clone();
-        let (date, owners) = (difference.date, difference.owners.clone());
+        let date = difference.date;
+        let owners = difference.owners.clone();
         if before.number.checked_add(1) != Some(difference.number) || !self.load(Arc::new(difference)) {
             return false;
         }
@@ -172,9 +174,11 @@ mod tests {
 
     #[test]
     fn only_new_members_and_owners_make_a_configuration() {
-        let (mut all, mut now) = (Configurations::default(), maps());
+        let mut all = Configurations::default();
+        let mut now = maps();
         assert!(log(&mut all, &now) && !log(&mut all, &now));
-        (now.0.groups[0].version, now.0.groups[0].joining) = (ReplicaId(2), vec![NodeId(3)]);
+        now.0.groups[0].version = ReplicaId(2);
+        now.0.groups[0].joining = vec![NodeId(3)];
         assert!(!log(&mut all, &now), "a learner is no member yet");
         now.0.groups[0] = GroupFact { version: ReplicaId(3), voters: vec![NodeId(3)], ..maps().0.groups[0].clone() };
         assert!(log(&mut all, &now) && !log(&mut all, &maps()), "a map that lags takes nothing back");
@@ -188,7 +192,8 @@ mod tests {
 
     #[test]
     fn the_newest_thousand_are_kept_with_the_last_move_of_each_shard() {
-        let (mut all, mut now) = (Configurations::default(), maps());
+        let mut all = Configurations::default();
+        let mut now = maps();
         let owner = |term: u64| GroupId(2 - term as u16 % 2);
         for term in 1..=1200 {
             let moved = Ownership { term: Term(term), owner: owner(term), ..now.1.ownership(ShardId(1)).unwrap() };

@@ -282,7 +282,8 @@ wire_struct!(EventRequest { id, kind, subject, reason, force, pace, goals });
 impl EventRequest {
     /// A request without a reason, at the default pace. A subject that is too long is cut.
     pub fn new(id: u128, kind: EventKind, subject: String, goals: Vec<Goal>) -> EventRequest {
-        let (subject, goals) = (cut(subject, TEXT_LIMIT), Arc::new(goals));
+        let subject = cut(subject, TEXT_LIMIT);
+        let goals = Arc::new(goals);
         EventRequest { id, kind, subject, reason: String::new(), force: false, pace: Pace::default(), goals }
     }
 

@@ -190,7 +190,8 @@ impl Locations {
         let found: BTreeMap<AccountId, (ShardId, Term)> = found.map(|it| (it.account, (it.shard, it.term))).collect();
         let mut has_changed = false;
         for account in asked.iter().take(LOCATE_LIMIT) {
-            let (old, new) = (self.known.get(&account.anchor()).copied().flatten(), found.get(account).copied());
+            let old = self.known.get(&account.anchor()).copied().flatten();
+            let new = found.get(account).copied();
             let is_later = match (old, new) {
                 (None, new) => new.is_some(),
                 (Some((_, old)), Some((_, new))) if new > old => true,
@@ -247,7 +248,8 @@ mod tests {
         // From s1 to s2, and back.
         let lists = [list(1, 3, &[A]), list(1, 4, &[]), list(2, 5, &[A]), list(2, 6, &[]), list(1, 7, &[A])];
         for mut order in 0..120 {
-            let (mut left, mut directory) = (lists.to_vec(), Directory::default());
+            let mut left = lists.to_vec();
+            let mut directory = Directory::default();
             while !left.is_empty() {
                 let count = left.len();
                 directory.learn(&map(&[]), left.remove(order % count));
@@ -291,7 +293,8 @@ mod tests {
     #[test]
     fn the_home_of_a_guests_names_is_located_with_it() {
         let home = "a@~7".parse::<crate::model::TxnName>().unwrap().first_at_home().unwrap();
-        let (map, mut directory) = (map(&[]), Directory::default());
+        let map = map(&[]);
+        let mut directory = Directory::default();
         let host = (map.shard_of(A).unwrap().0 + 1) % 4;
         directory.learn(&map, list(host, 3, &[A]));
         for asked in [A, home] {
@@ -303,7 +306,8 @@ mod tests {
 
     #[test]
     fn the_cache_forgets_the_oldest_location() {
-        let (mut cache, map) = (Locations::default(), map(&[]));
+        let mut cache = Locations::default();
+        let map = map(&[]);
         for account in (0..=CACHED_LOCATIONS as u128).map(AccountId) {
             cache.learn(&[account], &map, &[Location { account, ..at(1, 2)[0] }]);
         }

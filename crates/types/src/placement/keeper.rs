@@ -50,7 +50,8 @@ pub fn neighbours(map: &ClusterMap, node: NodeId) -> BTreeSet<NodeId> {
     if others.len() <= 2 * DISTANCES.len() {
         return others.into_iter().collect();
     }
-    let (count, next) = (others.len(), others.partition_point(|other| *other < node));
+    let count = others.len();
+    let next = others.partition_point(|other| *other < node);
     let distances = DISTANCES.into_iter().filter(|distance| *distance <= count);
     distances.flat_map(|distance| [next + distance - 1, next + count - distance]).map(|at| others[at % count]).collect()
 }
@@ -285,7 +286,8 @@ impl Keeper {
     /// The map of the last [`Output::Save`] is on disk. `is_up` says whether a peer may be reachable.
     pub fn on_saved(&mut self, is_up: impl Fn(NodeId) -> bool) {
         let (map, Unsent { for_all, for_neighbours, for_some }) = self.saving.take().expect("a map is being written");
-        (self.digest, self.saved) = (digest(&map), map);
+        self.digest = digest(&map);
+        self.saved = map;
         self.send_facts(self.others(), MapMessage::Announcement, for_all);
         let mut peers = Vec::from_iter(neighbours(&self.saved, self.node));
         self.send_facts(peers.clone(), MapMessage::News, for_neighbours);
@@ -411,7 +413,8 @@ impl Keeper {
         if !is_new {
             return;
         }
-        let (facts, unsent) = (self.draft.newer_than(&before), self.unsaved.get_or_insert_default());
+        let facts = self.draft.newer_than(&before);
+        let unsent = self.unsaved.get_or_insert_default();
         match source {
             Source::OwnLog => {
                 unsent.for_all.merge(&facts);

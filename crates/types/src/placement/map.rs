@@ -55,7 +55,8 @@ impl ShardMap {
     /// # Panics
     /// If the layout is invalid, or there is not one owner for each shard.
     pub fn new(layout: Layout, owners: Vec<GroupId>) -> ShardMap {
-        let (terms, guests) = (vec![Term(1); owners.len()], vec![GuestTally::default(); owners.len()]);
+        let terms = vec![Term(1); owners.len()];
+        let guests = vec![GuestTally::default(); owners.len()];
         let map = ShardMap { epoch: Epoch(1), layout, owners, terms, guests };
         assert_eq!(map.check(), Ok(()));
         map
@@ -90,7 +91,10 @@ impl ShardMap {
             let index = usize::from(shard.0);
             if let Some(known) = self.terms.get_mut(index).filter(|known| **known < term) {
                 self.epoch = Epoch(self.epoch.0.saturating_add(term.0 - known.0));
-                (*known, self.owners[index], self.guests[index], is_new) = (term, owner, guests, true);
+                *known = term;
+                self.owners[index] = owner;
+                self.guests[index] = guests;
+                is_new = true;
             }
         }
         is_new
@@ -185,7 +189,8 @@ mod tests {
             owner: GroupId(owner),
             guests: Default::default(),
         };
-        let (mut one, mut two) = (founded.clone(), founded);
+        let mut one = founded.clone();
+        let mut two = founded;
         assert!(one.learn([at(0, 9, 2), at(1, 2, 2), at(7, 2, 2)]) && two.learn([at(1, 3, 3)]));
         assert!(one.epoch > two.epoch && one.clone().learn(two.moved()));
         assert!(two.learn(one.moved()) && !two.learn(one.moved()));

@@ -96,7 +96,8 @@ impl fmt::Debug for Participants {
 impl Participants {
     /// The participants of an action according to the map. Accounts outside all ranges are ignored.
     fn of<'a>(subjects: impl Iterator<Item = Subject<'a>>, map: &ShardMap, hosts: &impl Hosts) -> Participants {
-        let (mut all, mut relocated) = (Vec::<Participant>::with_capacity(2), Vec::new());
+        let mut all = Vec::<Participant>::with_capacity(2);
+        let mut relocated = Vec::new();
         subjects.for_each(|subject| {
             let Some(shard) = subject.shard(map, hosts) else { return };
             relocated.extend(subject.anchor().and_then(|account| Some((account, hosts.host(account)?))));

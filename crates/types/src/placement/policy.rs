@@ -179,7 +179,8 @@ mod tests {
 
     #[test]
     fn p8_the_rest_doubles_when_a_shard_returns_or_circles() {
-        let (policy, hour) = (Policy::default(), 3600 * SECOND);
+        let policy = Policy::default();
+        let hour = 3600 * SECOND;
         let rests = |moves: &[(u64, u16, u16)]| {
             let mut last = None;
             let rest = |(at, from, to): &(u64, u16, u16)| {

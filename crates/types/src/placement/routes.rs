@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn hints_are_followed_and_dead_nodes_skipped() {
-        let (mut routes, g) = (routes(), GroupId(1));
+        let mut routes = routes();
+        let g = GroupId(1);
         assert_eq!(routes.target(g), Some(NodeId(1)));
         routes.redirect(g, NodeId(1), Some(NodeId(3)), false);
         assert_eq!(routes.target(g), Some(NodeId(3)));
@@ -167,7 +168,8 @@ mod tests {
 
     #[test]
     fn a_hint_to_a_silent_node_does_not_keep_anyone_from_the_others() {
-        let (mut routes, g) = (routes(), GroupId(1));
+        let mut routes = routes();
+        let g = GroupId(1);
         // Node 1 does not respond; node 2, in a minority partition, still considers it the leader; node 3 leads.
         routes.unanswered(g);
         assert_eq!(routes.target(g), Some(NodeId(2)));
@@ -194,7 +196,8 @@ mod tests {
 
     #[test]
     fn new_members_keep_the_leader_if_it_stays() {
-        let (mut routes, g) = (routes(), GroupId(1));
+        let mut routes = routes();
+        let g = GroupId(1);
         routes.confirm(g, NodeId(3));
         routes.set(g, &[3, 4, 5].map(NodeId), &[]);
         assert_eq!(routes.target(g), Some(NodeId(3)));
@@ -207,7 +210,8 @@ mod tests {
 
     #[test]
     fn a_witness_is_never_contacted_but_counts_for_the_majority() {
-        let (mut routes, g) = (routes(), GroupId(1));
+        let mut routes = routes();
+        let g = GroupId(1);
         routes.set(g, &[1, 2, 3].map(NodeId), &[NodeId(2)]);
         routes.link(NodeId(1), false);
         assert_eq!((routes.target(g), routes.unavailable(g)), (Some(NodeId(3)), false));
@@ -217,7 +221,8 @@ mod tests {
 
     #[test]
     fn a_group_without_a_majority_is_unavailable() {
-        let (mut routes, g) = (routes(), GroupId(1));
+        let mut routes = routes();
+        let g = GroupId(1);
         assert!(!routes.unavailable(g));
         routes.link(NodeId(1), false);
         assert!(!routes.unavailable(g));

@@ -82,7 +82,8 @@ impl ClusterMap {
         };
         let current = maps.iter().find(|(_, map)| !map.placement_group().is_some_and(is_replaced));
         let Some((first, map)) = current.or(maps.first()) else { return Default::default() };
-        let (mut map, mut sources) = (map.clone(), BTreeSet::from([*first]));
+        let mut map = map.clone();
+        let mut sources = BTreeSet::from([*first]);
         // One map may name the members that are believed about the next change.
         loop {
             let mut is_new = false;
@@ -93,7 +94,8 @@ impl ClusterMap {
                 }
             }
             if !is_new {
-                let (voters, open) = (map.access_sources(), map.placement_group().map(|fact| fact.group));
+                let voters = map.access_sources();
+                let open = map.placement_group().map(|fact| fact.group);
                 let lists = maps.iter().filter(|(node, _)| voters.contains(node)).filter_map(|(_, it)| it.access);
                 map.access = lists.max_by_key(|list| (Some(list.group) == open, list.number)).or(map.access);
                 return (map, sources);
@@ -204,7 +206,8 @@ impl Trust {
     /// which then see that this node is behind.
     pub fn next_round(&mut self, map: &ClusterMap) -> BTreeSet<NodeId> {
         self.claims.retain(|_, claim| {
-            (claim.age, claim.silence) = (claim.age.saturating_add(1), claim.silence + 1);
+            claim.age = claim.age.saturating_add(1);
+            claim.silence = claim.silence + 1;
             claim.silence <= FORGET_ROUNDS && map.lacks(&claim.fact)
         });
         self.successors.retain(|group, _| self.claims.contains_key(group));
@@ -289,7 +292,8 @@ mod tests {
 
     impl Node {
         fn new(id: u16) -> Node {
-            let (map, node) = (usual(), NodeId(id));
+            let map = usual();
+            let node = NodeId(id);
             let hosted = map.groups.iter().filter(|fact| fact.has(node)).map(|fact| (fact.group, Incarnation(2)));
             Node(Trust::new(node), usual(), hosted.collect())
         }
@@ -336,12 +340,16 @@ mod tests {
             |map| {
                 map.owners.push(Ownership { shard: ShardId(0), term: Term(9), owner: G1, guests: Default::default() })
             },
-            |map| (map.nodes[0].version, map.nodes[0].address) = (9, "elsewhere:1".to_owned()),
+            |map| {
+                map.nodes[0].version = 9;
+                map.nodes[0].address = "elsewhere:1".to_owned();
+            },
             |map| map.nodes[7].is_removed = true,
             |map| _ = map.order(ClusterOrder::Join((NodeId(10), "new:1".to_owned(), DirectoryId(1)))),
         ];
         for forge in forgeries {
-            let (mut node, mut map) = (Node::new(1), usual());
+            let mut node = Node::new(1);
+            let mut map = usual();
             forge(&mut map);
             assert!(!node.hears(9, &map) && node.hears(4, &map) && node.1 == map, "{map:?}");
         }
@@ -352,7 +360,8 @@ mod tests {
 
     #[test]
     fn no_node_founds_a_second_placement_group() {
-        let (mut node, mut map) = (Node::new(5), usual().with_placement_group());
+        let mut node = Node::new(5);
+        let mut map = usual().with_placement_group();
         node.1 = map.clone();
         let forged = GroupFact::founding_placement(GroupId(3), ids(&[2]));
         node.1.order(ClusterOrder::ReserveGroup(GroupFact::founding(GroupId(3), ids(&[2]), Vec::new())));
@@ -364,7 +373,8 @@ mod tests {
 
     #[test]
     fn a_member_is_only_removed_by_the_word_of_its_groups() {
-        let (mut node, mut map) = (Node::new(1), usual());
+        let mut node = Node::new(1);
+        let mut map = usual();
         map.nodes[0].is_removed = true;
         assert!(!node.hears(4, &map) && !node.hears(9, &map));
         let removes = |own, from| Trust::new(NodeId(own)).on_removal(&mut usual(), NodeId(from)).is_new;
@@ -389,7 +399,8 @@ mod tests {
 
     #[test]
     fn the_successors_that_a_member_names_may_report() {
-        let (mut node, moved) = (Node::new(1), g1(9, &[5, 6, 7]));
+        let mut node = Node::new(1);
+        let moved = g1(9, &[5, 6, 7]);
         assert!(!node.hears(5, &with(moved.clone())) && !node.is_told(5, moved.clone()));
         assert!(!node.hears(2, &with(moved.clone())) && node.0.next_round(&node.1).contains(&NodeId(5)));
         assert!(node.is_told(5, moved) && node.leaves());
@@ -408,7 +419,8 @@ mod tests {
 
     #[test]
     fn a_claim_needs_an_operator_only_while_it_is_repeated() {
-        let (mut node, moved) = (Node::new(1), with(g1(9, &[5, 6, 7])));
+        let mut node = Node::new(1);
+        let moved = with(g1(9, &[5, 6, 7]));
         let mut after = |claims: u32, rounds: u32| {
             for round in 0..rounds {
                 assert!(round >= claims || !node.hears(5, &moved));
@@ -423,7 +435,8 @@ mod tests {
 
     #[test]
     fn maps_are_gathered_along_the_members() {
-        let (next, last) = (with(g1(5, &[2, 3, 5])), with(g1(9, &[5, 6, 7])));
+        let next = with(g1(5, &[2, 3, 5]));
+        let last = with(g1(9, &[5, 6, 7]));
         let maps = [(4, usual()), (9, with(closed())), (5, last.clone()), (2, next)];
         let (map, sources) = ClusterMap::gather(&maps.map(|(node, map)| (NodeId(node), map)));
         assert_eq!((map, Vec::from_iter(sources)), (last, ids(&[2, 4, 5])));

@@ -407,7 +407,8 @@ impl Tip {
                 if *until < self.end || !is_sorted || !rows.iter().all(is_inside) {
                     return Err(Flaw::Invalid("its changes are out of order"));
                 }
-                (self.end, self.complete) = (*until, self.complete.max(*complete));
+                self.end = *until;
+                self.complete = self.complete.max(*complete);
                 self.newest = rows.last().map_or(self.newest, |row| row.at.timestamp);
                 if trimmed.is_some() {
                     self.keys = KeyState::Missing(Nothing {});

@@ -167,7 +167,9 @@ mod tests {
 
     #[test]
     fn b15_a_cursor_of_the_old_cluster_is_valid_up_to_the_restored_cut() {
-        let (old, new, ancestors) = (ClusterId(1), ClusterId(2), vec![(ClusterId(1), Timestamp(10))]);
+        let old = ClusterId(1);
+        let new = ClusterId(2);
+        let ancestors = vec![(ClusterId(1), Timestamp(10))];
         let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors };
         let at = |cluster, timestamp, txn| ChangeCursor { cluster, timestamp: Timestamp(timestamp), txn };
         assert_eq!(at(old, 9, TXN).in_stream(new, &origin), Ok(at(new, 9, TXN)));

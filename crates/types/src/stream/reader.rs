@@ -167,7 +167,8 @@ impl Reader {
 
     /// Forgets all marks and bookmarks, which do not hold for a cluster that has restarted on older disks. Call [`Reader::begin`] next.
     pub fn forget(&mut self) {
-        (self.groups, self.expected) = (BTreeMap::new(), Timestamp(0));
+        self.groups = BTreeMap::new();
+        self.expected = Timestamp(0);
     }
 
     /// The end of the last window.
@@ -182,7 +183,8 @@ impl Reader {
 
     /// An empty window at its position.
     pub fn idle(&self) -> Window {
-        let (since, is_current) = (self.since, self.newest() < self.since);
+        let since = self.since;
+        let is_current = self.newest() < self.since;
         Window { since, until: since, complete: self.complete, is_current, ..Window::default() }
     }
 
@@ -194,7 +196,8 @@ impl Reader {
         // Bookmarks only hold from the own position on.
         let is_known = self.since <= since && until <= self.end.map_or(reached, |end| end.min(reached));
         is_known.then(|| {
-            let (filter, groups) = (self.filter.clone(), self.groups.clone());
+            let filter = self.filter.clone();
+            let groups = self.groups.clone();
             (Reader { filter, since, groups, phase: Phase::Marks, ..*self }, until)
         })
     }
@@ -205,7 +208,9 @@ impl Reader {
         if window.since != self.since || self.end.is_some_and(|end| window.until > end) {
             return None;
         }
-        (self.groups, self.width, self.skipped) = (ahead.groups, ahead.width, ahead.skipped);
+        self.groups = ahead.groups;
+        self.width = ahead.width;
+        self.skipped = ahead.skipped;
         self.completing = self.completing.or(ahead.completing);
         Some(self.pass(window))
     }
@@ -297,7 +302,9 @@ impl Reader {
         let Window { since, until, .. } = fetching.window;
         let question = |(group, position): &(GroupId, Option<Cursor>)| {
             let epoch = self.groups[group].mark.expect("rows are fetched after the marks of all groups").epoch;
-            let (filter, position, needs_all_rights) = (self.filter.clone(), position.clone(), self.needs_all_rights);
+            let filter = self.filter.clone();
+            let position = position.clone();
+            let needs_all_rights = self.needs_all_rights;
             let question = RowsQuestion { epoch, since, until, filter, position, needs_all_rights };
             (*group, Question::Replica(ChangesCall::Rows(question)))
         };
@@ -337,7 +344,8 @@ impl Reader {
         *pages += 1;
         let reached = open.iter().map(|(group, _)| examined[group]).filter(|it| *it >= window.since).min();
         if let Some(reached) = reached.filter(|_| pages.is_multiple_of(PAGES)) {
-            (window.until, window.is_long) = (window.until.min(reached.next()), true);
+            window.until = window.until.min(reached.next());
+            window.is_long = true;
             window.rows.retain(|row| row.at.timestamp < window.until);
             *bytes = window.rows.iter().map(Change::bytes).sum();
         }
@@ -358,7 +366,8 @@ impl Reader {
             window.retain(&self.filter);
         }
         // Aim at half the limit, because the rows beyond it are fetched twice.
-        let (span, aim) = (window.until.0 - window.since.0, (self.window_bytes / 2).max(size_of::<Change>()));
+        let span = window.until.0 - window.since.0;
+        let aim = (self.window_bytes / 2).max(size_of::<Change>());
         let fitting = u128::from(span) * aim as u128 / bytes.max(1) as u128;
         let fitting = u64::try_from(fitting).unwrap_or(u64::MAX).min(span.saturating_mul(GROWTH)).max(1);
         self.width = if bytes > aim / 2 { fitting } else { self.width.max(fitting) };
@@ -375,7 +384,8 @@ impl Reader {
     /// Ends a window before its first side without a partner. So a consumer has all earlier transactions when the stream fails, and
     /// loses only that one if it continues after it.
     fn end_before_unpaired(&mut self, window: &mut Window) -> Result<(), StreamError> {
-        let (place, skipped) = (|row: &Change| Some((row.at.timestamp, row.txn)), self.skipped);
+        let place = |row: &Change| Some((row.at.timestamp, row.txn));
+        let skipped = self.skipped;
         let is_alone = |row: &&Change| row.what.sided().is_some_and(|(_, sides)| sides != Sides::Both);
         let mut wanted = window.rows.iter().filter(|row| place(row) > skipped);
         let Some(alone) = wanted.clone().find(is_alone).cloned() else { return Ok(()) };

@@ -161,10 +161,12 @@ impl Replay {
         if self.has_updates {
             return 0;
         }
-        let (count, charted) = (self.keys.len(), &self.charted);
+        let count = self.keys.len();
+        let charted = &self.charted;
         let is_chart = |key: &Key, value: &Value| -> Option<bool> {
             let ledger = key.ledger().filter(|ledger| *key == Chart::key(*ledger))?;
-            let (chart, commits) = (Chart::from_value(value)?, charted.get(&AccountId::of_ledger(ledger))?);
+            let chart = Chart::from_value(value)?;
+            let commits = charted.get(&AccountId::of_ledger(ledger))?;
             Some(commits.iter().rev().any(|(id, digest)| chart.put(*id, ledger).digest() == *digest))
         };
         self.keys.retain(|key, value| !key.is_reserved() || is_chart(key, value) == Some(true));
@@ -311,7 +313,9 @@ impl Replay {
     }
 
     fn hold(&mut self, hold: &PendingTransfer, by: Option<&UserName>) -> Result<(), String> {
-        let (transfer, txn, begins) = (&hold.transfer, TxnId::from(&hold.transfer), hold.state == PendingState::Open);
+        let transfer = &hold.transfer;
+        let txn = TxnId::from(&hold.transfer);
+        let begins = hold.state == PendingState::Open;
         let is_possible = match begins {
             true => self.holds.insert(txn, (*hold, by.cloned())).is_none(),
             false => self.holds.remove(&txn).is_some_and(|(open, _)| open.transfer == *transfer),
@@ -377,10 +381,13 @@ mod tests {
     #[test]
     fn r13_a_posting_in_a_closed_period_is_counted_but_no_error() {
         let origin = StreamOrigin { layout: Layout::hash(1), accounts: 2, initial_balance: 10, ancestors: Vec::new() };
-        let (mut books, definition) = (Replay::new(&origin), AccountId::of_ledger(1));
+        let mut books = Replay::new(&origin);
+        let definition = AccountId::of_ledger(1);
         let txn = |id| TxnId { id: TransferId(id), first: AccountId(1) };
         let paid = |date| {
-            let (debit, credit, effective_at) = (AccountId(1), AccountId(2), Date(date));
+            let debit = AccountId(1);
+            let credit = AccountId(2);
+            let effective_at = Date(date);
             let transfer = Transfer { debit, credit, amount: 1, ledger: 1, effective_at, ..Transfer::default() };
             Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone })
         };
@@ -418,7 +425,8 @@ mod tests {
             books.keys.insert(key, chart(code).to_value());
             (books.remove_planted_keys(), books.keys.len())
         };
-        let (committed, cancelled) = (Outcome::Committed, Outcome::Rejected(Reason::Cancelled));
+        let committed = Outcome::Committed;
+        let cancelled = Outcome::Rejected(Reason::Cancelled);
         assert_eq!(left(&honest, committed, Chart::key(978), 1), (0, 1));
         assert_eq!(left(&planted, committed, Key::new(b"plain".to_vec()).unwrap(), 1), (0, 1));
         for (transaction, outcome, key, code) in [

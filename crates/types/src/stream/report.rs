@@ -56,12 +56,14 @@ impl SumsRequest {
 
     /// The pass that goes forward from a date to the start of the period, or else to its end.
     fn forward(&self, since: Date) -> ReportPass {
-        let (grouping, until) = (self.grouping.clone(), self.start().filter(|_| since == Date(0)).or(self.until));
+        let grouping = self.grouping.clone();
+        let until = self.start().filter(|_| since == Date(0)).or(self.until);
         ReportPass::Postings(PostingsPass { grouping, dated: self.dated, since, until, with_later: false })
     }
 
     fn postings(&self) -> Option<ReportPass> {
-        let (since, with_later) = (self.start().or(self.until)?, self.needs_accounts());
+        let since = self.start().or(self.until)?;
+        let with_later = self.needs_accounts();
         let SumsRequest { dated, until, .. } = *self;
         Some(ReportPass::Postings(PostingsPass { grouping: self.grouping.clone(), dated, since, until, with_later }))
     }
@@ -289,7 +291,8 @@ impl Reporter {
             from: 0,
             readings: Vec::new(),
         });
-        (self.cut, self.open) = (cut, parts.collect());
+        self.cut = cut;
+        self.open = parts.collect();
         let reach = CutQuestion::Reach(Moment { timestamp: cut, ..Moment::default() });
         Ok(self.ask_all(Phase::Advancing, &Question::Leader(reach)))
     }
@@ -299,9 +302,11 @@ impl Reporter {
         if self.open.is_empty() {
             return self.job.finish(self.cut);
         }
-        let (ledger, cut) = (self.job.ledger(), self.cut);
+        let ledger = self.job.ledger();
+        let cut = self.cut;
         let question = |part: &Part| {
-            let (bookmark, pass) = (part.bookmark.clone(), part.pass.clone());
+            let bookmark = part.bookmark.clone();
+            let pass = part.pass.clone();
             let question = ReportQuestion { ledger, cut, bookmark, pass, from: part.from };
             (part.group, Question::Replica(ReportCall::Page(Box::new(question))))
         };
@@ -335,7 +340,8 @@ impl Job {
                 _ => ReportPass::Accounts(request.grouping.clone()),
             },
             Job::Sorted(request, _) => {
-                let (selector, after) = (request.selector.clone(), request.after.clone());
+                let selector = request.selector.clone();
+                let after = request.after.clone();
                 ReportPass::Sorted(SortedPass { selector, after, before: None, limit: request.wanted() })
             }
         }
@@ -390,7 +396,8 @@ impl Job {
                     }),
                     ReportPass::Sorted(_) => None,
                 };
-                let (group, bookmark) = (part.group, part.bookmark);
+                let group = part.group;
+                let bookmark = part.bookmark;
                 Ok(pass.map(|pass| Part { group, bookmark, pass, from: 0, readings: Vec::new() }))
             }
             (Job::Sorted(request, accounts), ReportAnswer::Sorted(page)) => {
@@ -429,7 +436,8 @@ fn finished(
     request: &SumsRequest,
     mut lines: BTreeMap<LineKey, LineSums>,
 ) -> Result<BTreeMap<LineKey, LineSums>, ReportError> {
-    let (mut total, mut is_negative) = (LineSums::default(), false);
+    let mut total = LineSums::default();
+    let mut is_negative = false;
     for sums in lines.values_mut() {
         if !request.needs_accounts() {
             sums.before = Turnover::default();

@@ -37,7 +37,8 @@ pub struct LedgerSums {
 impl Verifier {
     /// Before the first change.
     pub fn new(origin: &StreamOrigin) -> Verifier {
-        let (books, layout) = (Replay::new(origin), origin.layout.clone());
+        let books = Replay::new(origin);
+        let layout = origin.layout.clone();
         Verifier { books, layout, periods: vec![(FIRST, FIRST)], transactions: 0, checks: 0 }
     }
 
@@ -88,7 +89,8 @@ impl Verifier {
             let amounts = [it.debits_posted, it.credits_posted, it.debits_pending, it.credits_pending];
             for ((overflows, total), amount) in totals.iter_mut().zip(amounts) {
                 let (sum, has_overflowed) = total.overflowing_add(amount);
-                (*overflows, *total) = (*overflows + u64::from(has_overflowed), sum);
+                *overflows = *overflows + u64::from(has_overflowed);
+                *total = sum;
             }
         }
         let exact = |(overflows, total): (u64, u128)| (overflows == 0).then_some(total);

@@ -121,7 +121,8 @@ fn sides(row: &Change) -> Option<Sides> {
 /// transfer under its derived id and as an operation with that id. Returns whether every side has its partner.
 fn join(rows: &mut [Change]) -> bool {
     let of = |wanted| rows.iter().filter(move |row| sides(row) == Some(wanted));
-    let (mut debits, mut credits) = (of(Sides::Debit), of(Sides::Credit));
+    let mut debits = of(Sides::Debit);
+    let mut credits = of(Sides::Credit);
     let is_single = planted!(Bug::TwinRowsUnpaired => rows.len() <= 2, else true);
     loop {
         match (debits.next(), credits.next()) {
@@ -147,7 +148,8 @@ fn join(rows: &mut [Change]) -> bool {
 /// Puts the rows of all groups into the order of the stream, and joins their sides. Returns whether every side has its partner; a
 /// transaction in which one has none keeps all its rows.
 pub(super) fn merge(rows: &mut Vec<Change>) -> bool {
-    let (place, mut broken) = (|row: &Change| (row.at.timestamp, row.txn), Vec::new());
+    let place = |row: &Change| (row.at.timestamp, row.txn);
+    let mut broken = Vec::new();
     // Rows are large, and this sort moves each only once. Both are stable, because a transaction may close an account and open it again.
     rows.sort_by_cached_key(place);
     for rows in rows.chunk_by_mut(is_one_transaction) {
@@ -194,7 +196,8 @@ impl Opening {
     }
 
     fn transaction(&self, id: u128, rows: &mut Vec<Change>) {
-        let (StreamOrigin { layout, initial_balance, .. }, (ledger, code)) = (&self.origin, OPENING);
+        let StreamOrigin { layout, initial_balance, .. } = &self.origin;
+        let (ledger, code) = OPENING;
         let txn = TxnId { id: TransferId(id), first: AccountId(id) };
         let mut push = |what| rows.push(Change { at: Moment::default(), txn, by: None, what });
         let created = |new| Changed::Transition(Box::new(Transition::Created((new, None))));
@@ -204,7 +207,9 @@ impl Opening {
         }
         let Some(shard) = layout.shard_of(txn.first) else { return };
         push(created(NewAccount { code, ..NewAccount::new(txn.first, ledger) }));
-        let (debit, credit, amount) = (ShardMap::reserved(shard), txn.first, *initial_balance);
+        let debit = ShardMap::reserved(shard);
+        let credit = txn.first;
+        let amount = *initial_balance;
         if amount > 0 {
             let transfer = Transfer { id: txn.id, debit, credit, amount, ledger, code, ..Transfer::default() };
             push(Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Within }));
@@ -218,7 +223,8 @@ impl Iterator for Opening {
     fn next(&mut self) -> Option<Window> {
         // The first transaction has a row for each shard.
         let count = if *self.ids.start() == 0 { 1 } else { self.per_window };
-        let (ids, mut rows) = (Vec::from_iter(self.ids.by_ref().take(count)), Vec::new());
+        let ids = Vec::from_iter(self.ids.by_ref().take(count));
+        let mut rows = Vec::new();
         ids.iter().for_each(|id| self.transaction(*id, &mut rows));
         (!ids.is_empty()).then(|| Window { rows, ..Window::default() })
     }

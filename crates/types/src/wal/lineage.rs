@@ -113,7 +113,8 @@ impl Lineage {
 
     /// Whether no log can contain both the entries of `mark` and this log's first `length` entries. Either may be longer.
     pub fn contradicts(&self, length: Slot, mark: LogMark) -> bool {
-        let (all, other) = (&self.leaderships, mark.leadership);
+        let all = &self.leaderships;
+        let other = mark.leadership;
         let (Some(first), Some(last)) = (all.first(), all.last()) else { return false };
         match all.iter().position(|own| *own == other) {
             Some(index) => all.get(index + 1).is_some_and(|next| next.slot < mark.length),

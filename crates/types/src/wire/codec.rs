@@ -502,7 +502,8 @@ impl Encode for u128 {
             Ok(small) => encode_uint(small, out),
             Err(_) => {
                 let mut bytes = [0; 18];
-                (bytes[0], bytes[1]) = (BIN8, 16);
+                bytes[0] = BIN8;
+                bytes[1] = 16;
                 bytes[2..].copy_from_slice(&self.to_be_bytes());
                 out.extend_from_slice(&bytes);
             }

@@ -51,7 +51,8 @@ struct Sums {
 
 impl Sums {
     fn of(effect: &AccountEffect) -> Sums {
-        let (debit_nets, credit_nets) = (effect.debit_net(), effect.credit_net());
+        let debit_nets = effect.debit_net();
+        let credit_nets = effect.credit_net();
         Sums { debits: effect.debit.grows, credits: effect.credit.grows, debit_nets, credit_nets }
     }
 
@@ -496,7 +497,8 @@ impl InDoubtEffects {
     ) {
         for effect in effects.as_slice() {
             self.change(shards, effect.place, |others| {
-                let (debit, credit) = (effect.debit_net().takes, effect.credit_net().takes);
+                let debit = effect.debit_net().takes;
+                let credit = effect.credit_net().takes;
                 let before = others.claims.insert(turn, Claim { txn_age, debit, credit });
                 assert!(before.is_none(), "an operation waits only once at an account");
                 if effect.is_quiet() {

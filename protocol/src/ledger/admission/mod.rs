@@ -242,13 +242,15 @@ impl Admission {
     /// If it is not in the queue.
     pub(crate) fn keep_waiting(&mut self, shards: &mut Shards, turn: QueuePosition, needs: &LockSet) {
         let waiter = self.queue.get(turn).expect("the operation is in the queue");
-        let (txn_age, before) = (waiter.txn_age, waiter.at.clone());
+        let txn_age = waiter.txn_age;
+        let before = waiter.at.clone();
         let at = self.obstacles(shards, needs);
         if at == before {
             return;
         }
         // Add new accounts before removing old ones, so that no account is dropped in between.
-        let (new, old) = (at.effects.without(&before.effects), before.effects.without(&at.effects));
+        let new = at.effects.without(&before.effects);
+        let old = before.effects.without(&at.effects);
         // Where only the amount differs, the old claim goes first, because there is one claim per account.
         let (same, gone) = old.clone().partition(|old| new.as_slice().iter().any(|new| new.place == old.place));
         self.in_doubt.unclaim(shards, turn, txn_age, &same);
@@ -290,7 +292,8 @@ impl Admission {
         row: (QueuePosition, QueuedOperation),
     ) -> Result<(), Fault> {
         let (turn, waiter) = row;
-        let (txn_age, at) = (waiter.txn_age, waiter.at.clone());
+        let txn_age = waiter.txn_age;
+        let at = waiter.at.clone();
         match &waiter.what {
             QueuedKind::Read(account, place) if shards.lookup(*account) != Lookup::Local(*place) => {
                 return Err("a read of an account that is not where it says");

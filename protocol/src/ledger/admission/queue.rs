@@ -127,7 +127,8 @@ impl QueuedOperation {
     pub(crate) fn digest(&self, turn: QueuePosition, sum: &mut DigestSum) {
         // What it waits for is derived from the rest of the state.
         let QueuedOperation { what, txn_age, deadline, at: _, requesters } = self;
-        let (lane, arrival) = (turn.lane as u8, turn.arrival);
+        let lane = turn.lane as u8;
+        let arrival = turn.arrival;
         let (kind, account, content, by) = match what {
             QueuedKind::Transfer(waiting) => (1u8, AccountId(0), waiting.transfer.checksum(), waiting.by),
             QueuedKind::Prepare(_) => (2, AccountId(0), 0, UserNumber::NONE),

@@ -36,7 +36,8 @@ pub(super) fn expect(state: &mut LedgerState, Offer { stream, size }: Offer, out
     if state.moves.is_closed {
         return; // The source cancels the move once it knows.
     }
-    let (id, Moves { arrivals, cancelled, ended, .. }) = (stream.id, &state.moves);
+    let id = stream.id;
+    let Moves { arrivals, cancelled, ended, .. } = &state.moves;
     let is_cancelled = cancelled.get(&id.shard).is_some_and(|cancelled| id <= *cancelled);
     let has_ended = planted!(Bug::EndedMoveForgotten => false, else ended.contains(&id));
     let before = arrivals.get(&lane(id)).map(|arrival| (arrival.progress, arrival.copy.stay()));
@@ -51,7 +52,8 @@ pub(super) fn expect(state: &mut LedgerState, Offer { stream, size }: Offer, out
     {
         return;
     }
-    let (target, history) = (state.shards.group(), HistoryCursor::default());
+    let target = state.shards.group();
+    let history = HistoryCursor::default();
     let fresh = CopyProgress { stream, target, pieces: 0, history, state: CopyState::Partial, refusal: None };
     if !takes(state, stream) {
         return outputs.push(output(MoveOutput::Progress(CopyProgress { state: CopyState::LevelsDiffer, ..fresh })));
@@ -102,7 +104,8 @@ fn needed(id: MoveId, copy: &ShardCopy) -> Capacity {
 
 /// The first host that cannot take the accounts of a copy, which is not among the arrivals.
 fn refusal(state: &LedgerState, copy: &ShardCopy) -> Option<HostRefusal> {
-    let (map, mut guests) = (state.shards.map(), BTreeMap::<ShardId, usize>::new());
+    let map = state.shards.map();
+    let mut guests = BTreeMap::<ShardId, usize>::new();
     for (account, host) in copy.hosts() {
         *guests.entry(*host).or_default() += usize::from(map.shard_of(*account) != Some(*host));
     }
@@ -172,7 +175,8 @@ impl Importing {
         // Rows of an account may have been read before it was skipped.
         let foreign = if id.is_of_accounts() { Ok(()) } else { Err("a row of another shard") };
         let copy = &mut state.moves.arrivals.get_mut(&lane(id)).expect("a piece is imported into a copy").copy;
-        let (stay, is_in) = (copy.stay().number, |account| copy.covers(state.shards.map(), account));
+        let stay = copy.stay().number;
+        let is_in = |account| copy.covers(state.shards.map(), account);
         let user = |number| self.users.get(&number).copied().unwrap_or(UserNumber::NONE);
         match row {
             ShardRow::User((number, name)) => drop(self.users.insert(number, state.users.number(Some(&name)))),
@@ -184,7 +188,8 @@ impl Importing {
                 if is_in(txn.first) && row.outcome != Outcome::Rejected(Reason::IdConflict) =>
             {
                 planted!(Bug::AccountOutcomesStay => if id.is_of_accounts() { return Ok(()) }, else {});
-                (row.by, row.stay) = (user(row.by), stay);
+                row.by = user(row.by);
+                row.stay = stay;
                 outcomes::import(&mut state.history, txn, row);
                 record.into_iter().for_each(|record| records::import(&mut state.history, txn, record));
             }
@@ -209,7 +214,8 @@ impl Importing {
     /// Counts the piece, and compares the copy with its seal, if it has one.
     fn finish(&self, state: &mut LedgerState, is_sound: bool, outputs: &mut Vec<Output>) -> Option<Box<Importing>> {
         let Piece { stream, history, seal, .. } = &self.piece;
-        let (id, is_of_accounts) = (stream.id, stream.id.is_of_accounts());
+        let id = stream.id;
+        let is_of_accounts = stream.id.is_of_accounts();
         let mut arrival = state.moves.arrivals.remove(&lane(id)).expect("a piece is imported into a copy");
         let Arrival { progress, copy, .. } = &mut arrival;
         let differs = |seal: &Seal| planted!(Bug::UnequalCopyAccepted => false, else copy.summary() != seal.summary);
@@ -239,7 +245,8 @@ impl Importing {
             copy.ledgers().for_each(|ledger| state.shards.add_ledger(ledger)); // The yes cannot be taken back.
             seal.iter().for_each(|seal| take_fences(state, seal));
         }
-        (progress.pieces, progress.history) = (progress.pieces + 1, *history);
+        progress.pieces = progress.pieces + 1;
+        progress.history = *history;
         let progress = *progress;
         state.moves.arrivals.insert(lane(id), arrival);
         outputs.push(output(MoveOutput::Progress(progress)));

@@ -75,7 +75,8 @@ impl Legs {
 
     /// Writes the rows. All changes must have taken effect.
     pub(super) fn write(mut self, state: &mut LedgerState, stamp: Stamp) {
-        let (at, lead) = (stamp.date, stamp.moment().lead());
+        let at = stamp.date;
+        let lead = stamp.moment().lead();
         // The limited side first falls, then rises to its final amount, while the other side has its own already.
         self.legs.sort_by_key(|leg| (leg.place, leg.is_limited, leg.change.released == 0));
         for legs in self.legs.chunk_by(|one, other| one.place == other.place) {

@@ -261,7 +261,8 @@ impl LedgerState {
             }
         }
         if let Some((transfer, checksum)) = batch.body.items.get(batch.next) {
-            let (index, places) = (batch.next as u32, batch.places[batch.next % AHEAD]);
+            let index = batch.next as u32;
+            let places = batch.places[batch.next % AHEAD];
             let requester = Requester { command: batch.command, index, alone: false, session: batch.session };
             match self.submit(transfer, *checksum, places, requester, &batch.by, batch.deadline) {
                 Submitted::Committed => {}
@@ -295,7 +296,8 @@ impl LedgerState {
     ) -> Option<Box<TransactionBatch>> {
         // What could not run in this entry anyway is not even decoded.
         if batch.body.is_open() && (batch.steps < STEPS_PER_USER || batch.body.left == 0) {
-            let (decoded, end) = (batch.body.items.len(), &batch.end);
+            let decoded = batch.body.items.len();
+            let end = &batch.end;
             if batch.body.step(|reader, from| end.transaction(reader, from)).is_err() {
                 outputs.push(client(batch.command, CommandResult::Refused(Why::Malformed)));
                 return None;

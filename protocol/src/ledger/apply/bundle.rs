@@ -70,7 +70,8 @@ impl Preparing {
         if state.moves.is_closed || id.home == id.target || ![id.home, id.target].contains(&state.shards.group()) {
             return None;
         }
-        let (is_home, bundles) = (is_home(state, id), &state.commits.bundles);
+        let is_home = is_home(state, id);
+        let bundles = &state.commits.bundles;
         let stale = is_home && id.ballot != state.clock.leader;
         let row = table::bundle(stale, bundles.open(id).is_some(), bundles.has_ended(id));
         state.commits.count(row.row());
@@ -89,7 +90,8 @@ impl Preparing {
             return None;
         }
         let transfers = Vec::with_capacity(left);
-        let (accounts, refused) = (Vec::new(), Refusals::new());
+        let accounts = Vec::new();
+        let refused = Refusals::new();
         let room = state.limits.in_doubt_per_group.saturating_sub(state.commits.bundles.held(id.home, id.target));
         let is_late = planted!(Bug::VotedAfterEnd => false, else state.commits.bundles.is_late(id));
         Some(Box::new(Preparing {
@@ -146,7 +148,10 @@ impl Preparing {
                 state.commits.bundles.begin(TxnId::from(&it.transfer));
             }
             match vote {
-                Ok(held) => (it.place, self.room) = (Some(held), self.room - 1),
+                Ok(held) => {
+                    it.place = Some(held);
+                    self.room = self.room - 1;
+                }
                 Err(refusal) => self.refused.push((self.next as u32, refusal)),
             }
             self.next += 1;
@@ -182,7 +187,8 @@ impl Preparing {
         has_room: bool,
         is_late: bool,
     ) -> Result<AccountRef, Refusal> {
-        let (txn, is_home) = (TxnId::from(transfer), is_home(state, id));
+        let txn = TxnId::from(transfer);
+        let is_home = is_home(state, id);
         // An id of another group is in progress once, says that group. But an attempt may not have heard of its end yet.
         let rival = if is_home { state.is_under_way(txn) } else { state.commits.held(txn).is_some() };
         let known = state.history.known_transfer(transfer);
@@ -255,7 +261,8 @@ impl Ending {
     /// Begins to end a bundle, or acknowledges an end that was applied before.
     pub(super) fn open(state: &mut LedgerState, end: BundleEnd, outputs: &mut Vec<Output>) -> Option<Box<Ending>> {
         let id = end.id;
-        let (is_home, open) = (is_home(state, id), state.commits.bundles.open(id));
+        let is_home = is_home(state, id);
+        let open = state.commits.bundles.open(id);
         // Without a moment nothing commits, because the home does not know the bundle: it never tells itself that.
         let fits = |open: &OpenBundle| open.fits(&end) && (!is_home || end.at.is_some());
         let row = table::bundle_end(is_home, open.map(fits), || Ending::is_posted(state, &end));
@@ -330,7 +337,9 @@ impl Ending {
     }
 
     fn end_one(state: &mut LedgerState, end: &BundleEnd, it: &BundledTransfer, verdict: Verdict, by: UserNumber) {
-        let (is_home, transfer, txn) = (is_home(state, end.id), &it.transfer, TxnId::from(&it.transfer));
+        let is_home = is_home(state, end.id);
+        let transfer = &it.transfer;
+        let txn = TxnId::from(&it.transfer);
         let verdict = if end.at.is_none() { Verdict::Abort } else { verdict };
         if let Some(place) = it.place {
             let effect = effect(end.id, is_home, transfer, place);

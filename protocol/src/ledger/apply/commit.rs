@@ -49,7 +49,8 @@ fn refusal(error: &OperationError) -> VoteKind {
 /// Whether a `Begin` is for this group, its content matches its id and its lists (hazard G1), its first account is here in the
 /// shard that it names, at the attempt's term (hazard G5), and none of its data is about to leave (hazard G8).
 fn is_sound(shards: &Shards, Begin { txn, attempt, participants, .. }: &Begin, action: &Action) -> bool {
-    let (map, home) = (shards.map(), shards.group());
+    let map = shards.map();
+    let home = shards.group();
     let named = participants.share(home).relocated.shard_of(map, txn.first);
     attempt.home == home
         && named.filter(|_| named == shards.locate(txn.first)).and_then(|shard| moves::term(shards, shard))
@@ -123,9 +124,12 @@ impl LedgerState {
         let Begin { txn, attempt, age, participants, action: _, deadline, by } = begin;
         let number = self.users.number(by.user());
         let deadline = self.clock.time + deadline;
-        let (verdict, at) = (None, Moment::default());
+        let verdict = None;
+        let at = Moment::default();
         let held_participants = participants.clone();
-        let (vote, values, swapped) = (None, Vec::new(), Vec::new());
+        let vote = None;
+        let values = Vec::new();
+        let swapped = Vec::new();
         let of_record = action.clone();
         let record = Coordinated {
             txn,
@@ -179,7 +183,9 @@ impl LedgerState {
             let row = table::prepare(known, held);
             self.commits.count(row.row());
             let txn_age = TxnAge { age, txn };
-            let (needs, since, waiting) = (LockSet::default(), self.clock.next(), None);
+            let needs = LockSet::default();
+            let since = self.clock.next();
+            let waiting = None;
             let by = self.users.number(grant.user());
             let claim = Claim::default();
             let new =
@@ -232,7 +238,8 @@ impl LedgerState {
             Err(error) => return Some(refusal(&error)),
         };
         held.needs = needs;
-        let (txn_age, needs) = (held.txn_age, &held.needs);
+        let txn_age = held.txn_age;
+        let needs = &held.needs;
         match self.admission.judge(&self.shards, needs, Ahead::Older(txn_age)) {
             Fit::Never(reason) => Some(VoteKind::No(self.admission.rejection(&self.shards, &needs.effects, reason))),
             _ if self.admission.read_is_ahead(&self.shards, needs, txn_age) => Some(VoteKind::Die),
@@ -253,7 +260,8 @@ impl LedgerState {
 
     /// Votes on an attempt that can proceed. With a yes vote, holds what it needs.
     fn vote_now(&mut self, mut held: Participation) -> VoteKind {
-        let (scope, transaction) = (held.scope(&self.shards), held.action.transaction());
+        let scope = held.scope(&self.shards);
+        let transaction = held.action.transaction();
         if transaction.is_some_and(|transaction| !self.admission.budget.admits(held.by, transaction)) {
             return VoteKind::Expired;
         }
@@ -306,7 +314,9 @@ impl LedgerState {
     /// Reconsiders a waiting prepare after a change.
     pub(crate) fn reconsider_prepare(&mut self, txn: TxnId, turn: QueuePosition, outputs: &mut Vec<Output>) {
         let held = self.commits.held(txn).expect("a waiting prepare is held");
-        let (txn_age, attempt, by) = (held.txn_age, held.attempt, held.by);
+        let txn_age = held.txn_age;
+        let attempt = held.attempt;
+        let by = held.by;
         // The ids of its transfers may have been used meanwhile, and accounts may have arrived.
         let listed = Some(held.listed(&self.shards)).filter(|listed| has_share(&self.shards, *listed, &held.action));
         let scope = listed.map(|listed| self.shards.scope(Some(listed))).ok_or(OperationError::Moved);

@@ -77,7 +77,8 @@ impl DecodedEntry {
 
     /// The work of the other thread.
     fn fill(&self) {
-        let (mut piece, mut room) = (Vec::<Found>::new(), self.entry.len().min(BYTES) * EXPANSION);
+        let mut piece = Vec::<Found>::new();
+        let mut room = self.entry.len().min(BYTES) * EXPANSION;
         let wanted = commands(&self.entry).take_while(|_| self.taken.load(Relaxed) < self.entry.len());
         for found in wanted.filter_map(|(command, end)| self.transactions(&command, end)).flatten() {
             let Some(left) = room.checked_sub(memory(&found)) else { break };
@@ -98,7 +99,8 @@ impl DecodedEntry {
         let count = if kind == CommandKind::Transaction { 1 } else { reader.array_len().ok()? };
         let mut left = reader.remaining();
         Some((0..count).take_while(move |_| self.taken.load(Relaxed) < end).map_while(move |_| {
-            let (key, from) = (end - left, &body[body.len() - left..]);
+            let key = end - left;
+            let from = &body[body.len() - left..];
             let mut reader = Reader::new(from);
             let mut decoded = Decoded::read(&mut reader, from).ok()?;
             let record = Record::of(&decoded.transaction, decision);

@@ -138,7 +138,8 @@ fn start_accounts(
     if state.moves.undecided().count() >= MOVES_LIMIT || records >= 2 * MOVES_LIMIT {
         return OrderResult::TooMany;
     }
-    let (source, slot) = (state.shards.group(), state.clock.applied);
+    let source = state.shards.group();
+    let slot = state.clock.applied;
     let id = MoveId { shard: ShardId::NONE, term: Term(0), source, slot, order: number };
     let mut order = Order { id, target: to.target, accounts, count: 0, skipped: Vec::new(), end: None };
     let mut room = MOVED_HOLDS_LIMIT;
@@ -258,7 +259,8 @@ pub(super) fn freeze_drained(state: &mut LedgerState, outputs: &mut Vec<Output>)
     });
     for (id, number) in drained.collect::<Vec<_>>() {
         // Accounts may have got more pending transfers since the order.
-        let (frozen, mut room) = (DeparturePhase::Frozen(number), MOVED_HOLDS_LIMIT);
+        let frozen = DeparturePhase::Frozen(number);
+        let mut room = MOVED_HOLDS_LIMIT;
         if !id.is_of_accounts() || !skip(state, (id, frozen), |state, it| take_holds(state, it, &mut room), outputs) {
             enter(state, id, frozen, outputs);
         }

@@ -227,7 +227,8 @@ impl LedgerState {
     /// Decodes the commands that follow `next`, up to one that prefetches its own pages or changes which ids are here, and
     /// collects the pages that they need, so that the disk reads them together.
     fn look_ahead(&mut self, next: NextCommand, work: &mut EntryCursor) {
-        let (mut next, mut steps) = (Some(next), 0);
+        let mut next = Some(next);
+        let mut steps = 0;
         while let Some(found) = next {
             steps += found.action.as_ref().map_or(0, Action::steps);
             let is_last = work.ahead.len() + 1 == COMMANDS_AHEAD
@@ -423,7 +424,8 @@ fn erase_one(state: &mut LedgerState) -> bool {
 
 /// Applies new members, and the level that comes with them. A level that changes the state converts it here.
 fn change_members(state: &mut LedgerState, members: Members, outputs: &mut Vec<Output>) {
-    let (before, level) = (state.clock.level(), members.level);
+    let before = state.clock.level();
+    let level = members.level;
     state.clock.members = Some(members);
     if level == before {
         return;

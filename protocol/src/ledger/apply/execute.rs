@@ -131,7 +131,8 @@ pub(super) fn create(state: &mut LedgerState, new: NewAccount, label: Option<&La
 
 /// What a transaction posts in a scope, and all its changes to the accounts there that store their balances.
 fn postings(scope: Scope<'_>, txn: TxnId, transaction: &Transaction) -> (Vec<Posting>, Legs) {
-    let (mut posts, mut legs) = (Vec::new(), Legs::within(txn));
+    let mut posts = Vec::new();
+    let mut legs = Legs::within(txn);
     for (index, operation) in transaction.operations.iter().enumerate() {
         let transfer = match operation {
             Operation::Transfer(transfer) => Some(*transfer),

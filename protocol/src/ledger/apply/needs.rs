@@ -52,7 +52,8 @@ fn change(effect: &mut AccountEffect, debit: SideChange, credit: SideChange) -> 
 
 impl<'a> LockSetBuilder<'a> {
     fn new(state: &'a LedgerState, scope: Scope<'a>) -> LockSetBuilder<'a> {
-        let (effects, created) = (SmallMap::default(), BTreeMap::new());
+        let effects = SmallMap::default();
+        let created = BTreeMap::new();
         LockSetBuilder { state, scope, effects, keys: SmallVec::new(), others: Vec::new(), created, elsewhere: false }
     }
 
@@ -326,7 +327,8 @@ impl<'a> LockSetBuilder<'a> {
             return Err(because(Reason::Overflow, update.account));
         }
         effect.switched |= planted!(Bug::UpdateUnlocked => false, else true);
-        (effect.updated, effect.forced) = (true, update.forced);
+        effect.updated = true;
+        effect.forced = update.forced;
         Ok(())
     }
 
@@ -454,7 +456,8 @@ mod tests {
 
     #[test]
     fn a_group_with_all_accounts_but_not_the_name_does_not_run_a_transaction_alone() {
-        let (world, map) = (World::new(G1), genesis(G1, Limits::default()).map);
+        let world = World::new(G1);
+        let map = genesis(G1, Limits::default()).map;
         let mut names = (0..100).map(|number| format!("shop:{number}").parse::<TxnName>().unwrap());
         let name = names.find(|name| map.owner_of(name.txn(&map).first) == Some(G2)).unwrap();
         let operations = vec![Operation::Transfer(move_money(0, 1, 2, 1))];

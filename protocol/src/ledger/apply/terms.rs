@@ -28,7 +28,8 @@ impl<'a> Aftermath<'a> {
         transaction: &'a Transaction,
         posts: &[Posting],
     ) -> Aftermath<'a> {
-        let (scope, mut it) = (shards.scope(listed), Aftermath::default());
+        let scope = shards.scope(listed);
+        let mut it = Aftermath::default();
         let here = |account| if let Lookup::Local(place) = scope.lookup(account) { Some(place) } else { None };
         for operation in &transaction.operations {
             match operation {

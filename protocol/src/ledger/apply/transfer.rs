@@ -75,7 +75,8 @@ impl LedgerState {
     /// pages on disk are [read](crate::ledger::history::History::awaits_pages) before that.
     pub(crate) fn look_up(&mut self, transfers: &[(Transfer, u128)], found: &mut Vec<[Lookup; 2]>) {
         // Extend instead of collecting, which would move a kilobyte each and slow down single transfers.
-        let (mut txns, mut accounts) = (SmallVec::<[TxnId; AHEAD]>::new(), SmallVec::<[[AccountId; 2]; AHEAD]>::new());
+        let mut txns = SmallVec::<[TxnId; AHEAD]>::new();
+        let mut accounts = SmallVec::<[[AccountId; 2]; AHEAD]>::new();
         txns.extend(transfers.iter().map(|(transfer, _)| TxnId::from(transfer)));
         accounts.extend(transfers.iter().map(|(transfer, _)| [transfer.debit, transfer.credit]));
         self.history.fetch(&txns);
@@ -92,7 +93,8 @@ impl LedgerState {
         author: &Author,
         deadline: LogTime,
     ) -> Submitted {
-        let (txn, by) = (TxnId::from(transfer), author.number);
+        let txn = TxnId::from(transfer);
+        let by = author.number;
         if let Some(result) = refusal(self, transfer, accounts, author) {
             return Submitted::now(result);
         }
@@ -230,7 +232,8 @@ impl LedgerState {
         let Some(waiter) = self.admission.queue().get(turn) else { return };
         match &waiter.what {
             QueuedKind::Read(account, place) => {
-                let (account, place) = (*account, *place);
+                let account = *account;
+                let place = *place;
                 if !self.is_in_doubt(place) {
                     self.admission.dequeue(&mut self.shards, turn);
                     outputs.push(Output::Read(account, Some(self.shards.scope(None).account(place))));

@@ -112,7 +112,8 @@ pub struct Bundles {
 }
 
 fn short(txn: TxnId) -> u64 {
-    let (id, first) = (txn.id.0, txn.first.0);
+    let id = txn.id.0;
+    let first = txn.first.0;
     (id as u64 ^ (id >> 64) as u64) ^ (first as u64).rotate_left(32).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 

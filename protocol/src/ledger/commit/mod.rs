@@ -411,7 +411,8 @@ impl CommitRecords {
     ) -> (Attempt, ContentDigest, Vec<Requester>) {
         let coordination = Arc::make_mut(self.coordinated.get_mut(&txn).expect("only a live record can be decided"));
         assert!(coordination.record.verdict.is_none(), "only the first decision counts");
-        (coordination.record.verdict, coordination.record.at) = (Some(verdict), at);
+        coordination.record.verdict = Some(verdict);
+        coordination.record.at = at;
         coordination.record.swapped = swapped;
         let requesters = std::mem::take(&mut coordination.requesters);
         self.attached -= requesters.len();

@@ -221,7 +221,8 @@ pub(crate) fn compress_chunk(history: &mut History) -> bool {
 /// The rows with which loading a later snapshot can begin.
 pub(crate) fn into_known(mut history: History) -> History {
     history.is_backlog_unlimited = false;
-    (history.is_stale, history.prefetch) = (sweep::is_needed(&history), Prefetch::default());
+    history.is_stale = sweep::is_needed(&history);
+    history.prefetch = Prefetch::default();
     Log::ALL.into_iter().for_each(|log| in_log!(&mut history, log, rows => rows.keep_full_chunks()));
     history
 }

@@ -252,7 +252,8 @@ fn new_row(
     // Outcomes of cancels apply to any content: either the id was unknown, or the cancel ended whatever was in
     // progress.
     let any = digest.is_none() || outcome == Outcome::Rejected(Reason::Cancelled);
-    let (digest, posted) = (digest.unwrap_or_default(), history.posted.len());
+    let digest = digest.unwrap_or_default();
+    let posted = history.posted.len();
     let within = planted!(Bug::NestedOutcomeAlone => None, else Some(stamp.txn).filter(|whole| *whole != txn));
     OutcomeRow {
         digest,

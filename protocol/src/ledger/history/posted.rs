@@ -125,7 +125,8 @@ impl History {
 
 /// Adds a row that arrives with its accounts. An id moves with its debit account, so a credit side records none.
 pub(crate) fn import(history: &mut History, row: PostedRow) {
-    let (transfer, is_credit) = (row.posted.transfer, row.posted.sides == Sides::Credit);
+    let transfer = row.posted.transfer;
+    let is_credit = row.posted.sides == Sides::Credit;
     count_row_of(history, if is_credit { transfer.credit } else { transfer.debit }, row.origin(history.posted.len()));
     history.push_posted(&PostedRow { named: row.named && !is_credit, ..row }, transfer.checksum());
     history.posted.pack();

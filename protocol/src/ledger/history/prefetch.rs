@@ -154,7 +154,9 @@ fn go_on(history: &mut History) -> bool {
     let (_job, mut lookups) = prefetch.reading.take().map_or((None, Vec::new()), |(job, lookups)| (Some(job), lookups));
     let mut _pins = None;
     if std::mem::take(&mut prefetch.is_stale) {
-        (_pins, lookups, prefetch.hole) = (Some(std::mem::take(&mut prefetch.pins)), prefetch.lookups.clone(), None);
+        _pins = Some(std::mem::take(&mut prefetch.pins));
+        lookups = prefetch.lookups.clone();
+        prefetch.hole = None;
         prefetch.wanted.clear();
     }
     lookups.into_iter().for_each(|lookup| prepare(history, lookup));
@@ -164,7 +166,8 @@ fn go_on(history: &mut History) -> bool {
         let first = prefetch.wanted.len().min(AT_ONCE);
         let (mut lookups, pages): (Vec<Lookup>, _) = prefetch.wanted.drain(..first).unzip();
         lookups.dedup(); // Both logs may require a page for the same id.
-        (prefetch.reading, prefetch.is_new) = (Some((Job::new(Reading::new(pages)), lookups)), true);
+        prefetch.reading = Some((Job::new(Reading::new(pages)), lookups));
+        prefetch.is_new = true;
     }
     prefetch.lacks_pages()
 }

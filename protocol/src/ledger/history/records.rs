@@ -246,14 +246,18 @@ pub(crate) fn import(history: &mut History, txn: TxnId, bytes: Bytes) {
 /// Adds the rows of an encoded record. `outcome` is the last row of its log.
 fn push(history: &mut History, txn: TxnId, outcome: &OutcomeRow, record: &Bytes, facets: Option<&(u32, Facets)>) {
     assert_eq!(outcome.records, history.records.len(), "a record begins where its outcome says");
-    let (position, len) = (history.outcomes.len() - 1, record.len());
+    let position = history.outcomes.len() - 1;
+    let len = record.len();
     let tags = facets.map_or(&[][..], |(_, facets)| &facets.tags[..]);
-    let (is_spread, rows) = (tags.len() > TAGS, len.div_ceil(FRAGMENT).max(tags.len().div_ceil(TAGS)));
+    let is_spread = tags.len() > TAGS;
+    let rows = len.div_ceil(FRAGMENT).max(tags.len().div_ceil(TAGS));
     let mut shares = tags.rchunks(TAGS);
     for number in 0..rows {
         let bytes = record.slice(len.min(number * FRAGMENT)..len.min((number + 1) * FRAGMENT));
         let tags = shares.next().unwrap_or_default().to_vec();
-        let (at, is_first, is_last) = (outcome.at, number == 0, number + 1 == rows);
+        let at = outcome.at;
+        let is_first = number == 0;
+        let is_last = number + 1 == rows;
         let tagging = facets.map(|&(ledger, Facets { effective_at, .. })| Tagging {
             at,
             effective_at,

@@ -19,7 +19,8 @@ use crate::model::Sides;
 use crate::planted::{Bug, planted};
 
 fn of_posted(residents: &Residents, position: u64, row: &PostedRow) -> Fate {
-    let (transfer, sides) = (&row.posted.transfer, row.posted.sides);
+    let transfer = &row.posted.transfer;
+    let sides = row.posted.sides;
     let counts = |account| residents.needs(account, row.origin(position));
     let has_credit =
         || planted!(Bug::SweepDropsCredits => false, else sides != Sides::Debit && counts(transfer.credit));

@@ -123,7 +123,8 @@ pub(crate) fn import(history: &mut History, row: &TransitionRow) {
 }
 
 fn push(history: &mut History, row: &TransitionRow) {
-    let (position, [one, other]) = (history.transitions.len(), row.transition.accounts());
+    let position = history.transitions.len();
+    let [one, other] = row.transition.accounts();
     let mut shards = [one, other].map(|account| {
         let has = row.transition.among(|side| side == account).is_some();
         shard_for(history, account, row.origin(position)).filter(|_| has)

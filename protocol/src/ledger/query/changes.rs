@@ -70,7 +70,8 @@ impl Budget {
 
     fn spend(&mut self, steps: usize, bytes: usize) {
         effort::spend(steps * effort::ROW / RUNS_PER_ROW + bytes);
-        (self.steps, self.bytes) = (self.steps.saturating_sub(steps), self.bytes.saturating_sub(bytes));
+        self.steps = self.steps.saturating_sub(steps);
+        self.bytes = self.bytes.saturating_sub(bytes);
     }
 }
 
@@ -106,7 +107,8 @@ pub(in crate::ledger) fn of_outcome(state: &LedgerState, position: u64, id: TxnI
 impl Reading {
     /// Appends the next wanted rows that count for this group. Returns whether it has reached the end.
     pub(super) fn go_on(&mut self, state: &LedgerState, budget: &mut Budget, rows: &mut Vec<Change>) -> bool {
-        let (Reading { wanted, bookmark, next, end }, history) = (self, &state.history);
+        let Reading { wanted, bookmark, next, end } = self;
+        let history = &state.history;
         let residents = history.residents();
         let at = (&mut bookmark.posted, &mut next.posted, end.posted);
         read(history.posted(), at, wanted, budget, rows, |position, row| {
@@ -189,13 +191,15 @@ impl Ledger {
         rows: usize,
     ) -> Result<ChangesAnswer, Why> {
         assert!(!self.is_busy(), "a mark is only valid between two entries");
-        let (map, timeline) = (self.state.shards.map(), self.timeline());
+        let map = self.state.shards.map();
+        let timeline = self.timeline();
         Ok(match call {
             ChangesCall::Origin(_) => {
                 let is_visible = by.has_in_ledger(UserRole::Reader, OPENING.0);
                 let (accounts, initial_balance) =
                     if is_visible { (genesis.accounts, genesis.initial_balance) } else { (0, 0) };
-                let (layout, ancestors) = (map.layout.clone(), genesis.ancestors.clone());
+                let layout = map.layout.clone();
+                let ancestors = genesis.ancestors.clone();
                 ChangesAnswer::Origin(StreamOrigin { layout, accounts, initial_balance, ancestors })
             }
             ChangesCall::Mark(_) => ChangesAnswer::Mark(ReplicaMark {
@@ -245,11 +249,15 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
     let position = question.position.as_ref().map(|it| from_slice::<Position>(it.as_bytes()));
     let Position { bookmark, next, queue } = position.transpose().map_err(|_| Why::Malformed)?.unwrap_or_default();
     let (next, shard, mut number) = next.unwrap_or((bookmark, ShardId(0), 0));
-    let (wanted, filter, mut place) = (question.since..question.until, &question.filter, (shard, UserNumber(queue)));
+    let wanted = question.since..question.until;
+    let filter = &question.filter;
+    let mut place = (shard, UserNumber(queue));
     let mut reading = Reading { wanted: wanted.clone(), bookmark, next, end: state.history.end() };
     // Rows are large, so growing the page would cost as much as encoding it.
     let most = (budget.steps / RUNS_PER_ROW).min(PAGE_BYTES.div_ceil(size_of::<Change>()));
-    let (mut rows, mut trimmed, mut lost) = (Vec::with_capacity(most), None, None::<KeyParts>);
+    let mut rows = Vec::with_capacity(most);
+    let mut trimmed = None;
+    let mut lost = None::<KeyParts>;
     let mut is_last = reading.go_on(state, &mut budget, &mut rows);
     let shards = key_changes::all(&state.shards).take_while(|_| filter.keys.is_some());
     for (at, changes) in shards.flat_map(|(id, all)| all.queues().map(move |(user, queue)| ((id, user), queue))) {

@@ -82,7 +82,8 @@ impl Checking {
 
 /// Old values are not kept, so the keys that have changed since the cut are left out, and named.
 fn keys_at(shards: &Shards, cut: Timestamp) -> Option<KeysCheck> {
-    let (mut changed, mut room) = (BTreeSet::new(), CHANGED_KEYS_BYTES);
+    let mut changed = BTreeSet::new();
+    let mut room = CHANGED_KEYS_BYTES;
     for (_, changes) in key_changes::all(shards).flat_map(|(_, all)| all.queues()) {
         if changes.dropped() >= cut {
             return None;

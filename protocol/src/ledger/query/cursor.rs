@@ -102,7 +102,8 @@ pub(super) fn wanted(list: &List, of: Attribute, all: Range<u64>, from: Option<u
     let until = list.until.map_or(Some(Date(u64::MAX)), |until| until.0.checked_sub(1).map(Date));
     let positions = if until.is_some() { positions } else { 0..0 };
     let dates = list.since.unwrap_or_default()..=until.unwrap_or_default();
-    let (dated, limit) = (list.of.dated(), list.limit.min(LIST_LIMIT) as usize);
+    let dated = list.of.dated();
+    let limit = list.limit.min(LIST_LIMIT) as usize;
     Wanted { of, ledgers: None, positions, dates, dated, newest: list.newest, limit }
 }
 
@@ -133,7 +134,8 @@ impl<T: Indexed<Attribute = Attribute>> AccountRows<'_, T> {
         looks: &mut usize,
     ) -> (Vec<T>, Option<Place>) {
         let AccountRows { index, of, term, fingerprint, .. } = *self;
-        let (own, last) = (from.filter(|from| from.term == term), from.map_or(0, |from| from.last));
+        let own = from.filter(|from| from.term == term);
+        let last = from.map_or(0, |from| from.last);
         let mut search = wanted(list, of, self.all.clone(), own.map(|own| own.position));
         let row = |position| self.at(position);
         let next = |position, is_seeking, last| Place { term, position, is_seeking, last };

@@ -33,7 +33,8 @@ fn creations(
     (list, from): (&List, Option<u64>),
     looks: &mut usize,
 ) -> Found<(NewAccount, Option<Label>)> {
-    let (log, residents) = (state.history.transitions(), state.history.residents());
+    let log = state.history.transitions();
+    let residents = state.history.residents();
     let list = List { newest: false, since: None, until: None, from: None, ..*list };
     let search = Wanted { ledgers, ..wanted(&list, of, 0..log.len(), from) };
     let row = |position| log.at(position).filter(|row: &TransitionRow| row.counted(position, residents).is_some());
@@ -49,7 +50,8 @@ pub(super) fn accounts(
     (ledger, code): (u32, Option<u16>),
     looks: &mut usize,
 ) -> Result<Page, ForeignCursor> {
-    let (limit, mut rows) = (list.limit.min(LIST_LIMIT), Vec::new());
+    let limit = list.limit.min(LIST_LIMIT);
+    let mut rows = Vec::new();
     let from = match content(list)?.unwrap_or(Next::Opening(1)) {
         Next::Opening(first) if (ledger, code.unwrap_or(OPENING.1)) == OPENING => {
             // Account 0 may be of any ledger, and a cursor may be forged.

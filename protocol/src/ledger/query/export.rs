@@ -160,7 +160,9 @@ impl Export {
         let rows = std::mem::take(&mut self.rows).into();
         let piece =
             Piece { stream: self.stream, number: self.number, rows, history: self.history, seal: seal.map(Box::new) };
-        (self.number, self.examined, self.round) = (self.number + 1, 0, Some(round).filter(|_| !is_done));
+        self.number = self.number + 1;
+        self.examined = 0;
+        self.round = Some(round).filter(|_| !is_done);
         self.users.clear();
         let rows_left = (self.history.rows_until(round.history) + self.changes.rows_left()).max(u64::from(!is_done));
         Ok(Pulled { piece, rows_left, waits_for: round.waits_for })

@@ -49,8 +49,8 @@ impl<'a> Tenancy<'a> {
 
     /// A page of the group's guests.
     pub fn guests_page(self, call: GuestsCall) -> GuestsPage {
-        let (mut page, mut guests) =
-            (GuestsPage { lists: Vec::new(), next: None, epoch: self.state.shards.map().epoch }, 0);
+        let mut page = GuestsPage { lists: Vec::new(), next: None, epoch: self.state.shards.map().epoch };
+        let mut guests = 0;
         for list in self.guest_lists(call.from) {
             if guests >= PAGE_LIMIT {
                 return GuestsPage { next: Some(list.of.shard), ..page };

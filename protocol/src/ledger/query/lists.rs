@@ -46,9 +46,11 @@ fn of_account(state: &LedgerState, list: &List, owner: Owner, looks: &mut usize)
     // Not the sides, which a move changes.
     let fingerprint =
         |row: &PostedRow| fingerprint(&(row.posted.transfer, row.posted.posted_at, row.posted.transaction));
-    let (log, stay) = (state.history.posted(), planted!(Bug::DepartedRowsCount => None, else Some(owner.stay)));
+    let log = state.history.posted();
+    let stay = planted!(Bug::DepartedRowsCount => None, else Some(owner.stay));
     let row = &|at| log.at(at).filter(|row| stay.is_none_or(|stay| stay.has(row.origin(at))));
-    let (all, of) = (stay.map_or(0, |stay| stay.since.posted)..log.len(), Attribute::Account(owner.account));
+    let all = stay.map_or(0, |stay| stay.since.posted)..log.len();
+    let of = Attribute::Account(owner.account);
     let all = AccountRows { index: log.index(), all, row, of, term: owner.term, fingerprint };
     let (rows, next) = all.page(list, content(list)?, |row| belongs(list, &row.posted.transfer), looks);
     let (rows, users) = rows.iter().map(|row| (row.posted, row.by)).unzip();
@@ -99,7 +101,8 @@ fn page(state: &LedgerState, list: &List, by: &Grant, looks: &mut usize) -> Resu
 /// Whether a transaction in doubt that had voted by `asked` may still add a record of an id that the user may see.
 fn awaits_id(state: &LedgerState, id: TransferId, sees: impl Fn(u32) -> bool, asked: Date) -> bool {
     // Clients know the result of a bundle before it ends, at its home, too.
-    let (commits, here) = (&state.commits, state.shards.group());
+    let commits = &state.commits;
+    let here = state.shards.group();
     let is_seen = |held: &Participation| {
         let effects = held.needs.effects.as_slice();
         effects.is_empty() || effects.iter().any(|effect| sees(state.shards.row(effect.place).ledger))
@@ -161,7 +164,8 @@ impl View<'_> {
 /// complete. Waiting for another ledger's transfer would reveal it.
 pub(super) fn awaits(state: &LedgerState, list: &List, by: &Grant, asked: Date) -> bool {
     // An effective date may be long before the vote.
-    let (commits, until) = (&state.commits, list.until.filter(|_| list.of.dated() == Dated::Posted));
+    let commits = &state.commits;
+    let until = list.until.filter(|_| list.of.dated() == Dated::Posted);
     if let Some(account) = list.of.account() {
         return match super::read::lookup(state, by, account) {
             Lookup::Local(place) => {

@@ -12,7 +12,8 @@ use crate::time::Time;
 impl Ledger {
     /// Counts a read that this replica serves.
     pub(crate) fn count_read(&mut self, subject: Subject<'_>) {
-        let (meter, map) = (&mut self.state.history.meter, self.state.shards.map());
+        let meter = &mut self.state.history.meter;
+        let map = self.state.shards.map();
         meter.count(|| match subject {
             Subject::Account(account) => Sample::at(account),
             Subject::Key(key) => Sample::Key(map.shard_of_key(key)),

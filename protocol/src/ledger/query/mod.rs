@@ -109,7 +109,8 @@ impl<'a> View<'a> {
 
 /// A group's open holds, for operators.
 pub(crate) fn holds_status(View { state }: View<'_>) -> HoldsStatus {
-    let (open, limit) = (reserve::open_sides(&state.shards).div_ceil(2), state.capacity.holds);
+    let open = reserve::open_sides(&state.shards).div_ceil(2);
+    let limit = state.capacity.holds;
     let ledger = (limit > 0 && is_near(open, limit)).then(|| reserve::busiest_ledger(&state.shards)).flatten();
     HoldsStatus { open, limit, ledger }
 }

@@ -125,8 +125,8 @@ impl Names {
 
     /// The name of a named account; an empty one if a recovery by 0.3.0 has created the account again without knowing its name.
     pub(super) fn get(&self, account: AccountId) -> Option<&str> {
-        let (hash, place) =
-            (hash(account), |number: u64| (&self.chunks[number as usize / CHUNK], number as usize % CHUNK));
+        let hash = hash(account);
+        let place = |number: u64| (&self.chunks[number as usize / CHUNK], number as usize % CHUNK);
         let is = |number| {
             let (chunk, at) = place(number);
             chunk.entries[at].0 == hash

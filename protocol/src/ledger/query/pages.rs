@@ -67,18 +67,22 @@ impl View<'_> {
 
     /// A page of posted transfers, in order: at most [`BATCH_LIMIT`].
     pub fn posted_page(self, call: &PageCall) -> PostedPage {
-        let (state, log, (counted, next)) =
-            (self.state, self.state.history.posted(), postings(&self.state.history, call));
+        let state = self.state;
+        let log = self.state.history.posted();
+        let (counted, next) = postings(&self.state.history, call);
         let (rows, by) = counted.map(|(_, posted, by)| (posted, state.users.name(by).cloned())).unzip();
         PostedPage { rows, by, total: log.len(), applied: state.clock.applied, next, epoch: self.map().epoch }
     }
 
     /// The shards of this group, with their sizes.
     pub fn shards_page(self) -> ShardsPage {
-        let (shards, map) = (&self.state.shards, self.map().clone());
+        let shards = &self.state.shards;
+        let map = self.map().clone();
         let status = |shard: ShardId| {
-            let (term, (size, keys)) = (moves::term(shards, shard)?, shards.own().size(shard)?);
-            let (rows, Capacity { accounts, key_bytes, .. }) = (self.state.history.rows_of(shard), size);
+            let term = moves::term(shards, shard)?;
+            let (size, keys) = shards.own().size(shard)?;
+            let rows = self.state.history.rows_of(shard);
+            let Capacity { accounts, key_bytes, .. } = size;
             let disk_bytes = size.disk_bytes().saturating_add(rows.saturating_mul(ROW_DISK_BYTES));
             let key_bytes = key_bytes - keys * keys::KEY_OVERHEAD as u64;
             Some(ShardStatus { shard, term, accounts, keys, key_bytes, rows, disk_bytes })
@@ -100,7 +104,9 @@ impl View<'_> {
 
     /// A digest of the postings that count in a range of at most [`BATCH_LIMIT`] positions; `rows` is the number of positions.
     pub fn posted_digest(self, call: &PageCall) -> PostedDigest {
-        let (mut hash, mut bytes, (counted, next)) = (Xxh3::new(), Vec::new(), postings(&self.state.history, call));
+        let mut hash = Xxh3::new();
+        let mut bytes = Vec::new();
+        let (counted, next) = postings(&self.state.history, call);
         for (position, posted, _) in counted {
             bytes.clear();
             (position, posted).encode(&mut bytes);
@@ -117,7 +123,8 @@ impl View<'_> {
     /// A page of keys, shard by shard, in order, limited by the size of a response.
     pub fn keys_page(self, call: &KeysCall) -> KeysPage {
         let mut page = KeysPage { rows: Vec::new(), next: None, applied: self.state.clock.applied };
-        let (limit, mut bytes) = ((call.limit as usize).min(PAGE_LIMIT), 0);
+        let limit = (call.limit as usize).min(PAGE_LIMIT);
+        let mut bytes = 0;
         for (shard, key, value) in keys::from(&self.state.shards, call.shard, call.from.as_ref()) {
             bytes += ROW_BYTES + key.as_bytes().len() + value.as_bytes().len();
             if page.rows.len() == limit || bytes > REPLIES_LIMIT {

@@ -125,7 +125,8 @@ impl Backlog {
 
     /// Begins a round that needs the rows from `from` up to `goal`.
     pub(super) fn begin_round(&mut self, from: HistoryCursor, goal: HistoryCursor, is_urgent: bool) {
-        (self.read, self.goal) = (self.read.latest(from), Some((goal, is_urgent)));
+        self.read = self.read.latest(from);
+        self.goal = Some((goal, is_urgent));
     }
 
     /// Selects the accounts of its move, which its stream does not name.
@@ -137,7 +138,8 @@ impl Backlog {
         let segment = self.segments.pop_front()?;
         self.bytes -= segment.rows.len();
         if self.bytes <= self.limits.0 / 2 {
-            (self.is_full, self.full_since) = (false, None);
+            self.is_full = false;
+            self.full_since = None;
         }
         Some(segment)
     }
@@ -163,7 +165,10 @@ impl Backlog {
     }
 
     fn share(&self) -> Share {
-        let (stream, selection, from, segment_bytes) = (self.stream, self.selection.clone(), self.read, self.limits.1);
+        let stream = self.stream;
+        let selection = self.selection.clone();
+        let from = self.read;
+        let segment_bytes = self.limits.1;
         Share { stream, selection, from, segment_bytes, open: Segment::default(), segments: Vec::new() }
     }
 
@@ -242,8 +247,11 @@ struct Dealt {
 fn deal(logs: [&StoredRows; 5], residents: &Residents, shares: Vec<Share>, rows: u64) -> Dealt {
     let start = shares.iter().map(|share| share.from).reduce(HistoryCursor::earliest).unwrap_or_default();
     let [posted, outcomes, balances, transitions, records] = logs;
-    let (posted, outcomes, balances) = (Scan::new(posted), Scan::new(outcomes), Scan::new(balances));
-    let (transitions, records) = (Scan::new(transitions), Scan::new(records));
+    let posted = Scan::new(posted);
+    let outcomes = Scan::new(outcomes);
+    let balances = Scan::new(balances);
+    let transitions = Scan::new(transitions);
+    let records = Scan::new(records);
     let mut dealer =
         Dealer { posted, outcomes, balances, transitions, records, fragments: 0, residents, shares, at: start };
     while start.rows_until(dealer.at) + dealer.fragments < rows && (dealer.next_outcome() || dealer.next_postings()) {
@@ -342,7 +350,8 @@ impl Dealer<'_> {
         let position = self.at.posted;
         self.at.posted += 1;
         let row = self.posted.at(position)?;
-        let (debit, credit) = (row.posted.transfer.debit, row.posted.transfer.credit);
+        let debit = row.posted.transfer.debit;
+        let credit = row.posted.transfer.credit;
         let shards = [debit, credit].map(|account| self.residents.shard_of(account, row.origin(position)));
         for share in self.shares.iter_mut().filter(|share| share.from.posted <= position) {
             let has =
@@ -427,7 +436,8 @@ impl Pass {
         grown: u64,
     ) {
         self.grown += grown;
-        let (history, mut backlogs) = (&state.history, backlogs.collect::<Vec<_>>());
+        let history = &state.history;
+        let mut backlogs = backlogs.collect::<Vec<_>>();
         if let Some((result, started)) = self.running.take_if(|(result, _)| result.get().is_some()) {
             let Some(Ok(dealt)) = result.get() else {
                 self.next = started + HOLE_PAUSE;
@@ -458,7 +468,8 @@ impl Pass {
         parts: usize,
         now: Time,
     ) -> Result<Option<StorageTask>, Time> {
-        let (history, rows) = (&state.history, (TASK_ROWS * parts / PARTS).max(SMALLEST_TASK) as u64);
+        let history = &state.history;
+        let rows = (TASK_ROWS * parts / PARTS).max(SMALLEST_TASK) as u64;
         let mut backlogs: Vec<_> = backlogs.filter(|backlog| !backlog.is_near(state)).collect();
         for backlog in backlogs.iter_mut().filter(|backlog| backlog.is_full) {
             backlog.full_since.get_or_insert(now);
@@ -477,7 +488,8 @@ impl Pass {
         if now < at {
             return Err(at);
         }
-        let (logs, residents) = (history.stored().map(StoredRows::clone), history.residents().clone());
+        let logs = history.stored().map(StoredRows::clone);
+        let residents = history.residents().clone();
         let (task, result) =
             StorageTask::scan(Priority::Scan, move || deal(logs.each_ref(), &residents, shares.clone(), rows));
         self.running = Some((result, now));

@@ -73,7 +73,8 @@ impl View<'_> {
         let mut compared = 0;
         let mut is_locked = |lock: Lock| settled && is_locked(self.state, &lock, &mut compared);
         let mut found = Vec::with_capacity(operations.len());
-        let (mut bytes, mut looks) = (0, LOOKS);
+        let mut bytes = 0;
+        let mut looks = LOOKS;
         for operation in operations {
             let one = match operation {
                 Operation::Get(key) if self.state.shards.owns(key) && !is_locked(Lock::Shared(key.clone())) => Found {

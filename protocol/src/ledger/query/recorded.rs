@@ -75,10 +75,12 @@ pub(super) fn all(
     by: &Grant,
     looks: &mut usize,
 ) -> Listed {
-    let (limit, access) = (limit.min(LIST_LIMIT) as usize, Access::whole(view.state, by));
+    let limit = limit.min(LIST_LIMIT) as usize;
+    let access = Access::whole(view.state, by);
     let hidden_looks = if *looks > 0 { LOOKS } else { 0 };
     let mut page = Page { id, limit, access, looks, hidden_looks, rows: Vec::new() };
-    let (from, residents) = (from.unwrap_or(0), view.state.history.residents());
+    let from = from.unwrap_or(0);
+    let residents = view.state.history.residents();
     let posted = if from.is_multiple_of(2) {
         page.add(view.state.history.posted(), from / 2, |at, row, _| {
             Vec::from_iter(
@@ -106,17 +108,20 @@ pub(super) fn all(
 
 /// The record for an outcome, with the transfer that was reserved or posted under it.
 fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> Vec<Recorded> {
-    let (outcome, at) = (row.outcome, row.at.date);
+    let outcome = row.outcome;
+    let at = row.at.date;
     let alone = Recorded { txn, outcome, at, transfer: None, state: None, blame: row.blame, transaction: row.within };
     if outcome != Outcome::Committed {
         return vec![alone];
     }
     if let Some(pending) = view.pending(txn) {
-        let (transfer, state) = (Some(pending.transfer), Some(pending.state));
+        let transfer = Some(pending.transfer);
+        let state = Some(pending.state);
         return vec![Recorded { at: pending.made_at, transfer, state, ..alone }];
     }
     let mut told = Vec::new();
-    let (mut transaction, mut skipped) = (None, 0);
+    let mut transaction = None;
+    let mut skipped = 0;
     for position in (0..row.posted.min(view.state.history.posted().len())).rev() {
         let Some(found) = look(looks, || view.state.history.posted().at(position)) else { break };
         // A row that no longer counts may have been removed, so it must not matter what it was.

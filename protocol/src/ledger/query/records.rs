@@ -111,7 +111,8 @@ pub(super) fn page(history: &History, question: &RecordsQuestion, by: &Grant, ro
         if window.tagged == 0 {
             // A reader that stops loses the work on its last window, so none should take much more than a page.
             let runs = if is_begun_here { window.runs.saturating_mul(2) } else { (window.runs / 2).max(1) };
-            (window, is_begun_here) = (search.window(wanted.start.min(window.until), runs), true);
+            window = search.window(wanted.start.min(window.until), runs);
+            is_begun_here = true;
             search.room.spend((1 + history.records().index().run_count() / ENTRIES_PER_STEP).min(steps.div_ceil(4)));
         }
     }
@@ -179,7 +180,9 @@ impl<'a> Search<'a> {
 
     /// The rows of a run that may belong to a wanted record, in ascending order.
     fn candidates(&mut self, first: u64) -> Vec<u64> {
-        let (index, ledgers, room) = (self.history.records().index(), self.ledgers.as_deref(), &mut self.room);
+        let index = self.history.records().index();
+        let ledgers = self.ledgers.as_deref();
+        let room = &mut self.room;
         let mut rows = match (self.tags.first(), self.filter.ledger) {
             (Some(tag), _) => room.look_up(index, first, Attribute::Tag(*tag), ledgers),
             (None, None) => room.look_up(index, first, Attribute::Record, ledgers),

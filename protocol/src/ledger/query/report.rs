@@ -61,7 +61,8 @@ pub(crate) fn answer_report(
         return Ok(ReportAnswer::Loading(Nothing {}));
     }
     let Some((question, bookmark)) = question else { return Ok(ReportAnswer::Loaded(Nothing {})) };
-    let (names, steps) = (names.as_deref(), rows.saturating_mul(STEPS_PER_ROW));
+    let names = names.as_deref();
+    let steps = rows.saturating_mul(STEPS_PER_ROW);
     let page = |grouping| Page::new(state, question, names, grouping, steps);
     let (page, next) = match &question.pass {
         ReportPass::Sorted(pass) => return Ok(sorted(state, names.ok_or(Why::Malformed)?, pass, question.from, steps)),
@@ -168,7 +169,8 @@ impl<'a> Page<'a> {
                 return Ok(Some(place.number()));
             }
             self.spend(1);
-            let (debits, credits) = (row.balances.debits_posted, row.balances.credits_posted);
+            let debits = row.balances.debits_posted;
+            let credits = row.balances.credits_posted;
             if row.ledger == self.question.ledger && row.residence != Residence::Departed && (debits, credits) != (0, 0)
             {
                 self.add((row.id, row.code), Turnover { debits: debits.into(), credits: credits.into() }, false)?;
@@ -178,7 +180,8 @@ impl<'a> Page<'a> {
     }
 
     fn beyond(&mut self, pass: &BeyondPass, positions: Range<u64>) -> Next {
-        let (timestamps, dates) = (self.question.cut..Timestamp(u64::MAX), Date(0)..=Date(u64::MAX));
+        let timestamps = self.question.cut..Timestamp(u64::MAX);
+        let dates = Date(0)..=Date(u64::MAX);
         self.read(&Window { positions, timestamps, dates, dated: Dated::Posted }, &|page, position, posted| {
             for (account, sums) in sides(posted) {
                 let place = page.place(account)?;
@@ -212,12 +215,12 @@ impl<'a> Page<'a> {
     /// Passes on the ledger's postings in a window, with their positions and the sides that count. No position tells a date, so it
     /// examines all runs (hazard R6).
     fn read(&mut self, window: &Window, each: &dyn Fn(&mut Self, u64, &Posted) -> Result<(), AccountId>) -> Next {
-        let (state, Range { start: mut next, end }) = (self.state, window.positions.clone());
-        let (log, residents) = (state.history.posted(), state.history.residents());
-        let (mut scan, by) = (
-            Scan::<PostedRow>::new(log.stored()),
-            planted!(Bug::RunsByPostingDate => Dated::Posted, else window.dated),
-        );
+        let state = self.state;
+        let Range { start: mut next, end } = window.positions.clone();
+        let log = state.history.posted();
+        let residents = state.history.residents();
+        let mut scan = Scan::<PostedRow>::new(log.stored());
+        let by = planted!(Bug::RunsByPostingDate => Dated::Posted, else window.dated);
         while next < end && self.steps > 0 {
             let (run_end, _) = log.index().timestamps(next);
             if !log.index().may_have(next, &window.timestamps, (&window.dates, by)).1 {
@@ -254,7 +257,8 @@ fn date(posted: &Posted, dated: Dated) -> Date {
 
 /// The accounts of a posting's sides, and what it adds to each.
 fn sides(Posted { transfer, sides, .. }: &Posted) -> impl Iterator<Item = (AccountId, Turnover)> + use<> {
-    let (amount, none) = (transfer.amount.into(), Turnover::default());
+    let amount = transfer.amount.into();
+    let none = Turnover::default();
     let debit = (*sides != Sides::Credit).then_some((transfer.debit, Turnover { debits: amount, ..none }));
     let credit = (*sides != Sides::Debit).then_some((transfer.credit, Turnover { credits: amount, ..none }));
     debit.into_iter().chain(credit)
@@ -262,10 +266,13 @@ fn sides(Posted { transfer, sides, .. }: &Posted) -> impl Iterator<Item = (Accou
 
 /// The first accounts by name among the next chunks of names.
 fn sorted(state: &LedgerState, names: &Names, pass: &SortedPass, from: u64, steps: usize) -> ReportAnswer {
-    let (limit, selector) = (pass.limit.min(SORTED_LIMIT) as usize, &pass.selector);
-    let (after, mut before) =
-        (pass.after.as_ref().map(AccountName::as_str), pass.before.as_ref().map(AccountName::as_str));
-    let (mut found, mut spent, mut next) = (BTreeMap::new(), 0, None);
+    let limit = pass.limit.min(SORTED_LIMIT) as usize;
+    let selector = &pass.selector;
+    let after = pass.after.as_ref().map(AccountName::as_str);
+    let mut before = pass.before.as_ref().map(AccountName::as_str);
+    let mut found = BTreeMap::new();
+    let mut spent = 0;
+    let mut next = None;
     for chunk in names.from(from) {
         if spent >= steps {
             next = Some(chunk.first);

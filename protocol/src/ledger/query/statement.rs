@@ -62,7 +62,8 @@ fn change_by(row: &PostedRow, account: AccountId) -> Option<BalanceRow> {
     let Posted { transfer, posted_at, transaction, .. } = with_sides(row.posted, |other| other == account)?;
     let is_debit = transfer.debit == account;
     let change = BalanceChange { is_debit, reserved: 0, released: 0, posted: transfer.amount };
-    let (after, cause) = (blank(account, transfer.id, posted_at), Cause::of(&transfer, is_debit, transaction));
+    let after = blank(account, transfer.id, posted_at);
+    let cause = Cause::of(&transfer, is_debit, transaction);
     Some(BalanceRow { after, change, cause, stay: row.stay, lead: row.lead })
 }
 
@@ -77,11 +78,13 @@ fn entry(BalanceRow { after, change, cause, .. }: &BalanceRow) -> Entry {
 pub(super) fn page(state: &LedgerState, list: &List, owner: Owner, looks: &mut usize) -> Result<Page, ForeignCursor> {
     let Owner { account, term, stay } = owner;
     let Lookup::Local(place) = state.shards.lookup(account) else { return Ok((list.of.no_rows(), None, Vec::new())) };
-    let (live, balances, posted) = (state.shards.row(place), state.history.balances(), state.history.posted());
+    let live = state.shards.row(place);
+    let balances = state.history.balances();
+    let posted = state.history.posted();
     let stored = |at| balances.at(at).filter(|row| stay.has(row.origin(at)));
     let derived = |at| change_by(&posted.at(at).filter(|row| stay.has(row.origin(at)))?, account);
-    let (of, fingerprint) =
-        (Attribute::Account(account), |row: &BalanceRow| fingerprint(&(row.after, row.change, row.cause)));
+    let of = Attribute::Account(account);
+    let fingerprint = |row: &BalanceRow| fingerprint(&(row.after, row.change, row.cause));
     let is_stored = live.flags.has(Flags::HISTORY) || matches!(list.of, ListOf::Balances(_));
     let (index, all, row): (_, _, &dyn Fn(u64) -> Option<BalanceRow>) = match is_stored {
         true => (balances.index(), stay.since.balances..balances.len(), &stored),
@@ -162,7 +165,8 @@ fn open(
 
 /// Continues a step of [`open`]. Stays at it if the budget ends.
 fn search(rows: &AccountRows<'_, BalanceRow>, list: &List, from: Progress, looks: &mut usize) -> Option<Progress> {
-    let (all, position) = (rows.all.clone(), from.place.position);
+    let all = rows.all.clone();
+    let position = from.place.position;
     let date = if list.newest { list.until.unwrap_or(Date(u64::MAX)) } else { list.since.unwrap_or_default() };
     let (since, until, newest) = match from.step {
         Step::FindFirst => (Some(date), None, false),

@@ -61,8 +61,12 @@ impl Summing {
     /// If an entry is partly applied.
     pub(crate) fn begin(ledger: &mut Ledger, question: &SumsQuestion, from: HistoryCursor) -> Summing {
         let state = ledger.whole();
-        let (epoch, end, accounts) = (state.shards.map().epoch, state.history.end(), state.shards.accounts_snapshot());
-        let (ledger, cut, codes) = (question.ledger, question.cut, BTreeMap::new());
+        let epoch = state.shards.map().epoch;
+        let end = state.history.end();
+        let accounts = state.shards.accounts_snapshot();
+        let ledger = question.ledger;
+        let cut = question.cut;
+        let codes = BTreeMap::new();
         Summing { ledger, cut, epoch, next: from.earliest(end), end, accounts, codes }
     }
 

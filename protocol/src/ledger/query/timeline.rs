@@ -57,7 +57,8 @@ impl<'a> Timeline<'a> {
 
     /// The shards for which the mark speaks.
     pub(super) fn shards(self) -> Vec<Ownership> {
-        let (map, group) = (self.state.shards.map(), self.state.shards.group());
+        let map = self.state.shards.map();
+        let group = self.state.shards.group();
         map.shards_of(group).into_iter().filter_map(|shard| map.ownership(shard)).collect()
     }
 
@@ -68,7 +69,8 @@ impl<'a> Timeline<'a> {
 
     /// How far the group is.
     pub fn now(self) -> GroupNow {
-        let (map, shards) = (self.state.shards.map(), self.shards());
+        let map = self.state.shards.map();
+        let shards = self.shards();
         let last = planted!(Bug::NowFromMarks => Timestamp(self.mark().timestamp.0 - 1), else self.last());
         GroupNow { last, shards, bookmark: cursor(&(map.epoch, self.end())) }
     }
@@ -83,7 +85,8 @@ impl<'a> Timeline<'a> {
         CompleteQuestion { account, until }: CompleteQuestion,
         by: &Grant,
     ) -> Result<bool, Why> {
-        let (state, found) = (self.state, super::read::lookup(self.state, by, account));
+        let state = self.state;
+        let found = super::read::lookup(self.state, by, account);
         if found == Lookup::Remote {
             return Err(Why::Moved);
         }

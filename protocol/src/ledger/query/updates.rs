@@ -13,7 +13,8 @@ pub(super) fn page(
     by: &Grant,
     looks: &mut usize,
 ) -> Result<Page, ForeignCursor> {
-    let (log, residents) = (state.history.transitions(), state.history.residents());
+    let log = state.history.transitions();
+    let residents = state.history.residents();
     let all = AccountRows {
         index: log.index(),
         all: owner.stay.since.transitions..log.len(),

@@ -372,7 +372,8 @@ fn insert(shards: &mut Shards, id: ShardId, account: Account, version: Slot) {
 
 /// Appends a row to a shard that has none of its account.
 pub(super) fn push(shards: &mut Shards, id: ShardId, row: AccountRow, terms: Terms) -> AccountRef {
-    let (account, is_reserved) = (row.id, shards.is_reserved(row.id));
+    let account = row.id;
+    let is_reserved = shards.is_reserved(row.id);
     let shard = shards.own.get_mut(id).expect("accounts are created in the shards of this group");
     let is_live = row.residence != Residence::Departed;
     shards.accounts.all += usize::from(is_live);

@@ -251,12 +251,16 @@ impl Changes {
                 (id, std::mem::take(&mut self.new), new)
             }
             Cargo::Accounts(all) => {
-                (self.sums, is_needed) = (Sums::default(), is_needed || is_frozen);
+                self.sums = Sums::default();
+                is_needed = is_needed || is_frozen;
                 let new = is_frozen.then(|| Image::of(&mut ShardCopy::gather(shards, all).shard));
                 (ShardId::NONE, Image::default(), new.unwrap_or_default())
             }
         };
-        (self.manifest, self.accounts, self.pending, self.keys) = (manifest, 0, 0, Default::default());
+        self.manifest = manifest;
+        self.accounts = 0;
+        self.pending = 0;
+        self.keys = Default::default();
         self.key_changes =
             0..planted!(Bug::KeyChangesStay => 0, else self.new.key_changes.rows_after(&self.old.key_changes));
         is_needed.then(|| TableRow::Manifest(self.manifest.clone()))
@@ -300,7 +304,8 @@ impl Changes {
     }
 
     fn next_account(&mut self) -> Option<TableRow> {
-        let (old, new) = (&self.old.accounts, &self.new.accounts);
+        let old = &self.old.accounts;
+        let new = &self.new.accounts;
         let position = advance(old, new, &mut self.accounts)?;
         let old = (position < old.len()).then(|| self.old.terms.stored(position, old.at(position)));
         let new = self.new.terms.stored(position, new.at(position));
@@ -312,7 +317,8 @@ impl Changes {
     }
 
     fn next_pending(&mut self) -> Option<TableRow> {
-        let (old, new) = (&self.old.pending, &self.new.pending);
+        let old = &self.old.pending;
+        let new = &self.new.pending;
         let position = advance(old, new, &mut self.pending)?;
         let is_new = position >= old.len(); // Sent even if it is vacant, so that the target's positions have no gaps.
         let [old, new] = [old, new].map(|rows| frozen_row(rows, position));
@@ -420,7 +426,8 @@ impl ShardCopy {
         copy.manifest = Manifest::of(shards, Cargo::Accounts(accounts));
         for (position, AccountMove { account, .. }) in (0..).zip(accounts) {
             let place = shards.place(*account).expect("an account stays until its move is committed");
-            let (row, whole) = (shards.row(place), shards.scope(None).account(place));
+            let row = shards.row(place);
+            let whole = shards.scope(None).account(place);
             copy.sums.replace_account(ShardId::NONE, position, None, &(whole, row.standing()));
             copy.shard.terms.set(position as usize, whole.terms);
             copy.shard.accounts.push(row.clone());
@@ -514,7 +521,9 @@ impl ShardCopy {
         slot: Slot,
     ) -> Result<(), Fault> {
         let row = AccountRow::stored(&shards.map, self.id, new, slot.next());
-        let (shard, id, hosts) = (&mut self.shard, row.id, &self.manifest.hosts);
+        let shard = &mut self.shard;
+        let id = row.id;
+        let hosts = &self.manifest.hosts;
         let is_announced = match self.id {
             ShardId::NONE => {
                 row.residence == Residence::Guest && hosts.get(position as usize).is_some_and(|it| it.0 == id)

@@ -31,7 +31,8 @@ enum Form {
 impl Form {
     fn packed(rows: &[AccountRow]) -> Form {
         let mut bytes = [0; CHUNK * (1 + WORDS * (1 + WORD))];
-        let (mut end, mut before) = (0, [0; WORDS]);
+        let mut end = 0;
+        let mut before = [0; WORDS];
         for words in rows.iter().map(AccountRow::words) {
             let mask = end;
             end += 1;
@@ -54,7 +55,9 @@ impl Form {
             Form::Shared(rows) => return rows,
             Form::Packed(bytes) => bytes,
         };
-        let (mut rows, mut words, mut end) = (Vec::with_capacity(CHUNK), [0; WORDS], 0);
+        let mut rows = Vec::with_capacity(CHUNK);
+        let mut words = [0; WORDS];
+        let mut end = 0;
         while let Some(mask) = bytes.get(end) {
             end += 1;
             for at in (0..WORDS).filter(|at| (mask >> at) & 1 == 1) {
@@ -107,7 +110,8 @@ struct Part {
 impl Part {
     fn of(id: ShardId, shard: &mut Shard) -> Part {
         let forms: Vec<Form> = shard.accounts.freeze().into_chunks().map(Form::Shared).collect();
-        let (len, chunks) = (forms.len(), Arc::new(Mutex::new(forms)));
+        let len = forms.len();
+        let chunks = Arc::new(Mutex::new(forms));
         shard.sharers.0.retain(|copy| copy.strong_count() > 0);
         shard.sharers.0.push(Arc::downgrade(&chunks));
         Part { shard: id, chunks, len, terms: shard.terms.clone() }
@@ -240,7 +244,8 @@ mod tests {
     fn frozen_copies_and_their_clones_keep_their_accounts_while_the_shard_changes() {
         for seed in 0..50 {
             let mut rng = Rng::new(seed);
-            let (mut shards, mut copies) = (shards(&mut rng), Vec::new());
+            let mut shards = shards(&mut rng);
+            let mut copies = Vec::new();
             for _ in 0..4 {
                 copies.push((AccountsSnapshot::new(&mut shards), live(&shards)));
                 for _ in 0..rng.below(4) {
@@ -260,7 +265,8 @@ mod tests {
     fn a_change_copies_no_rows_unless_a_reader_is_in_the_way() {
         let mut shards = shards(&mut Rng::new(1));
         let addresses = [0, CHUNK].map(|position| std::ptr::from_ref(change(&mut shards, position)));
-        let (copy, expected) = (AccountsSnapshot::new(&mut shards), live(&shards));
+        let copy = AccountsSnapshot::new(&mut shards);
+        let expected = live(&shards);
         assert!(std::ptr::eq(change(&mut shards, 0), addresses[0]));
         let reader = lock(&copy.0[0].chunks);
         change(&mut shards, CHUNK).has_posted ^= true;
@@ -277,7 +283,9 @@ mod tests {
             Form::Shared(_) => usize::MAX,
         };
         let similar = |at: u128| {
-            let (id, debits_posted, credits_posted) = (AccountId(5_000_000 + 61 * at), 999 * at, (1 << 50) + 777 * at);
+            let id = AccountId(5_000_000 + 61 * at);
+            let debits_posted = 999 * at;
+            let credits_posted = (1 << 50) + 777 * at;
             AccountRow::new(Account { id, ledger: 1, debits_posted, credits_posted, ..Account::default() }, Slot(0))
         };
         assert!(size(&(0..CHUNK as u128).map(similar).collect::<Vec<_>>()) <= 10);

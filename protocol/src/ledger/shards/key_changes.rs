@@ -54,7 +54,8 @@ impl KeyChange {
 
     /// Leaves out the user, whose number differs between groups.
     fn hash(&self, number: u64) -> u128 {
-        let (Stamp { date, timestamp, txn, by: _ }, key) = (self.stamp, xxh3_128(self.key.as_bytes()));
+        let Stamp { date, timestamp, txn, by: _ } = self.stamp;
+        let key = xxh3_128(self.key.as_bytes());
         let content = self.value.as_ref().map_or(key, |value| xxh3_128_with_seed(value.as_bytes(), key as u64));
         RowHasher::new(b'K')
             .put(&number.to_be_bytes())
@@ -154,7 +155,8 @@ impl ChangeQueue {
     }
 
     fn push(&mut self, change: KeyChange) {
-        let (hash, bytes) = (change.hash(self.numbers().end), change.bytes());
+        let hash = change.hash(self.numbers().end);
+        let bytes = change.bytes();
         let with_user = hash.wrapping_mul(change.stamp.by.0.into());
         self.sums = (self.sums.0.wrapping_add(hash), self.sums.1.wrapping_add(with_user));
         self.bytes += bytes;
@@ -185,7 +187,8 @@ impl ChangeQueue {
 
     /// One of those rows, for the queue of `user`.
     fn row_after(&self, old: Range<u64>, index: usize, user: UserNumber) -> KeyChangeRow {
-        let (is_common, dropped) = (user == UserNumber::NONE, (self.numbers().start, self.dropped));
+        let is_common = user == UserNumber::NONE;
+        let dropped = (self.numbers().start, self.dropped);
         let Some(index) = index.checked_sub(1) else {
             return if is_common {
                 KeyChangeRow::Dropped(dropped)
@@ -219,7 +222,8 @@ impl ChangeQueue {
             *self = ChangeQueue { rows: Fifo::starting_at(count), ..ChangeQueue::default() };
         }
         (self.numbers().start..count).for_each(|_| self.drop_oldest(user));
-        (self.dropped, self.lost) = (dropped, lost);
+        self.dropped = dropped;
+        self.lost = lost;
         Ok(())
     }
 }
@@ -327,7 +331,8 @@ impl Retention {
 
     fn count(&mut self, (id, user): (ShardId, UserNumber), before: Extent, after: Extent) {
         let (bytes, oldest) = self.users.entry(user).or_default();
-        (self.bytes, *bytes) = (self.bytes - before.0 + after.0, *bytes - before.0 + after.0);
+        self.bytes = self.bytes - before.0 + after.0;
+        *bytes = *bytes - before.0 + after.0;
         if before.1 != after.1 {
             if let Some((timestamp, date)) = before.1 {
                 oldest.remove(&(timestamp, id));

@@ -126,7 +126,8 @@ impl Shards {
     /// # Panics
     /// If another group owns it.
     pub(crate) fn set_key(&mut self, key: &Key, value: Option<Value>, slot: Slot, stamp: Stamp) {
-        let (id, value) = (self.map.shard_of_key(key), value.as_ref().map(Value::detached));
+        let id = self.map.shard_of_key(key);
+        let value = value.as_ref().map(Value::detached);
         self.versions.touch_key(key, slot);
         self.put_key(id, key, value.clone(), stamp.by);
         key_changes::record(self, id, KeyChange { stamp, key: key.detached(), value });

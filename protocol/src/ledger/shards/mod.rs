@@ -104,8 +104,11 @@ struct Shard {
 impl Shard {
     /// An empty shard. `seed` is for the hash tables.
     fn new(seed: u64, stay: Stay) -> Shard {
-        let (keys, key_sums, pending) = (Sorted::default(), KeySums::default(), PendingTransfers::new(seed));
-        let (key_changes, tenants) = (KeyChanges::default(), Tenants::default());
+        let keys = Sorted::default();
+        let key_sums = KeySums::default();
+        let pending = PendingTransfers::new(seed);
+        let key_changes = KeyChanges::default();
+        let tenants = Tenants::default();
         Shard {
             accounts: Arena::new(),
             terms: TermsTable::default(),

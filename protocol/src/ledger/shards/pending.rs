@@ -481,11 +481,13 @@ impl PendingTransfers {
     fn count(&mut self, position: u32, row: &PendingRow, is_added: bool) {
         const ONCE: &str = "a pending transfer begins once, and ends once";
         let change = |sum: &mut u128, by: u128| *sum = sum.wrapping_add(if is_added { by } else { by.wrapping_neg() });
-        let (Transfer { ledger, amount, .. }, hash) = (row.pending.transfer, self.hasher.hash_one(row.txn()) as u32);
+        let Transfer { ledger, amount, .. } = row.pending.transfer;
+        let hash = self.hasher.hash_one(row.txn()) as u32;
         change(&mut self.sum, row.hash(position));
         for (side, _) in row.sides() {
             assert!(!is_added || self.position(row.txn(), side).is_none(), "{ONCE}");
-            let (held, entry) = (self.held.entry(ledger).or_default(), entry(position, side));
+            let held = self.held.entry(ledger).or_default();
+            let entry = entry(position, side);
             change(if side == Side::Debit { &mut held.debits } else { &mut held.credits }, amount);
             let key = |entry| account_key(&self.rows, entry);
             if is_added {
@@ -598,7 +600,8 @@ mod tests {
     use super::*;
 
     fn hold(id: u128) -> PendingRow {
-        let (debit, credit) = (AccountId(1), AccountId(2));
+        let debit = AccountId(1);
+        let credit = AccountId(2);
         let transfer = Transfer { id: TransferId(id), debit, credit, amount: 1, ..Transfer::default() };
         let pending = PendingTransfer {
             transfer,
@@ -622,12 +625,16 @@ mod tests {
 
     #[test]
     fn rows_share_equal_terms_and_stay_as_they_were() {
-        let (mut table, mut rows) = (PendingTransfers::new(1), [1, 2, 3].map(hold));
-        (rows[1].pending.transfer.credit, rows[1].pending.transfer.amount) = (AccountId(7), 9);
+        let mut table = PendingTransfers::new(1);
+        let mut rows = [1, 2, 3].map(hold);
+        rows[1].pending.transfer.credit = AccountId(7);
+        rows[1].pending.transfer.amount = 9;
         rows[2].pending.transfer.user_data_32 = 1;
         for (row, date) in rows.iter_mut().zip([30, 10, 20].map(Date)) {
             row.pending.begun_by = hold(1).txn();
-            (row.pending.timeout, row.pending.expires_at, row.look_at) = (Some(Span(5)), Some(date), Some(date));
+            row.pending.timeout = Some(Span(5));
+            row.pending.expires_at = Some(date);
+            row.look_at = Some(date);
             table.insert(row.clone());
         }
         let terms = rows.each_ref().map(|row| table.terms(row.txn(), Side::Debit).unwrap());
@@ -642,9 +649,11 @@ mod tests {
     fn d18_holds_that_end_free_their_chunks_although_a_later_one_stays() {
         let last = 20 * CHUNK as u128;
         for ended in [Vec::from_iter(0..last), Vec::from_iter((0..last).rev())] {
-            let (mut table, mut loaded) = (PendingTransfers::new(1), PendingTransfers::new(1));
+            let mut table = PendingTransfers::new(1);
+            let mut loaded = PendingTransfers::new(1);
             (0..=last).for_each(|id| table.insert(hold(id)));
-            let (before, sum) = (table.freeze(), table.sum());
+            let before = table.freeze();
+            let sum = table.sum();
             for id in ended {
                 assert!(table.remove(hold(id).txn(), Side::Debit) == hold(id));
             }

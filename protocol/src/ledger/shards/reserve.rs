@@ -101,7 +101,8 @@ impl Shards {
             account.balances.credits_pending = account.balances.credits_pending.checked_sub(amount).expect(HELD);
         }
         let sides = Sides::of(debit.is_some(), credit.is_some()).unwrap_or(open.sides);
-        let (ended_at, ended_by) = (Some(stamp.date), Some(stamp.txn).filter(|_| state != PendingState::Expired));
+        let ended_at = Some(stamp.date);
+        let ended_by = Some(stamp.txn).filter(|_| state != PendingState::Expired);
         PendingTransfer { sides, state, posted, ended_at, ended_by, ..open }
     }
 
@@ -126,7 +127,8 @@ fn rows(debit: Option<AccountRef>, credit: Option<AccountRef>) -> impl Iterator<
 /// Changes the pending transfers of a shard, and with them the date at which it is due.
 pub(super) fn change<R>(shards: &mut Shards, shard: ShardId, change: impl FnOnce(&mut PendingTransfers) -> R) -> R {
     let rows = &mut shards.own.get_mut(shard).expect("only pending transfers of this group change").pending;
-    let (before, sides) = (rows.next_due(), rows.sides());
+    let before = rows.next_due();
+    let sides = rows.sides();
     let result = change(rows);
     shards.accounts.hold_sides = shards.accounts.hold_sides + rows.sides() - sides;
     if rows.next_due() != before {

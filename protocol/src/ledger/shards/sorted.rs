@@ -233,12 +233,13 @@ pub(crate) fn next_pair<'a>(
     (old, at_old): (&'a [Arc<Piece>], &mut Cursor),
     (new, at_new): (&'a [Arc<Piece>], &mut Cursor),
 ) -> Option<[Option<&'a Row>; 2]> {
-    let (before, after) = (at_old.row(old), at_new.row(new));
+    let before = at_old.row(old);
+    let after = at_new.row(new);
     let order = match (before, after) {
         (None, None) => return None,
         (Some(before), Some(after)) if std::ptr::eq(before, after) => {
-            (*at_old, *at_new) =
-                (Cursor { piece: at_old.piece + 1, row: 0 }, Cursor { piece: at_new.piece + 1, row: 0 });
+            *at_old = Cursor { piece: at_old.piece + 1, row: 0 };
+            *at_new = Cursor { piece: at_new.piece + 1, row: 0 };
             return Some([None; 2]);
         }
         (Some(before), Some(after)) => compare(before, after),
@@ -261,19 +262,26 @@ fn bound_of(row: &Row) -> LowerBound {
 /// The index of a key, or the one at which it belongs. Hashes are spread evenly, so a guess from the first and the last one
 /// is only a few rows off, and reads less memory than halving all rows.
 fn find(rows: &[Row], place: (u64, &Key)) -> Result<usize, usize> {
-    let (first, last) = (rows.first().map_or(0, |row| row.hash), rows.last().map_or(0, |row| row.hash));
+    let first = rows.first().map_or(0, |row| row.hash);
+    let last = rows.last().map_or(0, |row| row.hash);
     if first == last {
         return rows.binary_search_by(|row| compare(row, &place));
     }
     let share = place.0.saturating_sub(first) as f64 / (last - first) as f64;
     let guess = ((rows.len() as f64 * share) as usize).min(rows.len() - 1);
-    let (mut from, mut to, mut step) = (guess, guess, 2);
+    let mut from = guess;
+    let mut to = guess;
+    let mut step = 2;
     while from > 0 && compare(&rows[from], &place).is_gt() {
-        (to, from, step) = (from, from.saturating_sub(step), step * 2);
+        to = from;
+        from = from.saturating_sub(step);
+        step = step * 2;
     }
     step = 2;
     while to < rows.len() && compare(&rows[to], &place).is_lt() {
-        (from, to, step) = (to, to + step, step * 2);
+        from = to;
+        to = to + step;
+        step = step * 2;
     }
     let to = rows.len().min(to + 1);
     rows[from..to].binary_search_by(|row| compare(row, &place)).map(|at| from + at).map_err(|at| from + at)

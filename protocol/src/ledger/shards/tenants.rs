@@ -237,10 +237,12 @@ pub(crate) fn may_admit(shards: &Shards, copy: &ShardCopy) -> bool {
 /// # Panics
 /// Unless [`may_admit`].
 pub(crate) fn admit(shards: &mut Shards, id: MoveId, copy: &ShardCopy, left: Term, slot: Slot) {
-    let (hosts, mut crossings) = (copy.hosts(), BTreeMap::<ShardId, u64>::new());
+    let hosts = copy.hosts();
+    let mut crossings = BTreeMap::<ShardId, u64>::new();
     for ((position, row), (account, host)) in copy.shard.accounts.from(0).enumerate().zip(hosts.iter().copied()) {
         let stored = copy.shard.terms.stored(position, row);
-        let (row, terms) = (AccountRow::stored(&shards.map, host, stored, slot.next()), stored.0.terms);
+        let row = AccountRow::stored(&shards.map, host, stored, slot.next());
+        let terms = stored.0.terms;
         match accounts::row_in(shards, host, account) {
             Some(place) => {
                 assert_eq!(shards.row(place).residence, Residence::Departed, "an account is in one shard");

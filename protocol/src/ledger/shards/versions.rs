@@ -31,7 +31,8 @@ impl Versions {
     /// Records a change of a key in the entry at `slot`.
     pub(crate) fn touch_key(&mut self, key: &Key, slot: Slot) {
         planted!(Bug::VersionsStay => return, else {});
-        let (bucket, part) = (hash(key.as_bytes(), self.keys.len()), hash(key.part(), self.parts.len()));
+        let bucket = hash(key.as_bytes(), self.keys.len());
+        let part = hash(key.part(), self.parts.len());
         self.keys[bucket] = slot.next();
         self.parts[part] = slot.next();
     }

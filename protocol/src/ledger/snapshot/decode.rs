@@ -295,7 +295,8 @@ impl SnapshotDecoder {
 
     /// The next row that is needed before the next chunk, because the snapshot only links its file.
     pub fn lacks(&self) -> Option<RowAt> {
-        let ((ledger, _), linked) = (self.loading.as_ref()?, self.linked.as_ref()?);
+        let (ledger, _) = self.loading.as_ref()?;
+        let linked = self.linked.as_ref()?;
         linked.lacks(&ledger.history)
     }
 
@@ -381,8 +382,9 @@ impl SnapshotDecoder {
         if chunk.section != self.section {
             self.known_rows = self.known_rows_of(chunk.section);
         }
-        (self.chain.next, self.chain.checksum, self.section) =
-            (self.chain.next.saturating_add(1), chunk.checksum, chunk.section);
+        self.chain.next = self.chain.next.saturating_add(1);
+        self.chain.checksum = chunk.checksum;
+        self.section = chunk.section;
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(chunk.rows);
         let mut reader = Reader::stored(&buffer);
@@ -524,7 +526,8 @@ fn state_of(Tables { seed, parts, .. }: Tables, head: &Head) -> LedgerState {
     let Head { group, limits, capacity, clock, arrivals, map, shards, counts: _ } = head;
     let shards = Shards::empty(seed, *group, map.clone(), shards, clock.applied, parts);
     let mut state = LedgerState::new(seed, *limits, shards, parts);
-    (state.clock, state.capacity) = (clock.clone(), *capacity);
+    state.clock = clock.clone();
+    state.capacity = *capacity;
     state.admission.load_arrivals(*arrivals);
     state
 }
@@ -548,7 +551,8 @@ fn check_last_balances(state: &LedgerState) -> Result<(), Fault> {
 /// Adds the next bundle, and holds again what it needs.
 fn load_bundle(state: &mut LedgerState, (bundle, vote): (Bundle, BundleVote)) -> Result<(), Fault> {
     const WRONG: Fault = "a bundle twice, or with votes that do not belong to it";
-    let (id, is_home) = (bundle.id, bundle.id.home == state.shards.group());
+    let id = bundle.id;
+    let is_home = bundle.id.home == state.shards.group();
     let mut transfers = transfers_of(&bundle).ok_or("a bundle without its transfers")?;
     let ascending = vote.refused.windows(2).all(|pair| pair[0].0 < pair[1].0);
     let within = vote.refused.last().is_none_or(|(last, _)| (*last as usize) < transfers.len());

@@ -52,7 +52,8 @@ impl SnapshotEncoder {
                 let rest = self.buffer.split_off(self.buffer.len().min(CHUNK_BYTES));
                 let rows = std::mem::replace(&mut self.buffer, rest);
                 let chunk = Chunk::new(self.number, section, self.checksum, &rows);
-                (self.number, self.checksum) = (self.number + 1, chunk.checksum);
+                self.number = self.number + 1;
+                self.checksum = chunk.checksum;
                 return Some(chunk.to_bytes());
             }
         }
@@ -89,7 +90,8 @@ impl SnapshotEncoder {
                 self.row += 1;
                 return true;
             }
-            (self.part, self.row) = (self.part + 1, 0);
+            self.part = self.part + 1;
+            self.row = 0;
         }
         false
     }
@@ -97,7 +99,11 @@ impl SnapshotEncoder {
     fn next_section(&mut self) {
         let next = Section::ALL.iter().map(|(section, _)| *section).find(|section| *section > self.section);
         match next {
-            Some(section) => (self.section, self.part, self.row) = (section, 0, 0),
+            Some(section) => {
+                self.section = section;
+                self.part = 0;
+                self.row = 0;
+            }
             None => self.done = true,
         }
     }
@@ -144,7 +150,8 @@ impl<'a> Chunk<'a> {
     pub(super) fn from_bytes(bytes: &'a [u8]) -> Result<Chunk<'a>, DecodeError> {
         let mut reader = Reader::new(bytes);
         reader.array_of(4)?;
-        let (number, section) = (u32::decode(&mut reader)?, Section::decode(&mut reader)?);
+        let number = u32::decode(&mut reader)?;
+        let section = Section::decode(&mut reader)?;
         let chunk = Chunk { number, section, checksum: reader.uint()?, rows: reader.bin()? };
         reader.finish()?;
         Ok(chunk)

@@ -216,7 +216,8 @@ impl SnapshotWriter {
         let encoder = self.snapshot.as_mut()?;
         let mark = self.stamp;
         let Ok(chunk) = readable(|| encoder.next_chunk()) else {
-            (self.snapshot, self.is_abandoned) = (None, true);
+            self.snapshot = None;
+            self.is_abandoned = true;
             return None;
         };
         let piece = match chunk {
@@ -339,7 +340,8 @@ fn read_rows<D: SnapshotDevice>(
     slot: Slot,
     at: RowAt,
 ) -> Result<Option<Bytes>, D::Error> {
-    let (mut offset, mut told) = (HEADER, Vec::new());
+    let mut offset = HEADER;
+    let mut told = Vec::new();
     while let Some(bytes) = read_chunk(device, group, slot, offset)? {
         let Ok(Chunk::Snapshot(chunk)) = decode(offset, &bytes) else { break };
         if !LinkedRows::gather(&chunk, &mut told) {
@@ -541,7 +543,8 @@ impl SnapshotReader {
     /// # Errors
     /// If the chunk is damaged, or the chunks are not the state that the snapshot describes.
     pub fn push(&mut self, bytes: &[u8]) -> Result<Option<Box<Ledger>>, SnapshotError> {
-        let (offset, lacks_rows) = (self.offset(), self.lacks_rows());
+        let offset = self.offset();
+        let lacks_rows = self.lacks_rows();
         let chunk = decode(offset, bytes)?;
         let loader = self.loader.as_mut().ok_or(SnapshotError::Chunk(offset))?;
         match chunk {

@@ -126,7 +126,8 @@ fn a_totals_scan_shows_the_moment_when_it_began() {
         let mut story = Story::new(seed, Limits::default());
         (0..30).for_each(|_| drop(story.step()));
         for _ in 0..20 {
-            let (totals, mut scan) = (story.world.ledger.view().totals(), story.world.ledger.scan());
+            let totals = story.world.ledger.view().totals();
+            let mut scan = story.world.ledger.scan();
             let told = loop {
                 match scan.go_on(3) {
                     Ok(told) => break told,
@@ -170,7 +171,8 @@ fn what_lies_in_files_is_linked_and_opened_again_or_taken_over_row_by_row() {
     let ledger = &mut world.ledger;
     let snapshot = ledger.snapshot();
     let files: BTreeMap<u64, _> = snapshot.files().map(|file| (file.number(), file.clone())).collect();
-    let (digest, chunks) = (ledger.view().totals().digest, chunks(snapshot));
+    let digest = ledger.view().totals().digest;
+    let chunks = chunks(snapshot);
     assert!(files.len() > 8, "{} files", files.len());
     for (seed, by_rows) in [(5, false), (6, true)] {
         let mut loader = SnapshotDecoder::with_parts(seed, &genesis(G1, Limits::default()), 1);
@@ -205,7 +207,9 @@ fn what_lies_in_files_is_linked_and_opened_again_or_taken_over_row_by_row() {
 fn apply_and_wait(world: &mut World, commands: Vec<Command>) -> usize {
     let content = Content::Commands(commands);
     let entry = to_vec(&Entry { format: FORMAT, time: LogTime(world.time), date: Date(world.time), content });
-    let (ledger, mut outputs, mut waits) = (&mut world.ledger, Vec::new(), 0);
+    let ledger = &mut world.ledger;
+    let mut outputs = Vec::new();
+    let mut waits = 0;
     ledger.begin(ledger.applied(), entry);
     let before = reads();
     while !ledger.apply(64, &mut outputs) {
@@ -272,7 +276,8 @@ fn commands_of_one_entry_wait_for_their_pages_together() {
 #[test]
 fn whoever_knows_the_first_rows_takes_over_the_rest() {
     let (world, ids) = settled();
-    let (limits, mut ledger) = (Limits::default(), world.ledger);
+    let limits = Limits::default();
+    let mut ledger = world.ledger;
     let files: BTreeMap<u64, _> = ledger.snapshot().files().map(|file| (file.number(), file.clone())).collect();
     let chunks = chunks(ledger.snapshot());
     let mut wanted = Vec::new();
@@ -282,7 +287,8 @@ fn whoever_knows_the_first_rows_takes_over_the_rest() {
         world.log[..entries].iter().for_each(|entry| drop(apply(&mut known, entry, 512)));
         let mut loader = SnapshotDecoder::with_parts(9, &genesis(G1, limits), 1);
         loader.know(known.view().known_rows());
-        let (mut told, mut rows) = (Vec::new(), 0);
+        let mut told = Vec::new();
+        let mut rows = 0;
         for chunk in &chunks {
             LinkedRows::gather(chunk, &mut told);
             loader.push(chunk).unwrap();
@@ -307,7 +313,8 @@ fn a_snapshot_does_not_change_after_it_was_taken() {
         let mut story = Story::new(seed, Limits::default());
         (0..60).for_each(|_| drop(story.step()));
         let snapshot = story.world.ledger.snapshot();
-        let (slot, digest) = (snapshot.slot(), story.world.ledger.view().totals().digest);
+        let slot = snapshot.slot();
+        let digest = story.world.ledger.view().totals().digest;
         let before = chunks(snapshot.clone());
         let mut slow = snapshot.clone().encoder();
         let mut after = Vec::new();

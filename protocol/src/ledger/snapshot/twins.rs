@@ -211,7 +211,8 @@ impl Checker {
 /// If `read` fails.
 pub fn linked_files<E>(read: ReadAt<'_, E>, name: SnapshotName) -> Result<Option<Vec<u64>>, E> {
     let Ok(sources) = sources(read, Some(name.cluster), (name.group, name.slot))? else { return Ok(None) };
-    let (mut offset, mut list) = (HEADER, Vec::new());
+    let mut offset = HEADER;
+    let mut list = Vec::new();
     while let Some((bytes, _)) = sources[0].chunk(read, offset)?
         && let Ok(Chunk::Snapshot(chunk)) = decode(offset, &bytes)
         && LinkedRows::gather(&chunk, &mut list)

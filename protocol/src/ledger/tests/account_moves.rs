@@ -74,7 +74,8 @@ impl World {
 
 /// Orders a move, and offers its first stream.
 pub(super) fn start(accounts: &[u128], host: ShardId, from: &mut World, target: &mut World) -> Moving {
-    let (number, action) = (from.ledger.applied().0, to(target.ledger.shards.group()));
+    let number = from.ledger.applied().0;
+    let action = to(target.ledger.shards.group());
     assert_eq!(from.order_accounts(number, action, accounts, host), OrderResult::Accepted);
     Moving::resume(ShardId::NONE, from, target)
 }
@@ -100,8 +101,9 @@ fn prepare_with(transfer: Transfer, guests: &[(u128, ShardId)]) -> Command {
 fn an_account_takes_along_its_money_history_outcomes_and_replies() {
     let (mut g1, mut g2) = pair();
     g1.create(&[account(101, Flags::HISTORY)]);
-    let (paid, failed, read) =
-        (move_money(1, 1, 101, 4), move_money(2, 1, 2, 99), of(3, &[Operation::Read(AccountId(1)), pay(2, 1, 1)]));
+    let paid = move_money(1, 1, 101, 4);
+    let failed = move_money(2, 1, 2, 99);
+    let read = of(3, &[Operation::Read(AccountId(1)), pay(2, 1, 1)]);
     let results = [g1.transfer(paid), g1.transfer(failed)];
     let replies = g1.transact(&read).expect("it does not wait").replies;
     move_accounts(&[1, 101], S1, &mut g1, &mut g2);
@@ -212,7 +214,8 @@ fn p5_the_term_of_an_account_grows_with_each_move() {
 #[test]
 fn m3_only_the_accounts_of_a_move_drain_and_freeze() {
     let (mut g1, mut g2) = pair();
-    let (own, other) = (move_money(1, 1, 11, 4), move_money(2, 2, 12, 4));
+    let own = move_money(1, 1, 11, 4);
+    let other = move_money(2, 2, 12, 4);
     assert_eq!([g1.begin(own, 1, 1), g1.begin(other, 2, 2)], [[VoteKind::Yes]; 2]);
     let mut moving = start(&[1], S1, &mut g1, &mut g2);
     g1.step(MoveCommand::Drain(moving.attempt(1)));
@@ -296,7 +299,8 @@ fn p7_crossings_cancel_only_if_both_ends_of_each_move_are_seen() {
         map.learn(two.ledger.view().map().moved());
         map.has_each_account_once()
     };
-    let (old1, old2) = (g1.clone(), g2.clone());
+    let old1 = g1.clone();
+    let old2 = g2.clone();
     move_accounts(&[1], S1, &mut g1, &mut g2);
     assert_eq!([seen(&g1, &g2), seen(&old1, &g2), seen(&g1, &old2)], [true, false, false]);
     // One account each way: the counts would cancel.
@@ -470,7 +474,8 @@ fn a_full_host_takes_only_as_many_guests_as_fit() {
             log: Vec::new(),
         }
     };
-    let (mut g1, mut g2) = (large(G1), large(G2));
+    let mut g1 = large(G1);
+    let mut g2 = large(G2);
     let run = |world: &mut World, command| world.one(Command::Move(command));
     let own = (1..).map(AccountId).filter(|id| g1.ledger.shards.lookup(*id).is_own()).take(GUESTS_LIMIT + 1);
     let all: Vec<_> = own.map(|account| AccountMove { account, from: S0, host: S1 }).collect();

@@ -78,7 +78,9 @@ fn a_batch_is_applied_in_slices_of_the_budget() {
     let content = Content::Commands(vec![transfers(&batch)]);
     let entry = to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content });
     world.ledger.begin(slot, entry);
-    let (mut outputs, mut steps, mut posted) = (Vec::new(), 1, 0);
+    let mut outputs = Vec::new();
+    let mut steps = 1;
+    let mut posted = 0;
     while !world.ledger.apply(100, &mut outputs) {
         assert!(world.ledger.is_busy() && outputs.is_empty());
         assert!(world.ledger.view().totals().posted - posted <= 100);

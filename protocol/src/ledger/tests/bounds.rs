@@ -14,7 +14,8 @@ fn a_cascade_of_waiters_is_applied_in_slices() {
     let content = Content::Commands(vec![decide(holder, 1, Verdict::Abort)]);
     let entry = to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content });
     world.ledger.begin(world.ledger.applied(), entry);
-    let (mut outputs, mut steps) = (Vec::new(), 1);
+    let mut outputs = Vec::new();
+    let mut steps = 1;
     while !world.ledger.apply(100, &mut outputs) {
         steps += 1;
     }

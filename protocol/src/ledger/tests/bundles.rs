@@ -26,7 +26,9 @@ pub(super) fn bundle(id: BundleId, transfers: &[Transfer]) -> Command {
 
 /// An end that commits everything but `refused`.
 pub(super) fn end(id: BundleId, transfers: &[Transfer], refused: &[(u32, Verdict)]) -> BundleEnd {
-    let (count, refused, body) = (transfers.len() as u32, refused.to_vec(), to_vec(transfers).into());
+    let count = transfers.len() as u32;
+    let refused = refused.to_vec();
+    let body = to_vec(transfers).into();
     BundleEnd { id, count, at: Some(Date(0).into()), refused, body }
 }
 
@@ -48,7 +50,8 @@ fn outcome(world: &World, transfer: &Transfer) -> Option<Outcome> {
 
 #[test]
 fn both_groups_vote_on_each_transfer_and_end_what_remains_together() {
-    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
     let all = [
         move_money(1, 1, 11, 4),
         move_money(2, 1, 12, 7),
@@ -59,7 +62,8 @@ fn both_groups_vote_on_each_transfer_and_end_what_remains_together() {
     ];
     let never = Refusal::No(Reason::NoSuchAccount);
     let own = refusals(&g1.one(bundle(id(1, 1), &all))).unwrap();
-    let (poor, zero) = (Refusal::No(Reason::ExceedsCredits), Refusal::No(Reason::ZeroId));
+    let poor = Refusal::No(Reason::ExceedsCredits);
+    let zero = Refusal::No(Reason::ZeroId);
     assert_eq!(own, [(1, Refusal::Later), (3, never), (4, poor), (5, zero)], "the second needs what the first holds");
     assert_eq!(refusals(&g2.one(bundle(id(1, 1), &all))).unwrap(), [(2, never), (5, zero)]);
     assert_eq!((g1.balance(1), g2.balance(11)), (10, 10), "nothing is posted yet");
@@ -76,7 +80,8 @@ fn both_groups_vote_on_each_transfer_and_end_what_remains_together() {
         assert!(is_ended(&world.one(Command::BundleEnd(end(id(1, 1), &all, &refused)))));
         let outcomes = all.map(|transfer| outcome(world, &transfer));
         let rejected = |reason| Some(Outcome::Rejected(reason));
-        let (poor, none) = (rejected(Reason::ExceedsCredits), rejected(Reason::NoSuchAccount));
+        let poor = rejected(Reason::ExceedsCredits);
+        let none = rejected(Reason::NoSuchAccount);
         assert_eq!(outcomes, [Some(Outcome::Committed), None, none, none, poor, None]);
         assert_eq!(world.ledger.view().totals().in_doubt, 0);
     }
@@ -141,7 +146,8 @@ fn s37_after_its_end_a_bundle_gets_no_other_final_vote() {
 #[test]
 fn an_id_is_in_progress_until_the_end_even_if_it_will_be_rejected() {
     let mut g1 = World::new(G1);
-    let (good, poor) = (move_money(1, 1, 11, 4), move_money(2, 2, 11, 11));
+    let good = move_money(1, 1, 11, 4);
+    let poor = move_money(2, 2, 11, 11);
     g1.one(bundle(id(1, 1), &[good, poor]));
     let busy = vec![(0, Refusal::Busy), (1, Refusal::Busy)];
     assert_eq!(refusals(&g1.one(bundle(id(1, 2), &[good, poor]))), Some(busy));
@@ -183,8 +189,10 @@ fn what_is_held_under_an_id_that_commits_is_let_go() {
 /// That attempt may have committed at its home, and releasing it would lose the credit.
 #[test]
 fn a_conflict_in_a_bundle_leaves_the_attempt_with_the_other_content_held() {
-    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
-    let (first, other) = (move_money(1, 1, 11, 4), [move_money(1, 1, 11, 5)]);
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
+    let first = move_money(1, 1, 11, 4);
+    let other = [move_money(1, 1, 11, 5)];
     g1.begin(first, 1, 1);
     g2.prepare(first, 1, 1);
     g1.decide(first, 1, Verdict::Commit);
@@ -238,8 +246,10 @@ fn a_bundle_of_transactions_has_the_effects_of_its_steps() {
             _ => over.resolve(Verdict::Commit, Vec::new()),
         });
         // A client's command keeps its index, by which its response finds it.
-        let (steps, after) = (Vec::from_iter(prepares.chain(commits)), transfers(&[move_money(9, 7, 8, 1)]));
-        let (mut alone, mut together) = (World::new(group), World::new(group));
+        let steps = Vec::from_iter(prepares.chain(commits));
+        let after = transfers(&[move_money(9, 7, 8, 1)]);
+        let mut alone = World::new(group);
+        let mut together = World::new(group);
         let expected = alone.run(steps.clone());
         let outputs = together.run([bundled(steps, group), vec![after]].concat());
         let Some((Output::Client(client), of_steps)) = outputs.split_last() else { panic!("{outputs:?}") };

@@ -67,7 +67,8 @@ impl Pair {
     /// Compares all that the replicas and a copy of the swept one tell about their history.
     fn check(&mut self) {
         let seen = |world: &World| {
-            let (view, all) = (world.ledger.view(), PageCall { from: 0, limit: 8_000 });
+            let view = world.ledger.view();
+            let all = PageCall { from: 0, limit: 8_000 };
             let accounts = [1, 2, 101, 102].map(AccountId);
             let ids = (1..=IDS).flat_map(|id| accounts.map(|first| TxnId { id: TransferId(id), first }));
             let lists = accounts.into_iter().map(ListOf::Account).chain([ListOf::Balances(AccountId(102))]);
@@ -92,7 +93,8 @@ impl Pair {
 fn fetched(ledger: &mut Ledger, known: Option<KnownRows>) -> Ledger {
     let mut decoder = SnapshotDecoder::with_parts(5, &genesis(ledger.shards.group(), Limits::default()), 1);
     known.into_iter().for_each(|rows| decoder.know(rows));
-    let (snapshot, mut linked) = (ledger.snapshot(), Vec::new());
+    let snapshot = ledger.snapshot();
+    let mut linked = Vec::new();
     let mut encoder = snapshot.clone().encoder();
     while let Some(chunk) = encoder.next_chunk() {
         LinkedRows::gather(&chunk, &mut linked);
@@ -152,7 +154,8 @@ fn groups() -> (Pair, Pair) {
 fn a_shard_that_leaves_and_returns_gives_its_space_back_and_keeps_its_ids_and_lists() {
     let (mut g1, mut g2) = groups();
     let list = |pair: &Pair| listed(&pair.swept, List { of: ListOf::Balances(AccountId(101)), ..ALL }).unwrap().rows;
-    let (before, balances) = (g1.file_bytes(), list(&g1));
+    let before = g1.file_bytes();
+    let balances = list(&g1);
     // Each trip leaves some hundred bytes per file, which counts with compressed files of 64 rows.
     for trip in 0..2 {
         move_shard(S2, &mut g1, &mut g2);
@@ -181,7 +184,8 @@ fn a_shard_that_leaves_and_returns_gives_its_space_back_and_keeps_its_ids_and_li
 #[test]
 fn a_cancelled_copy_is_removed_and_one_in_progress_is_not() {
     let (mut g1, mut g2) = groups();
-    let (cancelled, running) = (copy(S2, &mut g1, &mut g2), copy(S0, &mut g1, &mut g2));
+    let cancelled = copy(S2, &mut g1, &mut g2);
+    let running = copy(S0, &mut g1, &mut g2);
     let before = g2.file_bytes();
     g1.order(S2, MoveAction::Cancel(Nothing {}));
     g2.step(&MoveCommand::End(MoveEnd { id: cancelled.id, committed: None, term: Term(0) }));
@@ -196,11 +200,9 @@ fn a_cancelled_copy_is_removed_and_one_in_progress_is_not() {
 #[test]
 fn g7_what_a_group_did_for_another_outlives_the_clean_up() {
     let (mut g1, mut g2) = groups();
-    let (alone, bundled, id) = (
-        move_money(IDS + 1, 11, 1, 4),
-        [move_money(IDS + 2, 11, 1, 3)],
-        BundleId { home: G2, target: G1, ..bundles::id(1, 1) },
-    );
+    let alone = move_money(IDS + 1, 11, 1, 4);
+    let bundled = [move_money(IDS + 2, 11, 1, 3)];
+    let id = BundleId { home: G2, target: G1, ..bundles::id(1, 1) };
     let end = Command::BundleEnd(bundles::end(id, &bundled, &[]));
     g1.both(|world| (world.prepare(alone, 1, 1), world.resolve(alone, 1, Verdict::Commit)));
     g1.both(|world| (world.one(bundles::bundle(id, &bundled)), world.one(end.clone())));
@@ -232,7 +234,8 @@ fn a_lagging_replica_continues_its_rows_with_a_swept_snapshot_and_sweeps_its_own
     let (mut g1, mut g2) = groups();
     for more in 0..4 {
         g1.both(|world| world.transfer(move_money(IDS + 1 + more, 101, 102, 1)));
-        let (mut g1, mut g2) = (Pair { swept: g1.swept.clone(), other: g1.other.clone(), ..g1 }, Pair::new(G2));
+        let mut g1 = Pair { swept: g1.swept.clone(), other: g1.other.clone(), ..g1 };
+        let mut g2 = Pair::new(G2);
         let known = g1.other.ledger.view().known_rows();
         (1..70)
             .for_each(|id| assert!(g1.both(|world| world.transfer(move_money(2 * IDS + id, 101, 102, 1))).is_some()));
@@ -247,18 +250,21 @@ fn a_lagging_replica_continues_its_rows_with_a_swept_snapshot_and_sweeps_its_own
 
 #[test]
 fn transitions_and_records_are_removed_with_their_shards_and_return_with_them() {
-    let (mut g1, mut g2) = (Pair::new(G1), Pair::new(G2));
+    let mut g1 = Pair::new(G1);
+    let mut g2 = Pair::new(G2);
     g1.both(|world| world.create(&[NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(101), 1) }]));
     for id in 1..=100 {
         let ended = names::named(&names::name(id as usize), &[], &phases::void(1000 + id, (id, 101, 1)).operations);
         g1.both(|world| (world.committed(&phases::pend(id, 101, 1, 1, None)), world.committed(&ended)));
     }
     let all = |pair: &Pair| {
-        let (view, mut names) = (pair.swept.ledger.view(), pair.swept.ledger.view().names());
+        let view = pair.swept.ledger.view();
+        let mut names = pair.swept.ledger.view().names();
         names.sort_by_key(|(txn, ..)| *txn);
         (view.pending_transfers(), names)
     };
-    let (before, bytes) = (all(&g1), g1.file_bytes());
+    let before = all(&g1);
+    let bytes = g1.file_bytes();
     assert_eq!((before.0.len(), before.1.iter().filter(|(.., record)| record.is_some()).count()), (100, 100));
     for shard in [S2, S0] {
         move_shard(shard, &mut g1, &mut g2);

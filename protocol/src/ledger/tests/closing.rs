@@ -22,7 +22,9 @@ fn close(world: &mut World) -> CloseResult {
 
 #[test]
 fn a_group_without_shards_takes_some_and_serves_them() {
-    let (mut g1, mut g2, mut g3) = (World::new(G1), World::new(G2), World::new(G3));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
+    let mut g3 = World::new(G3);
     assert_eq!(g3.transfer(move_money(1, 1, 11, 4)), Some(TransferResult::Moved));
     // s0 has moved before, which the new group does not know.
     move_shard(S0, &mut g1, &mut g2);
@@ -34,7 +36,8 @@ fn a_group_without_shards_takes_some_and_serves_them() {
 
 #[test]
 fn g31_a_group_with_a_shard_or_a_copy_does_not_close() {
-    let (mut g2, mut g3) = (World::new(G2), World::new(G3));
+    let mut g2 = World::new(G2);
+    let mut g3 = World::new(G3);
     assert_eq!(close(&mut g2), CloseResult::HasShards);
     let moving = Moving::start(S1, &mut g2, &mut g3);
     assert_eq!(close(&mut g3), CloseResult::HasShards);
@@ -44,7 +47,8 @@ fn g31_a_group_with_a_shard_or_a_copy_does_not_close() {
 
 #[test]
 fn g31_a_group_keeps_the_record_of_a_move_until_it_is_acknowledged() {
-    let (mut g2, mut g3) = (World::new(G2), World::new(G3));
+    let mut g2 = World::new(G2);
+    let mut g3 = World::new(G3);
     let mut moving = Moving::start(S1, &mut g2, &mut g3);
     moving.freeze(&mut g2, 1);
     assert_eq!(moving.round(&mut g2, &mut g3), CopyState::Complete);
@@ -56,7 +60,8 @@ fn g31_a_group_keeps_the_record_of_a_move_until_it_is_acknowledged() {
 
 #[test]
 fn g31_a_group_keeps_a_decision_until_it_is_acknowledged() {
-    let (mut g2, mut g3) = (World::new(G2), World::new(G3));
+    let mut g2 = World::new(G2);
+    let mut g3 = World::new(G3);
     let transfer = move_money(1, 11, 1, 4);
     g2.begin(transfer, 1, 1);
     g2.decide(transfer, 1, Verdict::Commit);
@@ -68,8 +73,10 @@ fn g31_a_group_keeps_a_decision_until_it_is_acknowledged() {
 
 #[test]
 fn g31_a_group_keeps_the_end_of_a_bundle_until_it_is_acknowledged() {
-    let (mut g2, mut g3) = (World::new(G2), World::new(G3));
-    let (id, all) = (crate::ids::BundleId { home: G2, target: G1, ..id(1, 1) }, [move_money(1, 11, 1, 4)]);
+    let mut g2 = World::new(G2);
+    let mut g3 = World::new(G3);
+    let id = crate::ids::BundleId { home: G2, target: G1, ..id(1, 1) };
+    let all = [move_money(1, 11, 1, 4)];
     g2.run([bundle(id, &all), Command::BundleEnd(end(id, &all, &[]))]);
     move_shard(S1, &mut g2, &mut g3);
     assert_eq!(close(&mut g2), CloseResult::Busy);
@@ -79,7 +86,8 @@ fn g31_a_group_keeps_the_end_of_a_bundle_until_it_is_acknowledged() {
 
 #[test]
 fn g31_a_group_keeps_its_votes_on_a_bundle_even_if_it_holds_nothing() {
-    let (mut g2, mut g3) = (World::new(G2), World::new(G3));
+    let mut g2 = World::new(G2);
+    let mut g3 = World::new(G3);
     move_shard(S1, &mut g2, &mut g3);
     let all = [move_money(1, 1, 11, 4)];
     assert_eq!(refusals(&g2.one(bundle(id(1, 1), &all))).map(|refused| refused.len()), Some(1));
@@ -90,7 +98,8 @@ fn g31_a_group_keeps_its_votes_on_a_bundle_even_if_it_holds_nothing() {
 
 #[test]
 fn g31_a_closed_group_takes_nothing_on() {
-    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
     move_shard(S1, &mut g2, &mut g1);
     assert_eq!(close(&mut g2), CloseResult::Closed);
     g2.ledger = reloaded(&mut g2);
@@ -105,7 +114,8 @@ fn g31_a_closed_group_takes_nothing_on() {
 
 #[test]
 fn g31_the_digest_shows_that_a_group_is_closed() {
-    let (mut open, mut closed) = (World::new(G3), World::new(G3));
+    let mut open = World::new(G3);
+    let mut closed = World::new(G3);
     open.run([]);
     close(&mut closed);
     assert_ne!(open.ledger.view().totals().digest, closed.ledger.view().totals().digest);

@@ -182,8 +182,12 @@ fn a_group_has_no_more_ledgers_than_its_totals_have_room_for() {
     assert_eq!(output.result, CommandResult::Created(vec![CreateResult::Limit, CreateResult::Created]));
     let mut totals = world.ledger.view().totals();
     for row in &mut totals.ledgers {
-        (row.debits, row.credits, row.sent, row.received) = (u128::MAX, u128::MAX, u128::MAX, u128::MAX);
-        (row.debits_pending, row.credits_pending) = (u128::MAX, u128::MAX);
+        row.debits = u128::MAX;
+        row.credits = u128::MAX;
+        row.sent = u128::MAX;
+        row.received = u128::MAX;
+        row.debits_pending = u128::MAX;
+        row.credits_pending = u128::MAX;
     }
     assert!(to_vec(&totals).len() < LIMIT_CLIENT / 2);
 }

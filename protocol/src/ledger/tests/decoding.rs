@@ -32,7 +32,8 @@ fn encoded(date: u64, commands: Vec<Command>) -> Bytes {
 /// Commands that end in every way.
 fn mixed() -> Vec<Command> {
     let held = Condition::PendingDebitsAtMost(HeldIs { account: AccountId(1), amount: 5 });
-    let (poor, other) = (payment(900, &[], &[pay(3, 4, 99)]), payment(0, &[], &[pay(3, 4, 1)]));
+    let poor = payment(900, &[], &[pay(3, 4, 99)]);
+    let other = payment(0, &[], &[pay(3, 4, 1)]);
     vec![
         transfers(&[move_money(1, 5, 6, 1)]),
         at_once(&payments(0..60)),
@@ -80,7 +81,8 @@ fn founded() -> Ledger {
 fn results_do_not_depend_on_which_thread_decodes_an_entry() {
     // The records that are prepared for an entry with an old date must not be used.
     for date in [60, 40] {
-        let (start, entry) = (founded(), encoded(date, mixed()));
+        let start = founded();
+        let entry = encoded(date, mixed());
         let expected = apply(&mut start.clone(), &entry, None);
         let is_malformed = |output: &&Output| matches!(output, Output::Client(it) if it.result == CommandResult::Refused(Why::Malformed));
         assert_eq!(expected.0.iter().filter(is_malformed).count(), 4);
@@ -131,7 +133,8 @@ fn what_was_decoded_for_another_entry_of_the_slot_is_not_used() {
 #[test]
 fn decoding_ahead_takes_limited_memory_and_leaves_the_limit_of_steps_alone() {
     // A read has three bytes, and takes far more once it is decoded.
-    let (key, text) = (key_of(G1, 0), "v".repeat(24));
+    let key = key_of(G1, 0);
+    let text = "v".repeat(24);
     for (operation, is_all_ahead) in [(put(&key, &text), true), (Operation::Read(AccountId(1)), false)] {
         let count = STEPS_PER_USER / 256 + 8;
         let batch = Vec::from_iter((1..=count).map(|id| of(id as u128, &vec![operation.clone(); 1024])));

@@ -14,7 +14,8 @@ const CAPACITY: Capacity =
 fn group(id: GroupId) -> World {
     let mut world =
         World { ledger: Ledger::new(7, &genesis(id, Limits::default())), time: 100 * SECOND, log: Vec::new() };
-    let (ballot, members) = (Ballot { round: 1, replica: ReplicaId(1) }, Some(Vec::new()));
+    let ballot = Ballot { round: 1, replica: ReplicaId(1) };
+    let members = Some(Vec::new());
     world.entry(Content::LeaderStart(LeaderStart { ballot, members, capacity: CAPACITY }));
     world
 }
@@ -43,7 +44,8 @@ fn kept(world: &mut World, transaction: &Transaction) -> (bool, bool) {
 
 #[test]
 fn r23_an_entry_is_due_when_a_value_is_and_drops_it_no_earlier() {
-    let (mut world, key) = (group(G1), key_of(G1, 0));
+    let mut world = group(G1);
+    let key = key_of(G1, 0);
     assert_eq!(next_erasure(world.ledger.view()), None);
     world.time += 1;
     world.committed(&write(1, &key));
@@ -63,10 +65,13 @@ fn r23_an_entry_is_due_when_a_value_is_and_drops_it_no_earlier() {
 
 #[test]
 fn r23_a_move_keeps_the_dates_of_replies_and_expires_no_newer_ones() {
-    let (mut g1, mut g2) = (group(G1), group(G2));
-    let (old, new) = (write(1, &moving_key()), write(2, &key_of(G2, 0)));
+    let mut g1 = group(G1);
+    let mut g2 = group(G2);
+    let old = write(1, &moving_key());
+    let new = write(2, &key_of(G2, 0));
     g1.committed(&old);
-    (g1.time, g2.time) = (105 * SECOND, 105 * SECOND);
+    g1.time = 105 * SECOND;
+    g2.time = 105 * SECOND;
     g2.committed(&new);
     move_shard(S0, &mut g1, &mut g2);
     assert_eq!(kept(&mut g2, &old), (true, true));
@@ -81,13 +86,15 @@ fn r23_a_move_keeps_the_dates_of_replies_and_expires_no_newer_ones() {
 
 #[test]
 fn unfinished_transactions_and_moves_count_as_retained() {
-    let (mut g1, mut g2) = (group(G1), group(G2));
+    let mut g1 = group(G1);
+    let mut g2 = group(G2);
     let over = Over::new(of(1, &[put(&key_of(G1, 0), "a"), put(&key_of(G2, 0), "b")]), 1);
     over.prepare_both(&mut g1, &mut g2);
     wait_until(&mut g2, 200 * SECOND);
     assert_eq!(retained_since(g2.ledger.view()), Some((Date(100 * SECOND), "an unfinished transaction")));
 
-    let (mut g1, mut g2) = (group(G1), group(G2));
+    let mut g1 = group(G1);
+    let mut g2 = group(G2);
     Moving::start(S0, &mut g1, &mut g2).round(&mut g1, &mut g2);
     wait_until(&mut g2, 200 * SECOND);
     assert_eq!(retained_since(reloaded(&mut g2).view()), Some((Date(90 * SECOND), "the copy of an unfinished move")));

@@ -68,7 +68,8 @@ fn a_fence_only_rises_and_needs_its_date_and_room() {
 
 #[test]
 fn r9_a_vote_from_before_the_fence_still_commits_and_holds_the_mark_back_until_then() {
-    let (mut g2, import) = (november(G2), late_booking(1, 1, 11, 1));
+    let mut g2 = november(G2);
+    let import = late_booking(1, 1, 11, 1);
     assert_eq!(g2.prepare(import, 1, 1), [VoteKind::Yes]);
     g2.fence(OCTOBER);
     let cut = g2.ledger.timeline().last().next();
@@ -80,7 +81,8 @@ fn r9_a_vote_from_before_the_fence_still_commits_and_holds_the_mark_back_until_t
 
 #[test]
 fn r10_a_shard_takes_the_fences_of_its_group_along() {
-    let (mut g1, mut g2) = (november(G1), november(G2));
+    let mut g1 = november(G1);
+    let mut g2 = november(G2);
     g1.fence(OCTOBER);
     g2.fence(Fence { ledger: 2, before: Date(70) });
     move_shard(ShardId(0), &mut g1, &mut g2);
@@ -90,7 +92,8 @@ fn r10_a_shard_takes_the_fences_of_its_group_along() {
 
 #[test]
 fn r10_a_group_does_not_confirm_a_fence_while_a_shard_may_leave_without_it() {
-    let (mut g1, mut g2) = (november(G1), november(G2));
+    let mut g1 = november(G1);
+    let mut g2 = november(G2);
     let mut moving = Moving::start(ShardId(0), &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
     assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Complete);
@@ -111,7 +114,8 @@ fn r10_a_group_does_not_confirm_a_fence_while_a_shard_may_leave_without_it() {
 
 #[test]
 fn r11_a_retry_gets_its_stored_outcome() {
-    let (mut world, import) = (november(G1), late_booking(1, 1, 2, 1));
+    let mut world = november(G1);
+    let import = late_booking(1, 1, 2, 1);
     let transaction = of(2, &[Operation::Transfer(late_booking(0, 1, 2, 1))]);
     assert_eq!((world.transfer(import), world.result(&transaction)), (Some(COMMITTED), COMMITTED));
     world.fence(OCTOBER);
@@ -121,7 +125,8 @@ fn r11_a_retry_gets_its_stored_outcome() {
 
 #[test]
 fn r11_what_has_waited_is_checked_again() {
-    let (mut world, all) = (november(G1), move_money(1, 1, 11, 10));
+    let mut world = november(G1);
+    let all = move_money(1, 1, 11, 10);
     assert_eq!(world.begin(all, 1, 5), [VoteKind::Yes]);
     let transaction = of(3, &[Operation::Transfer(late_booking(0, 1, 2, 1))]);
     assert_eq!(world.transfer(late_booking(2, 1, 2, 1)), None);

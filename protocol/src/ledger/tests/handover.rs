@@ -102,9 +102,11 @@ fn a_target_that_has_lost_its_room_meanwhile_confirms_no_copy() {
 #[test]
 fn g8_shards_that_move_towards_each_other_drain_because_decisions_pass() {
     let (mut g1, mut g2) = pair();
-    let (east, west) = (move_money(1, 1, 11, 4), move_money(2, 12, 2, 3));
+    let east = move_money(1, 1, 11, 4);
+    let west = move_money(2, 12, 2, 3);
     assert_eq!([g1.begin(east, 1, 1), g2.prepare(east, 1, 1), g2.begin(west, 1, 2)], [[VoteKind::Yes]; 3]);
-    let (out, back) = (Moving::start(S0, &mut g1, &mut g2), Moving::start(S1, &mut g2, &mut g1));
+    let out = Moving::start(S0, &mut g1, &mut g2);
+    let back = Moving::start(S1, &mut g2, &mut g1);
     g1.step(MoveCommand::Drain(out.attempt(1)));
     g2.step(MoveCommand::Drain(back.attempt(1)));
     assert_eq!(g1.prepare(west, 1, 2), [VoteKind::Expired], "a new prepare does not wait");
@@ -139,7 +141,8 @@ fn g8_prepares_that_wait_in_a_draining_shard_are_told_to_come_again() {
 fn g29_a_write_that_waits_keeps_its_place_and_the_shard_open() {
     let (mut g1, mut g2) = pair();
     // The doubt is in the shard that stays.
-    let (held, waiting) = (move_money(1, 1, 11, 10), move_money(2, 1, 101, 1));
+    let held = move_money(1, 1, 11, 10);
+    let waiting = move_money(2, 1, 101, 1);
     g1.begin(held, 1, 1);
     assert_eq!(g1.transfer(waiting), None);
     let shard = g1.ledger.view().map().shard_of(waiting.credit).unwrap();
@@ -253,7 +256,8 @@ fn g18_nothing_that_is_applied_behind_the_freeze_changes_the_shard() {
     let session = g1.register(5);
     let mut moving = Moving::start(S0, &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
-    let (before, key) = (g1.ledger.view().totals(), keys().next().unwrap());
+    let before = g1.ledger.view().totals();
+    let key = keys().next().unwrap();
     for transfer in [move_money(1, 1, 2, 1), move_money(2, 101, 1, 1), move_money(3, 1, 2, 0), move_money(4, 1, 2, 99)]
     {
         assert_eq!(g1.transfer(transfer), RETRY, "{transfer:?}");
@@ -376,7 +380,8 @@ fn g24_rows_that_stay_behind_do_not_count() {
         assert_eq!(ids(world, ALL).0.len(), page.rows.len());
         page.rows.iter().map(|row| (row.transfer.id.0, row.sides)).collect::<Vec<_>>()
     };
-    let (moved, mut cancelled) = (ShardId(2), Moving::start(ShardId(2), &mut g1, &mut g2));
+    let moved = ShardId(2);
+    let mut cancelled = Moving::start(ShardId(2), &mut g1, &mut g2);
     cancelled.round(&mut g1, &mut g2);
     assert_eq!((sides(&g2), g1.order(moved, CANCEL)), (vec![], OrderResult::Accepted));
     move_shard(moved, &mut g1, &mut g2);
@@ -396,7 +401,8 @@ fn g25_a_pending_transfer_whose_accounts_part_and_meet_ends_on_both_sides() {
     move_shard(S0, &mut g1, &mut g2);
     let sides = |world: &World| world.ledger.view().pending(txn(1, 1)).map(|it| (it.sides, it.state));
     assert_eq!([sides(&g1), sides(&g2)], [Sides::Credit, Sides::Debit].map(|it| Some((it, PendingState::Open))));
-    (g1.time, g2.time) = (600, 600);
+    g1.time = 600;
+    g2.time = 600;
     assert_eq!(g1.run([]), [], "the debit account's group decides");
     assert!(matches!(g2.run([])[..], [Output::Txn(TxnOutput::Due(_))]));
     move_shard(ShardId(2), &mut g1, &mut g2);
@@ -441,7 +447,8 @@ fn g28_a_cursor_continues_after_its_last_row_wherever_the_shard_is() {
         let batch: Vec<Transfer> = (1..=2_600).map(|id| move_money(id, 1 + id % 2, 2 - id % 2, 1)).collect();
         g1.one(transfers(&batch));
         g2.transfer(move_money(1, 11, 12, 1));
-        let (mut all, mut from) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut from = None;
         for page in 0.. {
             let (rows, next) = ids(&g1, List { of: ListOf::Account(AccountId(1)), newest, from, limit: 700, ..ALL });
             all.extend(rows);
@@ -482,7 +489,8 @@ fn g30_importing_reads_no_page() {
     g1.order(S0, to(G2));
     let mut moving = Moving::offered(S0, &g1, Default::default());
     g2.one(Command::Move(MoveCommand::Expect(moving.offer)));
-    let (pieces, before) = (moving.pieces(&mut g1), reads());
+    let pieces = moving.pieces(&mut g1);
+    let before = reads();
     pieces.into_iter().for_each(|piece| drop(g2.one(Command::Move(MoveCommand::Import(piece)))));
     assert_eq!(g2.ledger.view().totals().posted, 4_000);
     assert_eq!(reads(), before);

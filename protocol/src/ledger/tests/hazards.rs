@@ -51,7 +51,8 @@ fn s4_a_prepared_effect_is_always_applicable() {
     world.create(&[new(101), new(102)]);
     // The account has room for ten more credits.
     assert_eq!(world.transfer(move_money(900, 102, 101, u128::MAX - 10)), Some(COMMITTED));
-    let (a, b) = (move_money(1, 11, 101, 6), move_money(2, 12, 101, 6));
+    let a = move_money(1, 11, 101, 6);
+    let b = move_money(2, 12, 101, 6);
     assert_eq!(world.prepare(a, 1, 9), [VoteKind::Yes]);
     assert_eq!(world.prepare(b, 1, 10), [VoteKind::Die], "it fits only if the first does not");
     assert_eq!(world.prepare(b, 2, 8), [], "an older one may wait for that");
@@ -211,7 +212,8 @@ fn s16_a_retry_attaches_to_what_waits() {
 fn s17_a_second_registration_is_another_session_and_none_is_evicted() {
     let limits = Limits { sessions: 3, ..Limits::default() };
     let mut world = World::with(G1, limits);
-    let (first, second) = (world.register(5), world.register(5));
+    let first = world.register(5);
+    let second = world.register(5);
     assert_ne!(first, second);
     assert!(
         world.ledger.sessions.belongs_to(first, UserNumber::NONE)

@@ -26,7 +26,8 @@ fn payment(text: &str, debit: u128, credit: u128, amount: u128) -> Transaction {
 
 /// Asserts that a group sends every request about a name elsewhere.
 fn assert_elsewhere(world: &mut World, text: &str) {
-    let (name, txn) = (parse(text), parse(text).txn(&map()));
+    let name = parse(text);
+    let txn = parse(text).txn(&map());
     assert_eq!(run(world, &named(&name, &[], &[])).result, TransferResult::Moved);
     assert_eq!(result(world, ANYONE, cancel_of(&name)), CommandResult::Refused(Why::Moved));
     assert_eq!(world.ledger.outcome_for(txn, Some(&name), ANYONE), Err(Why::Moved));
@@ -35,8 +36,11 @@ fn assert_elsewhere(world: &mut World, text: &str) {
 
 #[test]
 fn m3_names_follow_their_home_to_a_host_with_the_host_and_back() {
-    let ((mut g1, mut g2), mut g3) = (pair(), World::new(GroupId(3)));
-    let (paid, failed, stays) = (payment("a@~1", 1, 2, 3), payment("b@~1", 3, 2, 99), payment("a@~2", 2, 3, 1));
+    let (mut g1, mut g2) = pair();
+    let mut g3 = World::new(GroupId(3));
+    let paid = payment("a@~1", 1, 2, 3);
+    let failed = payment("b@~1", 3, 2, 99);
+    let stays = payment("a@~2", 2, 3, 1);
     let mut decided = Vec::from([paid, failed].map(|it| (run(&mut g1, &it).decision, it)));
     g1.one(cancel_of(&parse("c@~1")));
     assert_eq!(run(&mut g1, &stays).result, COMMITTED);
@@ -129,7 +133,8 @@ fn p1_a_condition_on_a_name_is_only_judged_where_its_home_is() {
 
 #[test]
 fn h19_no_raw_call_uses_up_a_name_at_its_home() {
-    let (mut world, name) = (World::new(G1), parse("a@~1"));
+    let mut world = World::new(G1);
+    let name = parse("a@~1");
     let txn = name.txn(&map());
     assert_eq!(world.transfer(move_money(txn.id.0, txn.first.0, 2, 1)), Some(TransferResult::Denied));
     assert_eq!(world.transfer(move_money(1, 2, txn.first.0, 1)), Some(rejected(Reason::NoSuchAccount)));

@@ -76,7 +76,9 @@ pub(crate) fn command(transaction: &Transaction) -> Command {
 /// A command with several transactions.
 pub(super) fn at_once(batch: &[Transaction]) -> Command {
     let Command::Client(one) = command(&batch[0]) else { unreachable!("it is a client's") };
-    let (kind, count, body) = (CommandKind::TransactionsAtOnce, batch.len() as u32, to_vec(&batch.to_vec()).into());
+    let kind = CommandKind::TransactionsAtOnce;
+    let count = batch.len() as u32;
+    let body = to_vec(&batch.to_vec()).into();
     Command::client(ClientCommand { kind, count, body, ..one.command }, Grant::UNRESTRICTED)
 }
 
@@ -154,8 +156,11 @@ impl Over {
     }
 
     pub(crate) fn begin(&self) -> Command {
-        let (txn, attempt, age) = (self.txn, self.attempt(), self.age());
-        let (participants, action) = (self.participants.clone(), self.action.clone());
+        let txn = self.txn;
+        let attempt = self.attempt();
+        let age = self.age();
+        let participants = self.participants.clone();
+        let action = self.action.clone();
         Command::Begin(Begin {
             txn,
             attempt,
@@ -168,8 +173,11 @@ impl Over {
     }
 
     pub(super) fn prepare(&self) -> Command {
-        let (txn, attempt, age) = (self.txn, self.attempt(), self.age());
-        let (participants, action) = (self.participants.clone(), self.action.clone());
+        let txn = self.txn;
+        let attempt = self.attempt();
+        let age = self.age();
+        let participants = self.participants.clone();
+        let action = self.action.clone();
         Command::Prepare(Prepare {
             txn,
             attempt,
@@ -191,7 +199,8 @@ impl Over {
 
     /// Prepares with yes votes of both groups; returns the replies.
     pub(super) fn prepare_both(&self, first: &mut World, second: &mut World) -> Vec<Reply> {
-        let (one, other) = (voted(&first.one(self.begin())), voted(&second.one(self.prepare())));
+        let one = voted(&first.one(self.begin()));
+        let other = voted(&second.one(self.prepare()));
         assert_eq!([one.0, other.0], [VoteKind::Yes, VoteKind::Yes]);
         let map = genesis(G1, Limits::default()).map;
         if self.action.transaction().is_none() {
@@ -222,7 +231,8 @@ pub(super) fn pair() -> (World, World) {
 #[test]
 fn the_operations_on_keys_yield_what_they_do() {
     let mut world = World::new(G1);
-    let (a, b) = (key_of(G1, 0), key_of(G1, 1));
+    let a = key_of(G1, 0);
+    let b = key_of(G1, 1);
     let append = |text: &str| Operation::Append(Put { key: a.clone(), value: value(text) });
     let add = |delta| Operation::Add(Add { key: b.clone(), delta });
     let done = Reply::Done(Nothing {});
@@ -232,7 +242,8 @@ fn the_operations_on_keys_yield_what_they_do() {
     // Reads see the state before the transaction; writes happen in order.
     assert_eq!(replies, [Reply::Length(3), Reply::Length(4), Reply::Number(-2), before("x"), before("5")]);
     assert!(world.holds(&a, Some("xyz!")) && world.holds(&b, Some("-2")));
-    let (left, right) = (Some(value("xyz!")), Some(value("-2")));
+    let left = Some(value("xyz!"));
+    let right = Some(value("-2"));
     assert_eq!(world.committed(&of(3, &[swap(&a, &b)])), [Reply::Swapped(Swapped { left, right })]);
     assert!(world.holds(&a, Some("-2")) && world.holds(&b, Some("xyz!")));
     assert_eq!(world.committed(&of(4, &[Operation::Delete(a.clone()), put(&b, "")])), [done.clone(), done]);
@@ -245,7 +256,8 @@ fn the_operations_on_keys_yield_what_they_do() {
 #[test]
 fn what_a_write_cannot_do_rejects_the_whole_transaction() {
     let mut world = World::new(G1);
-    let (a, b) = (key_of(G1, 0), key_of(G1, 1));
+    let a = key_of(G1, 0);
+    let b = key_of(G1, 1);
     let long = Value::new(vec![b'x'; VALUE_LIMIT]).expect("at the limit");
     world.committed(&of(1, &[put(&a, "no number"), Operation::Put(Put { key: b.clone(), value: long })]));
     let add = |key: &Key, delta| Operation::Add(Add { key: key.clone(), delta });
@@ -364,7 +376,8 @@ fn a_scan_reads_its_part_in_order_and_says_where_to_go_on() {
 #[test]
 fn s5_a_swap_between_groups_writes_what_was_read_under_its_locks() {
     let (mut g1, mut g2) = pair();
-    let (a, x) = (key_of(G1, 0), key_of(G2, 0));
+    let a = key_of(G1, 0);
+    let x = key_of(G2, 0);
     g1.committed(&of(1, &[put(&a, "of g1")]));
     g2.committed(&of(2, &[put(&x, "of g2")]));
     let over = Over::new(of(3, &[swap(&a, &x)]), 1);
@@ -378,7 +391,8 @@ fn s5_a_swap_between_groups_writes_what_was_read_under_its_locks() {
 #[test]
 fn s5_a_decision_without_the_values_to_write_is_not_acknowledged() {
     let (mut g1, mut g2) = pair();
-    let (a, x) = (key_of(G1, 0), key_of(G2, 0));
+    let a = key_of(G1, 0);
+    let x = key_of(G2, 0);
     let over = Over::new(of(3, &[swap(&a, &x)]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
     assert!(!is_resolved(&g2.one(over.resolve(Verdict::Commit, Vec::new()))));
@@ -407,7 +421,8 @@ fn s2_a_condition_locks_what_it_has_read_until_the_decision() {
 #[test]
 fn s2_a_condition_locks_the_key_that_it_has_read_until_the_decision() {
     let (mut g1, mut g2) = pair();
-    let (a, x) = (key_of(G1, 0), key_of(G2, 0));
+    let a = key_of(G1, 0);
+    let x = key_of(G2, 0);
     // Write skew: each may only write if the other has not.
     let ta = Over::new(when(1, &[is(&a, None)], &[put(&x, "ta")]), 1);
     let tb = Over::new(when(2, &[is(&x, None)], &[put(&a, "tb")]), 2);
@@ -462,7 +477,8 @@ fn s6_what_is_scanned_does_not_grow_before_the_decision() {
 #[test]
 fn l1_l2_a_prepare_waits_for_younger_ones_only_and_never_for_one_group_operations() {
     let (mut g1, mut g2) = pair();
-    let (a, x) = (key_of(G1, 0), key_of(G2, 0));
+    let a = key_of(G1, 0);
+    let x = key_of(G2, 0);
     let over = |id, counter| Over::new(of(id, &[put(&a, "v"), put(&x, "v")]), counter);
     let holder = over(1, 5);
     let replies = holder.prepare_both(&mut g1, &mut g2);
@@ -495,7 +511,8 @@ impl World {
 #[test]
 fn a_waiting_transaction_expires_and_a_copy_attaches_to_it() {
     let (mut g1, mut g2) = pair();
-    let (a, x) = (key_of(G1, 0), key_of(G2, 0));
+    let a = key_of(G1, 0);
+    let x = key_of(G2, 0);
     let over = Over::new(of(1, &[put(&a, "v"), put(&x, "v")]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
     let append = of(2, &[Operation::Append(Put { key: x.clone(), value: value("!") })]);
@@ -536,7 +553,8 @@ fn a11_a_transfer_of_a_transaction_has_taken_effect_under_its_own_id_too() {
 #[test]
 fn a_vote_is_repeated_with_the_same_values() {
     let (mut g1, mut g2) = pair();
-    let (a, x) = (key_of(G1, 0), key_of(G2, 0));
+    let a = key_of(G1, 0);
+    let x = key_of(G2, 0);
     g2.committed(&of(1, &[put(&x, "before")]));
     let add = Operation::Append(Put { key: x.clone(), value: value("+") });
     let over = Over::new(of(2, &[put(&a, "v"), get(&x), add]), 1);
@@ -550,7 +568,8 @@ fn a_vote_is_repeated_with_the_same_values() {
 #[test]
 fn a_read_of_keys_and_accounts_has_versions_that_every_change_moves() {
     let (mut g1, mut g2) = pair();
-    let (a, x) = (key_of(G1, 0), key_of(G2, 0));
+    let a = key_of(G1, 0);
+    let x = key_of(G2, 0);
     let what = [get(&a), Operation::Read(AccountId(1))];
     let look = |world: &World| match world.ledger.query(&what, &Grant::UNRESTRICTED) {
         QueryState::Ready(found) => found,
@@ -714,7 +733,8 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
 
 #[test]
 fn of_transactions_at_once_only_what_says_more_than_that_it_committed_is_listed() {
-    let (mut world, key) = (World::new(G1), key_of(G1, 0));
+    let mut world = World::new(G1);
+    let key = key_of(G1, 0);
     let add = of(2, &[Operation::Add(Add { key: key.clone(), delta: 3 })]);
     let batch = [of(1, &[put(&key, "4")]), add.clone(), when(3, &[is(&key, Some("4"))], &[put(&key, "x")]), add];
     let outputs = world.one(at_once(&batch));
@@ -734,7 +754,8 @@ fn of_transactions_at_once_only_what_says_more_than_that_it_committed_is_listed(
 
 #[test]
 fn of_transactions_at_once_no_more_are_carried_out_than_an_answer_has_room_for() {
-    let (mut world, key) = (World::new(G1), key_of(G1, 0));
+    let mut world = World::new(G1);
+    let key = key_of(G1, 0);
     let large = Value::new(vec![b'x'; VALUE_LIMIT]).expect("a value may have so many bytes");
     world.committed(&of(1, &[Operation::Put(Put { key: key.clone(), value: large })]));
     let batch: Vec<Transaction> = (2..14).map(|id| of(id, &[get(&key)])).collect();

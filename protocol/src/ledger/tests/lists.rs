@@ -70,7 +70,8 @@ fn pages_follow_each_other_in_both_directions_and_within_times() {
     let world = world();
     let all = List { of: ListOf::Account(AccountId(3)), limit: 4, ..ALL };
     for newest in [false, true] {
-        let (mut found, mut from) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut from = None;
         loop {
             let (page, next) = ids(&world, List { newest, from, ..all });
             found.extend(page);
@@ -107,7 +108,8 @@ fn pages_follow_each_other_in_both_directions_and_within_times() {
 
 #[test]
 fn conditions_combine_and_pages_are_full() {
-    let (world, any) = (world(), Filter::default());
+    let world = world();
+    let any = Filter::default();
     let account = |id| Some(AccountId(id));
     for (filter, expected) in [
         (Filter { account: account(1), code: Some(2), ..any }, &[6, 8][..]),
@@ -118,7 +120,8 @@ fn conditions_combine_and_pages_are_full() {
         (Filter { account: account(1), ledger: Some(2), ..any }, &[]),
         (Filter { user_data_64: 8, user_data_32: 1, ..any }, &[]),
     ] {
-        let (mut pages, mut from) = (Vec::new(), None);
+        let mut pages = Vec::new();
+        let mut from = None;
         while pages.is_empty() || from.is_some() {
             let (page, next) = ids(&world, List { of: ListOf::Matching(filter), from, limit: 1, ..ALL });
             pages.push(page);
@@ -146,7 +149,8 @@ fn a_list_of_an_account_waits_for_what_is_in_doubt() {
 fn a_list_waits_for_what_was_in_doubt_when_it_was_asked_for_and_for_nothing_else() {
     let (mut g1, mut g2) = pair();
     let transfer = |id: u128| Transfer { code: 7, user_data_64: 8, ..move_money(id, 1, 11, 1) };
-    (g1.time, g2.time) = (100, 200);
+    g1.time = 100;
+    g2.time = 200;
     g2.prepare(transfer(1), 1, 1);
     let ready = |world: &World, list: List, asked: u64| {
         let operations = [Operation::List(list)];
@@ -162,7 +166,9 @@ fn a_list_waits_for_what_was_in_doubt_when_it_was_asked_for_and_for_nothing_else
     assert!(ready(&g2, of(ListOf::Code(1), None), 300) && ready(&g2, of(ListOf::Account(AccountId(12)), None), 300));
     // Both sides have one date: the latest in the votes.
     g1.begin(transfer(1), 1, 1);
-    let (txn, attempt, verdict) = (TxnId::from(&transfer(1)), attempt(1), Verdict::Commit);
+    let txn = TxnId::from(&transfer(1));
+    let attempt = attempt(1);
+    let verdict = Verdict::Commit;
     let decide = Decide { txn, attempt, verdict, at: Date(200).into(), replies: Vec::new() };
     let outputs = g1.one(Command::Decide(decide));
     let decided = outputs.iter().find_map(|output| match output {
@@ -192,7 +198,9 @@ fn dates_that_go_back_and_forth_are_filtered_and_pages_go_on_by_position() {
     for (id, date) in [(1, 50), (2, 30), (3, 30), (4, 90), (5, 30), (6, 10)] {
         let transfer = move_money(id, 1, 11, 1);
         g2.prepare(transfer, 1, 1);
-        let (txn, attempt, verdict) = (TxnId::from(&transfer), attempt(1), Verdict::Commit);
+        let txn = TxnId::from(&transfer);
+        let attempt = attempt(1);
+        let verdict = Verdict::Commit;
         g2.one(Command::Resolve(Resolve { txn, attempt, verdict, at: Date(date).into(), values: Vec::new() }));
     }
     let all = List { of: ListOf::Account(AccountId(11)), limit: 1, ..ALL };
@@ -205,7 +213,8 @@ fn dates_that_go_back_and_forth_are_filtered_and_pages_go_on_by_position() {
         (Some(u64::MAX), None, vec![]),
     ] {
         for newest in [false, true] {
-            let (mut found, mut from) = (Vec::new(), None);
+            let mut found = Vec::new();
+            let mut from = None;
             loop {
                 let list = List { since: since.map(Date), until: until.map(Date), newest, from, ..all };
                 let (page, next) = ids(&g2, list);
@@ -231,7 +240,8 @@ fn pending_transfers_and_histories_of_balances_are_listed() {
         flags: Flags::HISTORY,
         ..NewAccount::default()
     }]);
-    let (debit, credit) = (AccountId(1), AccountId(101));
+    let debit = AccountId(1);
+    let credit = AccountId(101);
     let mut step = |time, id, operation| {
         world.time = time;
         assert_eq!(world.transact(&of(id, &[operation])).map(|done| done.result), Some(COMMITTED));
@@ -239,7 +249,9 @@ fn pending_transfers_and_histories_of_balances_are_listed() {
     let pend = |id| Pend { transfer: move_money(id, 1, 101, 5), timeout: Some(Span(100)) };
     step(10, 1, Operation::Pend(pend(1)));
     step(20, 2, Operation::Pend(pend(2)));
-    let (id, pending, amount) = (TransferId(3), TransferId(1), Some(3));
+    let id = TransferId(3);
+    let pending = TransferId(1);
+    let amount = Some(3);
     step(30, 3, Operation::Post(PostPending { id, pending, debit, credit, amount, ..PostPending::default() }));
     world.time = 120;
     world.run([]);

@@ -43,7 +43,8 @@ fn amounts(world: &World, id: u128) -> Vec<Option<u128>> {
 }
 
 fn void(id: u128, pending: u128) -> Operation {
-    let (id, pending) = (TransferId(id), TransferId(pending));
+    let id = TransferId(id);
+    let pending = TransferId(pending);
     Operation::Void(VoidPending { id, pending, debit: AccountId(1), credit: AccountId(2) })
 }
 
@@ -59,7 +60,9 @@ fn b28_no_operation_has_an_id_that_its_transaction_derives() {
     assert_eq!(result(&mut g1, &old), (COMMITTED, true));
 
     let taken = move_money(derived(2), 1, 2, 1);
-    let (pending, debit, credit) = (TransferId(9), AccountId(1), AccountId(2));
+    let pending = TransferId(9);
+    let debit = AccountId(1);
+    let credit = AccountId(2);
     let capture = Operation::Post(PostPending { pending, debit, credit, ..PostPending::default() });
     for operations in [
         [pay(1, 2, 1), Operation::Transfer(taken)],
@@ -93,7 +96,8 @@ fn b28_another_transaction_under_a_derived_id_keeps_no_payment_out() {
 fn b29_dates_end_with_9998() {
     let (mut g1, mut g2) = lenient_pair();
     let dated = |id, credit, date| Transfer { effective_at: Date(date), ..move_money(id, 1, credit, 1) };
-    let (late, endless) = (Date::LAST.0 + 1, pend(1, 1, 2, 1, Span(u64::MAX)));
+    let late = Date::LAST.0 + 1;
+    let endless = pend(1, 1, 2, 1, Span(u64::MAX));
     g1.committed(&endless);
     assert_eq!(g1.transfer(dated(2, 2, u64::MAX)), Some(COMMITTED));
     let list = List { of: ListOf::Entries((AccountId(1), Dated::Effective)), newest: true, ..ALL };

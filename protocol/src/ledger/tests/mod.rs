@@ -103,7 +103,8 @@ impl World {
     /// Applies a group's first entry, which has this format level, to an empty ledger.
     pub(super) fn found(format: u8, ledger: Ledger) -> World {
         let mut world = World { ledger, time: 0, log: Vec::new() };
-        let (ballot, members) = (Ballot { round: 1, replica: ReplicaId(1) }, Some(Vec::new()));
+        let ballot = Ballot { round: 1, replica: ReplicaId(1) };
+        let members = Some(Vec::new());
         world.entry_at(format, Content::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
         world
     }
@@ -243,7 +244,8 @@ pub(super) fn client<T: Encode>(kind: CommandKind, session: Option<Session>, seq
     let mut body = Vec::new();
     crate::wire::codec::encode_array_len(&mut body, items.len());
     items.iter().for_each(|item| item.encode(&mut body));
-    let (count, body) = (items.len() as u32, Bytes::from(body));
+    let count = items.len() as u32;
+    let body = Bytes::from(body);
     Command::client(
         ClientCommand { kind, session, sequence, deadline: LONG, epoch: Epoch(1), count, body },
         Grant::UNRESTRICTED,

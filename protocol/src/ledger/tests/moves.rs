@@ -9,7 +9,8 @@ use crate::placement::Participant;
 
 #[test]
 fn a_moved_shard_has_its_accounts_and_its_money() {
-    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
     g1.transfer(move_money(1, 1, 2, 4));
     let before = g1.ledger.view().totals();
     move_shard(S0, &mut g1, &mut g2);
@@ -30,7 +31,8 @@ fn a_moved_shard_has_its_accounts_and_its_money() {
 
 #[test]
 fn g4_a_decision_is_acknowledged_to_the_home_that_the_attempt_names() {
-    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     g1.begin(transfer, 1, 1);
     g2.prepare(transfer, 1, 1);
@@ -44,9 +46,11 @@ fn g4_a_decision_is_acknowledged_to_the_home_that_the_attempt_names() {
 
 #[test]
 fn a_rejection_has_its_content_in_a_group_that_missed_its_prepare() {
-    let (rejected, other) = (move_money(1, 1, 11, 40), move_money(1, 1, 11, 4));
+    let rejected = move_money(1, 1, 11, 40);
+    let other = move_money(1, 1, 11, 4);
     for holds_other in [false, true] {
-        let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+        let mut g1 = World::new(G1);
+        let mut g2 = World::new(G2);
         if holds_other {
             g2.prepare(other, 1, 1);
         }
@@ -80,7 +84,8 @@ fn g5_an_attempt_after_a_move_is_newer_whatever_its_ballot() {
 
 #[test]
 fn g5_a_begin_from_an_earlier_term_of_its_shard_is_void() {
-    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
     move_shard(S0, &mut g1, &mut g2);
     let outputs = g1.one(begin(move_money(1, 1, 11, 4), 1, 1));
     assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Void { .. })]), "its coordinator does not know it yet");
@@ -104,7 +109,9 @@ fn over_three_shards() -> Over {
 
 #[test]
 fn g1_a_group_that_lacks_a_shard_of_its_list_votes_moved() {
-    let (mut g1, mut g2, mut g3) = (World::new(G1), World::new(G2), World::new(GroupId(3)));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
+    let mut g3 = World::new(GroupId(3));
     let over = over_three_shards();
     move_shard(ShardId(2), &mut g1, &mut g2);
     assert_eq!(votes(&g2.clone().one(over.prepare())), [VoteKind::Yes]);
@@ -132,7 +139,8 @@ fn g1_a_begin_whose_lists_leave_a_shard_out_is_void() {
 
 #[test]
 fn g2_a_group_carries_out_what_is_listed_for_it() {
-    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
     let over = over_three_shards();
     move_shard(ShardId(2), &mut g1, &mut g2);
     let replies = over.prepare_both(&mut g1, &mut g2);
@@ -144,7 +152,8 @@ fn g2_a_group_carries_out_what_is_listed_for_it() {
 
 #[test]
 fn g3_an_outcome_that_arrives_first_does_not_end_what_is_held() {
-    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     g1.begin(transfer, 1, 1);
     g2.prepare(transfer, 1, 1);
@@ -161,7 +170,8 @@ fn g3_an_outcome_that_arrives_first_does_not_end_what_is_held() {
 
 #[test]
 fn g6_an_id_is_known_where_its_first_account_is() {
-    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
     let new = NewAccount { id: AccountId(101), ledger: 1, code: 1, ..NewAccount::default() };
     g1.create(&[new]);
     // Its first effect is at an account of another shard.
@@ -184,7 +194,9 @@ fn g6_an_id_is_known_where_its_first_account_is() {
 
 #[test]
 fn g7_a_group_remembers_what_it_did_when_the_outcome_has_left() {
-    let (mut g1, mut g2, mut g3) = (World::new(G1), World::new(G2), World::new(GroupId(3)));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
+    let mut g3 = World::new(GroupId(3));
     let transfer = move_money(1, 1, 11, 4);
     g1.begin(transfer, 1, 1);
     g2.prepare(transfer, 1, 1);
@@ -200,8 +212,10 @@ fn g7_a_group_remembers_what_it_did_when_the_outcome_has_left() {
 
 #[test]
 fn g3_a_bundle_ends_at_its_target_after_the_outcomes_have_come_there() {
-    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
-    let (id, all) = (bundles::id(1, 1), [move_money(1, 1, 11, 4)]);
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
+    let id = bundles::id(1, 1);
+    let all = [move_money(1, 1, 11, 4)];
     g1.one(bundles::bundle(id, &all));
     g2.one(bundles::bundle(id, &all));
     let end = Command::BundleEnd(bundles::end(id, &all, &[]));
@@ -216,7 +230,8 @@ fn g3_a_bundle_ends_at_its_target_after_the_outcomes_have_come_there() {
 
 #[test]
 fn g6_a_bundle_records_nothing_under_an_id_that_has_left() {
-    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
     move_shard(S0, &mut g1, &mut g2);
     let votes = bundles::refusals(&g1.one(bundles::bundle(bundles::id(1, 1), &[move_money(1, 1, 11, 0)])));
     assert_eq!(votes, Some(vec![(0, crate::message::txn::Refusal::Moved)]), "not `zero_amount`, which would be final");

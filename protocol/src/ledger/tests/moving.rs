@@ -95,7 +95,8 @@ impl Moving {
         let record = *record.expect("a move");
         let stream =
             StreamId { id: record.id, ballot: from.ledger.view().leader(), number: 1, level: from.ledger.level() };
-        let (offer, export) = (Offer { stream, size: record.size }, Export::new(Pull { stream, history }, 1));
+        let offer = Offer { stream, size: record.size };
+        let export = Export::new(Pull { stream, history }, 1);
         Moving { id: record.id, offer, export, summary: ShardSummary::default() }
     }
 

@@ -18,7 +18,8 @@ pub(super) fn map() -> ShardMap {
 
 /// The `number`th name with this prefix whose home is a group.
 pub(super) fn name_in(group: GroupId, prefix: &str, number: usize) -> TxnName {
-    let (map, names) = (map(), (0..).map(|n| format!("{prefix}:{n}").parse::<TxnName>().unwrap()));
+    let map = map();
+    let names = (0..).map(|n| format!("{prefix}:{n}").parse::<TxnName>().unwrap());
     names.filter(|name| map.owner_of(name.txn(&map).first) == Some(group)).nth(number).unwrap()
 }
 
@@ -128,7 +129,8 @@ fn a_name_pays_once_whatever_its_legs_and_payers() {
 fn a_home_without_any_account_of_the_transaction_decides_it_and_repeats_the_decision() {
     for (amount, reason) in [(3, None), (30, Some(Reason::ExceedsCredits))] {
         let (mut g1, mut g2) = pair();
-        (g1.time, g2.time) = (50, 20);
+        g1.time = 50;
+        g2.time = 20;
         let over = Over::new(named(&name(0), &[], &[pay(11, 12, 1), pay(13, 12, amount)]), 1);
         let rejection = reason.map(|it| Rejection::new(it).or(Blame::Account(AccountId(13))));
         assert_eq!(decide_both(&over, &mut g1, &mut g2).rejection(), rejection);
@@ -179,7 +181,8 @@ fn a_cancelled_name_answers_every_content_whether_it_was_new_waiting_or_in_doubt
 #[test]
 fn h19_no_call_without_the_name_can_use_up_its_identity() {
     let (mut g1, mut g2) = pair();
-    let (txn, all) = (name(0).txn(&map()), Grant::UNRESTRICTED);
+    let txn = name(0).txn(&map());
+    let all = Grant::UNRESTRICTED;
     let within = Transfer { id: txn.id, debit: txn.first, ..move_money(0, 0, 2, 1) };
     let across = Transfer { credit: AccountId(11), ..within };
     assert_eq!(g1.transfer(within), Some(TransferResult::Denied));
@@ -208,7 +211,8 @@ fn h19_no_call_without_the_name_can_use_up_its_identity() {
 #[test]
 fn h19_a_name_is_only_used_cancelled_and_looked_up_within_the_users_prefixes() {
     let mut world = World::new(G1);
-    let (order, txn) = (named(&name(0), &[], &[pay(1, 2, 1)]), name(0).txn(&map()));
+    let order = named(&name(0), &[], &[pay(1, 2, 1)]);
+    let txn = name(0).txn(&map());
     let after = named(&name_in(G1, "sho", 0), &[Condition::Committed(name(0))], &[]);
     let stranger = user(&[Manager], None, Some("sho"));
     for by in [&stranger, &user(&[Reader], None, None), &user(&[Operator], None, None)] {
@@ -313,7 +317,8 @@ fn labelled(ledger: u32) -> (NewAccount, Label) {
 #[test]
 fn h20_a_number_that_is_derived_from_a_name_is_only_created_with_that_name_in_its_ledger() {
     let mut world = World::new(G1);
-    let ((bob, label), mallory) = (labelled(1), user(&[Manager], Some(2), None));
+    let (bob, label) = labelled(1);
+    let mallory = user(&[Manager], Some(2), None);
     let creation = |id, new, labels: &[&Label]| Transaction {
         labels: labels.iter().copied().cloned().collect(),
         ..Transaction::new(TransferId(id), Vec::new(), vec![Operation::Create(new)])
@@ -323,7 +328,8 @@ fn h20_a_number_that_is_derived_from_a_name_is_only_created_with_that_name_in_it
         assert_eq!(result(&mut world, &mallory, command(&wrong)), CommandResult::Refused(Why::Malformed));
     }
     assert_eq!(send(&mut world, &mallory, &creation(1, bob, &[&label])).result, TransferResult::Denied);
-    let (session, home) = (world.register(1), NewAccount::new(AccountId::name_home(ShardId(0)), 1));
+    let session = world.register(1);
+    let home = NewAccount::new(AccountId::name_home(ShardId(0)), 1);
     let created = result(&mut world, &Grant::UNRESTRICTED, create(session, 1, &[taken, bob, home]));
     assert_eq!(created, CommandResult::Created(vec![CreateResult::Moved; 3]));
     assert_eq!(send(&mut world, &user(&[Manager], Some(1), None), &creation(1, bob, &[&label])).result, COMMITTED);
@@ -373,7 +379,8 @@ fn h21_a_name_and_a_number_get_one_definition_which_nobody_changes() {
 #[test]
 fn conditions_on_pending_debits_ignore_the_rule() {
     let mut world = World::new(G1);
-    let (account, flags) = (AccountId(101), Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
+    let account = AccountId(101);
+    let flags = Flags::CREDITS_MUST_NOT_EXCEED_DEBITS;
     world.create(&[NewAccount { id: account, ledger: 1, code: 1, flags, ..NewAccount::default() }]);
     let hold = of(7, &[Operation::Pend(Pend { transfer: move_money(7, 101, 2, 4), timeout: None })]);
     assert_eq!(run(&mut world, &hold).result, COMMITTED);

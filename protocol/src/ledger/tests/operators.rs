@@ -5,7 +5,8 @@ use crate::message::operator::{AccountsCall, PageCall};
 use crate::model::Sides;
 
 fn pages(world: &World, limit: u32, changed: bool, reserved: bool) -> Vec<u128> {
-    let (mut from, mut found) = (0, Vec::new());
+    let mut from = 0;
+    let mut found = Vec::new();
     loop {
         let page = world.ledger.view().accounts_page(&AccountsCall { from, limit, changed, reserved });
         found.extend(page.accounts.iter().map(|account| account.id.0));
@@ -58,7 +59,8 @@ fn a_digest_of_a_range_tells_rows_and_order() {
         world
     };
     let digest = |world: &World, from, limit| world.ledger.view().posted_digest(&PageCall { from, limit });
-    let (a, b) = (world(&[1, 2, 3]), world(&[1, 3, 2]));
+    let a = world(&[1, 2, 3]);
+    let b = world(&[1, 3, 2]);
     assert_eq!(digest(&a, 0, 1), digest(&b, 0, 1));
     assert_ne!(digest(&a, 1, 2).digest, digest(&b, 1, 2).digest);
     assert_eq!((digest(&a, 2, 10).rows, digest(&a, 2, 10).total), (1, 3));

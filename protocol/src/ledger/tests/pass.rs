@@ -17,8 +17,8 @@ const STEP: Span = Span::from_millis(1);
 fn source(shards: u16) -> World {
     let map = ShardMap::new(Layout::hash(shards), vec![G1; shards.into()]);
     let genesis = Genesis { map, accounts: 40, initial_balance: 10_000, ..genesis(G1, Limits::default()) };
-    let (mut world, mut rng) =
-        (World { ledger: Ledger::with_parts(7, &genesis, 1), time: 0, log: Vec::new() }, Rng::new(1));
+    let mut world = World { ledger: Ledger::with_parts(7, &genesis, 1), time: 0, log: Vec::new() };
+    let mut rng = Rng::new(1);
     world.lead(1);
     for id in 1..=2_000 {
         // Accounts with low ids have most of the transfers, so the shards differ in size.
@@ -39,12 +39,15 @@ fn source(shards: u16) -> World {
 /// Copies the first round of all moves, and checks that each gets the rows that it would get alone. `takes` says whether a
 /// shard's target takes a piece at a millisecond. Returns the rows read, as a multiple of the history, and when each round ended.
 fn copy(mut world: World, takes: impl Fn(u16, u64) -> bool) -> (f64, Vec<u64>) {
-    let (shards, mut pass, mut now) = (world.ledger.moves.undecided().count() as u16, Pass::default(), Time(0));
+    let shards = world.ledger.moves.undecided().count() as u16;
+    let mut pass = Pass::default();
+    let mut now = Time(0);
     let alone = |world: &World, shard| Moving::offered(ShardId(shard), world, Default::default());
     let export =
         |shard| Export::new(Pull { stream: alone(&world, shard).offer.stream, history: Default::default() }, 1);
     let mut exports: Vec<Export> = (0..shards).map(export).collect();
-    let (mut rows, mut ended) = (vec![Vec::new(); exports.len()], vec![None; exports.len()]);
+    let mut rows = vec![Vec::new(); exports.len()];
+    let mut ended = vec![None; exports.len()];
     while ended.contains(&None) {
         assert!(now.0 < 60_000_000, "it ends");
         for (shard, export) in (0..).zip(&mut exports) {

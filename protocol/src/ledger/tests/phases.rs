@@ -118,7 +118,8 @@ fn a_posting_says_what_it_is_or_what_the_pending_transfer_says() {
     let (mut g1, mut g2) = pair();
     let said = Transfer { user_data_128: 1, user_data_64: 2, user_data_32: 3, ..move_money(1, 1, 11, 3) };
     let transfer = |id| Transfer { id: TransferId(id), ..said };
-    let (debit, credit) = (said.debit, said.credit);
+    let debit = said.debit;
+    let credit = said.credit;
     let post = |id, pending| PostPending {
         id: TransferId(id),
         pending: TransferId(pending),
@@ -325,7 +326,8 @@ fn over_groups_both_rows_end_by_one_decision() {
         assert_eq!(world.state(id, 1), Some(PendingState::Posted));
     }
     let totals = |world: &World| world.ledger.view().totals().ledgers[0];
-    let (one, other) = (totals(&g1), totals(&g2));
+    let one = totals(&g1);
+    let other = totals(&g2);
     assert_eq!((one.debits_pending, one.credits_pending, other.debits_pending, other.credits_pending), (4, 0, 0, 4));
 }
 
@@ -614,7 +616,9 @@ fn what_a_transaction_may_not_say_of_pending_transfers() {
 
 #[test]
 fn an_account_outside_all_ranges_rejects_every_operation_and_the_rest_of_its_transaction() {
-    let (pending, debit, credit) = (TransferId(42), AccountId(900), AccountId(901));
+    let pending = TransferId(42);
+    let debit = AccountId(900);
+    let credit = AccountId(901);
     let operations = [
         Operation::Post(PostPending { pending, debit, credit, amount: Some(5), ..PostPending::default() }),
         Operation::Post(PostPending { id: TransferId(8), pending, debit, credit, ..PostPending::default() }),

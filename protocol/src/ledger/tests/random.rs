@@ -27,7 +27,8 @@ impl Model {
             let same = *before == transfer;
             return (if same { *outcome } else { Outcome::Rejected(Reason::IdConflict) }, same);
         }
-        let (debit, credit) = (transfer.debit.0, transfer.credit.0);
+        let debit = transfer.debit.0;
+        let credit = transfer.credit.0;
         let outcome = if transfer.amount == 0 {
             Outcome::Rejected(Reason::ZeroAmount)
         } else if debit == credit {
@@ -70,7 +71,8 @@ fn one_group_agrees_with_a_naive_model() {
                         14 => SOURCE,
                         other => u128::from(other.max(1)),
                     };
-                    let (debit, credit) = (account(), account());
+                    let debit = account();
+                    let credit = account();
                     let ledger = if rng.chance(3) { 2 } else { 1 };
                     let amount = u128::from(rng.below(8));
                     Transfer { ledger, ..move_money(u128::from(rng.below(200)), debit, credit, amount) }
@@ -160,7 +162,8 @@ impl Pair {
     fn start(&mut self) {
         let home = self.group();
         let away = if home == G1 { G2 } else { G1 };
-        let (id, amount) = (u128::from(self.rng.below(60)), u128::from(1 + self.rng.below(9)));
+        let id = u128::from(self.rng.below(60));
+        let amount = u128::from(1 + self.rng.below(9));
         let new = move_money(id, self.account(home), self.account(away), amount);
         let counter = self.groups[&home].ledger.view().counter() + 1;
         let entry = self.transfers.entry(TxnId::from(&new)).or_insert((new, counter, 0));
@@ -225,7 +228,8 @@ impl Pair {
         let count = 1 + self.rng.below(4);
         let batch: Vec<Transfer> = (0..count)
             .map(|_| {
-                let (debit, credit) = (self.account(group), self.account(group));
+                let debit = self.account(group);
+                let credit = self.account(group);
                 let id = 1000 + u128::from(self.rng.below(200));
                 move_money(id, debit, credit, u128::from(1 + self.rng.below(9)))
             })
@@ -310,7 +314,8 @@ impl Pair {
 #[test]
 fn random_transactions_conserve_money_take_effect_everywhere_or_nowhere_and_replay_alike() {
     let limits = Limits { waiting: 12, in_doubt_per_group: 20, ..Limits::default() };
-    let (mut committed, mut waited) = (0, 0);
+    let mut committed = 0;
+    let mut waited = 0;
     for seed in 0..rounds(300) {
         println!("seed {seed}");
         let mut pair = Pair::new(seed, limits);

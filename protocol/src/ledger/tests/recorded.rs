@@ -16,7 +16,8 @@ fn list(id: u128, from: Option<Cursor>) -> List {
 
 /// All pages of an id, each with a budget of `looks`.
 fn found_with(world: &World, id: u128, looks: usize) -> Vec<Recorded> {
-    let (mut found, mut from) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut from = None;
     loop {
         let page = world.ledger.view().list(&list(id, from.clone()), &Grant::UNRESTRICTED, &mut looks.clone()).unwrap();
         let ListedRows::Recorded(rows) = page.rows else { panic!("{:?}", page.rows) };
@@ -92,7 +93,9 @@ fn a_large_transaction_is_found_though_much_has_to_be_looked_through() {
 #[test]
 fn an_id_tells_what_was_reserved_and_what_has_become_of_it() {
     let mut world = World::new(G1);
-    let (debit, credit, pending) = (AccountId(1), AccountId(2), |id| TransferId(id));
+    let debit = AccountId(1);
+    let credit = AccountId(2);
+    let pending = |id| TransferId(id);
     let mut step = |time, id, operation| {
         world.time = time;
         world.committed(&of(id, &[operation]));

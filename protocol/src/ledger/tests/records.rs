@@ -35,7 +35,8 @@ fn write(world: &mut World, first: u128, count: u64) {
 }
 
 fn question(world: &World, filter: &RecordFilter) -> RecordsQuestion {
-    let (epoch, until) = (world.ledger.view().map().epoch, world.ledger.timeline().mark().timestamp);
+    let epoch = world.ledger.view().map().epoch;
+    let until = world.ledger.timeline().mark().timestamp;
     RecordsQuestion { epoch, since: Timestamp(0), until, filter: filter.clone(), limit: 3, position: None }
 }
 
@@ -55,7 +56,9 @@ fn search(world: &World, filter: &RecordFilter, by: &Grant) -> (usize, Vec<Times
         let is_wanted = |record: &Record| record.is_listed_for(by) && filter.selects(record);
         expected.extend(decided.decoded().filter(is_wanted).map(|_| ((row.at.timestamp, row.txn), decided.record)));
     }
-    let (mut question, mut found, mut reached) = (question(world, filter), BTreeMap::new(), Vec::new());
+    let mut question = question(world, filter);
+    let mut found = BTreeMap::new();
+    let mut reached = Vec::new();
     loop {
         let page = ask(world, &question, by).unwrap();
         assert!(page.rows.len() <= 3 && reached.len() < 1000);
@@ -101,7 +104,8 @@ fn check(worlds: [&World; 2]) -> usize {
 
 #[test]
 fn r1_records_come_by_timestamp_before_and_after_a_move() {
-    let (mut g1, mut g2) = (small(G1), small(G2));
+    let mut g1 = small(G1);
+    let mut g2 = small(G2);
     write(&mut g1, 1, 40);
     write(&mut g2, 11, 41);
     run(&mut g1, &named(&at_home("poor", 1), &[], &[pay(1, 2, 99)]));
@@ -128,7 +132,8 @@ fn a_tag_saves_the_scan_and_a_record_may_have_more_tags_than_a_row() {
         assert_eq!(search(&world, &tagged(&[Tag::of_ledger(number), Tag::of_text("many")]), ALL).0, 1);
     }
     write(&mut world, 1, 100);
-    let (by_tag, by_scan) = (tagged(&[Tag::of_text("none")]), RecordFilter { amounts: Some((0, 0)), ..tagged(&[]) });
+    let by_tag = tagged(&[Tag::of_text("none")]);
+    let by_scan = RecordFilter { amounts: Some((0, 0)), ..tagged(&[]) };
     let [by_tag, by_scan] = [by_tag, by_scan].map(|filter| search(&world, &filter, ALL).1.len());
     assert!(3 * by_tag < by_scan, "{by_tag} and {by_scan} pages");
 }
@@ -144,7 +149,8 @@ fn r3_r29_a_tenant_neither_gets_nor_examines_the_records_of_others() {
     }
     let reader = |ledger, prefix| user(&[UserRole::Reader], ledger, prefix);
     let count = |filter: &RecordFilter, by: &Grant| search(&world, filter, by).0;
-    let (all, second) = (tagged(&[]), RecordFilter { ledger: Some(2), ..tagged(&[]) });
+    let all = tagged(&[]);
+    let second = RecordFilter { ledger: Some(2), ..tagged(&[]) };
     assert_eq!([count(&all, ALL), count(&all, &reader(None, None)), count(&second, ALL)], [64, 64, 2]);
     assert_eq!([count(&all, &reader(Some(2), None)), count(&all, &reader(Some(2), Some("own")))], [1, 2]);
     let reached = |number| search(&world, &tagged(&[account(number)]), &reader(Some(2), None)).1;

@@ -93,10 +93,14 @@ impl Bank {
 
     fn pay_across(&mut self) {
         let transfer = Transfer { id: TransferId(0), ..self.transfer(0, 1) };
-        let (over, [g1, g2]) = (Over::new(of(self.ids, &[Operation::Transfer(transfer)]), 1), &mut self.worlds);
+        let over = Over::new(of(self.ids, &[Operation::Transfer(transfer)]), 1);
+        let [g1, g2] = &mut self.worlds;
         g1.one(over.begin());
         g2.one(over.prepare());
-        let (txn, attempt, verdict, at) = (over.txn, attempt(1), Verdict::Commit, g2.ledger.timeline().mark());
+        let txn = over.txn;
+        let attempt = attempt(1);
+        let verdict = Verdict::Commit;
+        let at = g2.ledger.timeline().mark();
         let outputs =
             g1.one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));
         let [Output::Txn(TxnOutput::Decided { at, .. })] = outputs[..] else { panic!("{outputs:?}") };
@@ -104,7 +108,8 @@ impl Bank {
     }
 
     fn answer(&mut self, group: GroupId, question: Question) -> Option<Response> {
-        let (world, names) = (&mut self.worlds[usize::from(group == G2)], &mut self.names[usize::from(group == G2)]);
+        let world = &mut self.worlds[usize::from(group == G2)];
+        let names = &mut self.names[usize::from(group == G2)];
         match question {
             Question::Replica(call) => {
                 self.pages += usize::from(matches!(call, ReportCall::Page(_)));
@@ -118,7 +123,8 @@ impl Bank {
                         other => matches!(other, ReportPass::Accounts(_)),
                     }
                 {
-                    let (all, during) = (Turnover { debits: 1.into(), credits: 1.into() }, Turnover::default());
+                    let all = Turnover { debits: 1.into(), credits: 1.into() };
+                    let during = Turnover::default();
                     let line = |it| PageLine { key: LineKey::Name(format!("late:{it}")), all, during };
                     page.lines.extend((0..self.latecomers).map(line));
                 }
@@ -166,7 +172,8 @@ impl Bank {
         let mut lines = BTreeMap::<LineKey, LineSums>::new();
         for row in self.worlds.iter().flat_map(|world| world.ledger.timeline().changes(Default::default())) {
             let Changed::Posted(posting) = row.what else { continue };
-            let (transfer, none) = (posting.transfer, Turnover::default());
+            let transfer = posting.transfer;
+            let none = Turnover::default();
             let is_effective = request.dated == Dated::Effective && transfer.effective_at != Date(0);
             let date = if is_effective { transfer.effective_at } else { row.at.date };
             let is_before = Some(date) < request.since;
@@ -207,7 +214,8 @@ fn month(by: By) -> SumsRequest {
     let chart =
         if by == By::Chart { vec![selector("customer:*", Some(1)), selector("shop:*", None)] } else { Vec::new() };
     let grouping = Grouping { by, pattern: None, chart, only: None };
-    let (since, until) = (Some(Date(300)), Some(Date(700)));
+    let since = Some(Date(300));
+    let until = Some(Date(700));
     SumsRequest { ledger: LEDGER, grouping, since, until, dated: Dated::Posted, balances: true }
 }
 
@@ -235,7 +243,8 @@ fn r5_a_report_is_that_of_its_cut_whatever_is_posted_between_its_pages() {
 
 #[test]
 fn r5_a_move_restarts_a_report_and_another_replica_continues_it() {
-    let (mut bank, request) = (Bank::new(16), month(By::Name(255)));
+    let mut bank = Bank::new(16);
+    let request = month(By::Name(255));
     let before = bank.check(&request, idle).lines;
     let moved = bank.check(&request, |bank, round| {
         let [g1, g2] = &mut bank.worlds;
@@ -334,8 +343,8 @@ fn an_account_whose_name_a_recovery_has_lost_counts_as_unnamed() {
     let mut bank = Bank::opened([G1, G2].map(World::new), 16);
     let mut ids = (0..).map(|number| format!("lost:{number}").parse::<AccountName>().unwrap().account(LEDGER));
     let id = ids.find(|id| names::map().owner_of(*id) == Some(G1)).unwrap();
-    let (new, ledger) =
-        (NewAccount { id, ledger: LEDGER, code: 1, ..NewAccount::default() }, &mut bank.worlds[0].ledger);
+    let new = NewAccount { id, ledger: LEDGER, code: 1, ..NewAccount::default() };
+    let ledger = &mut bank.worlds[0].ledger;
     let stamp = Stamp::new(ledger.timeline().next(), UserNumber(0), TxnId { id: TransferId(0), first: id });
     ledger.state.shards.create(new.into(), Slot(0));
     ledger.state.history.add_transition(Transition::Created((new, None)), stamp);
@@ -358,7 +367,8 @@ fn a_report_has_a_limited_number_of_lines() {
             page.next = None;
         }
     }
-    let (mut bank, request) = (Bank::new(16), SumsRequest { balances: false, ..month(By::Code) });
+    let mut bank = Bank::new(16);
+    let request = SumsRequest { balances: false, ..month(By::Code) };
     bank.alter = with_lines::<0>;
     assert_eq!(bank.report(&request, idle).map(|it| it.lines.len()), Ok(LINES_LIMIT));
     bank.alter = with_lines::<1>;
@@ -367,7 +377,8 @@ fn a_report_has_a_limited_number_of_lines() {
 
 #[test]
 fn names_that_appear_after_the_period_do_not_count_towards_the_limit() {
-    let (mut bank, request) = (Bank::new(16), month(By::Name(255)));
+    let mut bank = Bank::new(16);
+    let request = month(By::Name(255));
     let opening = SumsRequest { ledger: 1, ..request.clone() };
     let opened = bank.report(&opening, idle).unwrap().lines;
     bank.latecomers = 4 * LINES_LIMIT + 1;

@@ -64,7 +64,9 @@ fn no_transaction_touches_a_reserved_account() {
         assert_eq!(result.result, NO_SUCH_ACCOUNT);
     }
     // Nothing can be pending there, so there is nothing to end.
-    let (pending, debit, credit) = (TransferId(500), AccountId(OWN), AccountId(1));
+    let pending = TransferId(500);
+    let debit = AccountId(OWN);
+    let credit = AccountId(1);
     let post = PostPending { id: TransferId(3), pending, debit, credit, amount: None, ..PostPending::default() };
     let void = VoidPending { id: TransferId(4), pending, debit, credit };
     for (id, end) in [(3, Operation::Post(post)), (4, Operation::Void(void))] {

@@ -43,7 +43,8 @@ fn read(groups: &mut [(World, Genesis)], filter: ChangeFilter) -> Window {
         };
         Some(Response::Changes(world.ledger.changes(&call, &Grant::UNRESTRICTED, genesis, 10_000).unwrap()))
     };
-    let (mut step, mut all) = (reader.begin(&ids), Window::default());
+    let mut step = reader.begin(&ids);
+    let mut all = Window::default();
     loop {
         step = match step {
             Step::Ask(questions) => reader.on_answers(questions.into_iter().map(answer).collect()).unwrap(),
@@ -61,7 +62,8 @@ fn read(groups: &mut [(World, Genesis)], filter: ChangeFilter) -> Window {
 }
 
 fn reload((world, genesis): &mut (World, Genesis)) {
-    let (mut encoder, mut decoder) = (world.ledger.snapshot().encoder(), SnapshotDecoder::new(5, genesis));
+    let mut encoder = world.ledger.snapshot().encoder();
+    let mut decoder = SnapshotDecoder::new(5, genesis);
     while let Some(chunk) = encoder.next_chunk() {
         decoder.push(&chunk).unwrap();
     }
@@ -73,7 +75,9 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
     let mut old = [founded(G1, [G1; 3], false)];
     let source = &mut old[0].0;
     source.create(&[NewAccount { flags: Flags::HISTORY, ..NewAccount::new(AccountId(101), 1) }]);
-    let (paid, failed, cancelled) = (move_money(1, 1, 101, 4), move_money(2, 1, 2, 99), move_money(3, 1, 2, 1));
+    let paid = move_money(1, 1, 101, 4);
+    let failed = move_money(2, 1, 2, 99);
+    let cancelled = move_money(3, 1, 2, 1);
     let results = [source.transfer(paid), source.transfer(failed), Some(rejected(Reason::Cancelled))];
     source.one(cancel(cancelled));
     let payment = named(&name(0), &[], &[pay(101, 11, 2), pay(2, 101, 1)]);
@@ -96,7 +100,8 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
 
     let layout = old[0].1.map.layout.clone();
     let origin = StreamOrigin { layout: layout.clone(), accounts: 20, initial_balance: 10, ancestors: Vec::new() };
-    let (mut books, mut restore) = (Replay::new(&origin), Restore::new(&layout, CUT));
+    let mut books = Replay::new(&origin);
+    let mut restore = Restore::new(&layout, CUT);
     for transaction in window.transactions() {
         books.apply(transaction).unwrap();
         restore.add(transaction, &books);
@@ -117,7 +122,8 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
     new.iter_mut().for_each(reload);
     assert_eq!(new[0].0.transfer(move_money(20, 7, 8, 1)), Some(TransferResult::Moved), "a copy does not serve");
     for shard in (0..3).map(ShardId) {
-        let (world, end) = (&mut new[owner(shard)].0, restore.end(shard));
+        let world = &mut new[owner(shard)].0;
+        let end = restore.end(shard);
         assert_eq!(moves(world.one(Command::Move(MoveCommand::End(end)))), [MoveOutput::Ended(end.id)]);
         assert_eq!(moves(world.one(Command::Move(MoveCommand::Expect(Restore::offer(shard))))), [], "it is in use");
     }
@@ -125,7 +131,8 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
 
     assert_eq!(read(&mut new, ChangeFilter::LEDGER).rows, read(&mut old, ChangeFilter::LEDGER).rows);
     assert_eq!(read(&mut new, ChangeFilter::ALL).trimmed, Some(Timestamp(CUT.0 - 1)));
-    let ([(g1, _), (g2, _)], source) = (&mut new, &mut old[0].0);
+    let [(g1, _), (g2, _)] = &mut new;
+    let source = &mut old[0].0;
     assert_eq!([paid, failed, cancelled].map(|transfer| g1.transfer(transfer)), results);
     assert_eq!([g1.balance(1), g2.balance(11), g2.balance(101)], [1, 11, 101].map(|it| source.balance(it)));
     assert_eq!([13, 14, 15].map(|it| g2.account(it)), [13, 14, 15].map(|it| source.account(it)));

@@ -88,8 +88,11 @@ fn list(world: &World, by: &Grant, of: ListOf) -> Option<Listed> {
 
 #[test]
 fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
-    let (own, other) = (key(0, "a"), key(2, "a"));
-    let (debit, credit, pending) = (AccountId(1), AccountId(2), TransferId(7));
+    let own = key(0, "a");
+    let other = key(2, "a");
+    let debit = AccountId(1);
+    let credit = AccountId(2);
+    let pending = TransferId(7);
     let mut before = world();
     let pend = |id| Operation::Pend(Pend { transfer: move_money(id, 1, 2, 1), timeout: None });
     assert_eq!(transact(&mut before, &alice(), &transaction(7, &[pend(7)])), COMMITTED);
@@ -146,7 +149,8 @@ fn one_forbidden_operation_denies_the_whole_chain() {
 fn no_user_uses_up_the_ids_of_another_ledger() {
     // An account of ledger 1, one that does not exist yet, and the ids of keys.
     for first in [1, 103, ShardMap::reserved(ShardId(0)).0] {
-        let (mut world, honest) = (world(), move_money(5, first, 2, 1));
+        let mut world = world();
+        let honest = move_money(5, first, 2, 1);
         let claimed = Transfer { ledger: 2, credit: AccountId(101), ..honest };
         for transfer in [honest, claimed, Transfer { amount: 0, ..claimed }] {
             assert_eq!(pay(&mut world, &mallory(), transfer), TransferResult::Denied, "{transfer:?}");
@@ -164,7 +168,8 @@ fn no_user_uses_up_the_ids_of_another_ledger() {
 
 #[test]
 fn a_retry_after_the_loss_of_a_right_is_denied_and_never_called_rejected() {
-    let (mut world, transfer) = (world(), move_money(5, 1, 2, 1));
+    let mut world = world();
+    let transfer = move_money(5, 1, 2, 1);
     let demoted = user("alice", &[Poster], 2, &[]);
     let results = [&demoted, &alice(), &demoted, &alice()].map(|by| pay(&mut world, by, transfer));
     assert_eq!(results, [TransferResult::Denied, COMMITTED, TransferResult::Denied, COMMITTED]);
@@ -173,7 +178,9 @@ fn a_retry_after_the_loss_of_a_right_is_denied_and_never_called_rejected() {
 
 #[test]
 fn max_amount_bounds_every_transfer_hold_and_capture() {
-    let (debit, credit, pending) = (AccountId(1), AccountId(2), TransferId(7));
+    let debit = AccountId(1);
+    let credit = AccountId(2);
+    let pending = TransferId(7);
     let hold =
         |id, credit, amount| Operation::Pend(Pend { transfer: move_money(id, 1, credit, amount), timeout: None });
     let capture = |amount| Operation::Post(PostPending { pending, debit, credit, amount, ..PostPending::default() });
@@ -198,7 +205,8 @@ fn max_amount_bounds_every_transfer_hold_and_capture() {
     }
 
     // The capture would wait for a hold in doubt, whose amount is not known yet.
-    let (mut world, across) = (world(), move_money(7, 1, 11, 4));
+    let mut world = world();
+    let across = move_money(7, 1, 11, 4);
     let Command::Begin(begun) = begin(across, 1, 1) else { panic!("no begin") };
     let action = Action::from(transaction(7, &[hold(7, 11, 4)])).into();
     assert_eq!(votes(&world.one(Command::Begin(Begin { action, ..begun }))), [VoteKind::Yes]);
@@ -208,7 +216,8 @@ fn max_amount_bounds_every_transfer_hold_and_capture() {
 
 #[test]
 fn a_participant_checks_its_own_accounts() {
-    let (mut g2, transfer) = (World::new(G2), Transfer { ledger: 2, ..move_money(5, 101, 11, 1) });
+    let mut g2 = World::new(G2);
+    let transfer = Transfer { ledger: 2, ..move_money(5, 101, 11, 1) };
     assert_eq!(votes(&g2.one(sent_by(&mallory(), prepare(transfer, 1, 1)))), [VoteKind::Denied]);
     let honest = move_money(6, 1, 11, 1);
     assert_eq!(votes(&g2.one(sent_by(&alice(), prepare(honest, 2, 2)))), [VoteKind::Yes]);
@@ -243,7 +252,8 @@ fn each_transfer_of_a_bundle_has_its_own_user() {
 
 #[test]
 fn a_transfer_that_waited_keeps_its_user() {
-    let (mut world, across) = (world(), move_money(1, 1, 11, 8));
+    let mut world = world();
+    let across = move_money(1, 1, 11, 8);
     world.one(sent_by(&user("bob", &[Poster], 1, &[]), begin(across, 1, 1)));
     world.one(sent_by(&alice(), transfers(&[move_money(2, 1, 2, 8)])));
     assert_eq!(posted_by(&world), "");
@@ -270,7 +280,9 @@ fn lists_show_only_the_own_ledgers_and_only_operators_see_users() {
 
 #[test]
 fn a_shard_brings_the_names_of_its_users_along() {
-    let (mut g1, mut g2, transfer) = (World::new(G1), World::new(G2), move_money(5, 1, 2, 1));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
+    let transfer = move_money(5, 1, 2, 1);
     pay(&mut g1, &alice(), transfer);
     pay(&mut g2, &user("bob", &[Poster], 1, &[]), move_money(5, 11, 12, 1));
     moving::move_shard(ShardId(0), &mut g1, &mut g2);
@@ -307,7 +319,8 @@ fn a_user_gets_only_its_share_of_the_sessions() {
 #[test]
 fn a_prepare_that_waited_holds_the_account_that_was_created_meanwhile() {
     let mut world = world();
-    let (create, other_group) = (Operation::Create(account(103, 2)), Operation::Close(AccountId(11)));
+    let create = Operation::Create(account(103, 2));
+    let other_group = Operation::Close(AccountId(11));
     let credit = |id, debit, amount| Transfer { ledger: 2, ..move_money(id, debit, 103, amount) };
     let younger = Over::new(transaction(1, &[create.clone(), other_group.clone()]), 2);
     let older = Over::new(transaction(2, &[create, Operation::Transfer(credit(0, 101, 5)), other_group]), 1);
@@ -390,7 +403,8 @@ fn no_vote_depends_on_the_pending_transfers_of_other_ledgers() {
     // Alice's hold from 11, in g2, to 103, in the shard of mallory's account.
     let mut world = world();
     world.create(&[account(103, 1)]);
-    let (debit, credit) = (AccountId(11), AccountId(101));
+    let debit = AccountId(11);
+    let credit = AccountId(101);
     let pend = |transfer| Operation::Pend(Pend { transfer, timeout: None });
     let hold = Over::new(transaction(1, &[Operation::Close(AccountId(1)), pend(move_money(50, 11, 103, 5))]), 1);
     assert_eq!(votes(&world.one(hold.begin())), [VoteKind::Yes]);

@@ -95,7 +95,8 @@ fn every_change_of_an_account_or_hold_has_one_row_with_its_transaction() {
     let mut world = World::new(G1);
     let new = NewAccount::new(AccountId(101), 1);
     world.create(&[new]);
-    let (close, open) = (Operation::Close(new.id), Operation::Open(new.id));
+    let close = Operation::Close(new.id);
+    let open = Operation::Open(new.id);
     world.committed(&of(1, &[Operation::Create(new)]));
     for (id, switch) in (2..).zip([&close, &close, &open, &open]) {
         world.committed(&of(id, std::slice::from_ref(switch)));
@@ -122,7 +123,8 @@ fn every_change_of_an_account_or_hold_has_one_row_with_its_transaction() {
 
 #[test]
 fn ended_holds_leave_memory_and_answer_late_attempts_from_files_and_after_moves() {
-    let (mut g1, mut g2) = (small(G1), small(G2));
+    let mut g1 = small(G1);
+    let mut g2 = small(G2);
     g1.create(&[NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(101), 1) }]);
     for id in 1..=300 {
         g1.committed(&pend(id, 101, 1, 2, (id % 3 == 2).then_some(Span(1))));
@@ -194,7 +196,8 @@ fn holds_are_listed_by_account_by_state_and_by_user_data() {
         g1.committed(&of(7 - id, &[Operation::Pend(Pend { transfer, timeout: None })]));
     }
     g1.committed(&void(20, (5, 1, 2)));
-    let (everybody, open) = (Grant::UNRESTRICTED, List { of: ListOf::Open(AccountId(1)), limit: 2, ..ALL });
+    let everybody = Grant::UNRESTRICTED;
+    let open = List { of: ListOf::Open(AccountId(1)), limit: 2, ..ALL };
     let ids = |world: &World, list| holds(world, list, &everybody).iter().map(|it| it.0).collect::<Vec<_>>();
     assert_eq!(ids(&g1, open.clone()), [6, 4, 3, 2, 1]);
     assert_eq!(
@@ -208,7 +211,8 @@ fn holds_are_listed_by_account_by_state_and_by_user_data() {
     // The cursors of an account's lists survive its move.
     let all = List { of: ListOf::Pending(AccountId(1)), ..open.clone() };
     let next = |list: &List| List { from: lists::listed(&g1, list.clone()).unwrap().next, ..list.clone() };
-    let (open, all) = (next(&open), next(&all));
+    let open = next(&open);
+    let all = next(&all);
     g2.time = g1.time;
     move_accounts(&[1], S1, &mut g1, &mut g2);
     assert_eq!((ids(&g2, open), ids(&g2, all)), (vec![3, 2, 1], vec![4, 3, 2, 1]));
@@ -221,7 +225,8 @@ fn with_note(number: usize, bytes: usize, operations: &[Operation]) -> Transacti
 
 #[test]
 fn records_of_any_size_are_read_back_from_files_and_move_in_small_pieces() {
-    let (mut g1, mut g2) = (small(G1), small(G2));
+    let mut g1 = small(G1);
+    let mut g2 = small(G2);
     let sizes = [0, 400, 511, 512, 5_000, RECORD_LIMIT - 200, 9];
     // All but the first are rejected, so that no posting is between their outcomes.
     let all: Vec<_> =
@@ -272,7 +277,8 @@ fn a_query_leaves_the_rows_beyond_its_budget_for_later() {
 #[test]
 fn an_id_within_a_transaction_leads_to_its_transfer_and_transaction() {
     let (mut g1, mut g2) = pair();
-    let (slot, alone) = (move_money(7, 1, 2, 3), move_money(8, 1, 2, 1));
+    let slot = move_money(7, 1, 2, 3);
+    let alone = move_money(8, 1, 2, 1);
     g1.committed(&of(5, &[pay(3, 4, 1), Operation::Transfer(slot), pay(4, 3, 1)]));
     g1.transfer(alone);
     g1.one(cancel(move_money(9, 1, 2, 1)));
@@ -326,7 +332,8 @@ fn accounts(world: &World, of: (u32, Option<u16>), limit: u32, looks: usize) -> 
 #[test]
 fn accounts_are_listed_by_ledger_and_code_with_their_labels_wherever_they_are() {
     let (mut g1, mut g2) = pair();
-    let (ones, twos) = (labelled(1, 4), labelled(2, 3));
+    let ones = labelled(1, 4);
+    let twos = labelled(2, 3);
     [&ones, &twos].into_iter().for_each(|all| create_labelled(&mut g1, all));
     let shown = |(new, label): &(NewAccount, Label)| (new.id, Some(label.clone()));
     let opening = || (1..=10).map(|id| (AccountId(id), None));
@@ -377,7 +384,8 @@ fn postings_are_packed_where_most_belong_to_transactions_and_the_ids_of_raw_tran
     const WITHIN: [u128; 6] = [0, 8, 56, 64, 0, 0];
     let is_within = |row: u128| row % 64 < WITHIN[row as usize / 64];
     let raw = |row: u128| move_money(1 + row, 1 + row % 2, 2 - row % 2, 1);
-    let (mut world, rows) = (small(G1), 0..5 * 64 + 1);
+    let mut world = small(G1);
+    let rows = 0..5 * 64 + 1;
     for row in rows.clone() {
         if is_within(row) {
             world.committed(&of(1 + row, &[pay(1 + row % 2, 2 - row % 2, 1)]));

@@ -150,7 +150,9 @@ fn accounts_are_created_once_and_only_where_they_belong() {
 fn an_account_keeps_its_user_data_and_is_another_one_without_it() {
     let mut world = World::new(G1);
     let session = world.register(5);
-    let (user_data_128, user_data_64, user_data_32) = (u128::MAX, 300, 4);
+    let user_data_128 = u128::MAX;
+    let user_data_64 = 300;
+    let user_data_32 = 4;
     let new = NewAccount { user_data_128, user_data_64, user_data_32, ..account(101, 1, Flags::NONE) };
     let others = [
         NewAccount { user_data_128: 0, ..new },
@@ -240,13 +242,15 @@ fn content_with_the_same_checksum_is_still_a_conflict() {
     let conflict = Some(TransferResult::Done(Outcome::Rejected(Reason::IdConflict)));
     // Posted, and rejected.
     for amount in [1, 99] {
-        let ([first, second], mut world) = (colliding(amount), World::new(G1));
+        let [first, second] = colliding(amount);
+        let mut world = World::new(G1);
         assert!(first != second && first.checksum() == second.checksum());
         let outcome = world.transfer(first);
         assert_eq!((world.transfer(second), world.transfer(first)), (conflict, outcome), "{outcome:?}");
     }
     // Waiting for a transaction in doubt.
-    let ([first, second], mut world) = (colliding(5), World::new(G1));
+    let [first, second] = colliding(5);
+    let mut world = World::new(G1);
     world.begin(move_money(9, 1, 11, 8), 1, 1);
     assert_eq!((world.transfer(first), world.transfer(second)), (None, Some(TransferResult::Retry)));
 }

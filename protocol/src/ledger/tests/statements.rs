@@ -46,9 +46,11 @@ fn balance(row: &BalancesAt) -> i128 {
 fn decided_elsewhere(world: &mut World, transfer: Transfer, date: u64) {
     let Command::Prepare(mut prepare) = prepare(transfer, 1, 1) else { unreachable!("it is a prepare") };
     prepare.attempt.home = G2;
-    let (txn, attempt) = (prepare.txn, prepare.attempt);
+    let txn = prepare.txn;
+    let attempt = prepare.attempt;
     assert_eq!(votes(&world.one(Command::Prepare(prepare))), [VoteKind::Yes]);
-    let (verdict, at) = (Verdict::Commit, Date(date).into());
+    let verdict = Verdict::Commit;
+    let at = Date(date).into();
     world.one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
 }
 
@@ -101,7 +103,8 @@ fn a_statement_begins_and_ends_with_the_balances_at_its_dates() {
 #[test]
 fn a_statement_continues_wherever_the_shard_is() {
     for (newest, moves_after) in [false, true].into_iter().flat_map(|newest| [1, 3, 6].map(|after| (newest, after))) {
-        let (mut g1, mut g2) = (world(Flags::NONE), pair().1);
+        let mut g1 = world(Flags::NONE);
+        let mut g2 = pair().1;
         let mut expected = statement(&disordered(&mut g1), 20, 40);
         g2.time = g1.time;
         let mut list = List { since: Some(Date(20)), until: Some(Date(40)), newest, limit: 2, ..HISTORY };
@@ -122,8 +125,11 @@ fn every_row_of_a_transaction_obeys_the_accounts_rule() {
     for (rule, [from, to]) in
         [(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, [101, 102]), (Flags::CREDITS_MUST_NOT_EXCEED_DEBITS, [102, 101])]
     {
-        let (mut world, debit, credit) = (world(rule), AccountId(from), AccountId(to));
-        let (spend, earn) = (|amount| pay(from, to, amount), |amount| pay(to, from, amount));
+        let mut world = world(rule);
+        let debit = AccountId(from);
+        let credit = AccountId(to);
+        let spend = |amount| pay(from, to, amount);
+        let earn = |amount| pay(to, from, amount);
         let hold = |id, amount| Operation::Pend(Pend { transfer: move_money(id, from, to, amount), timeout: None });
         let void = Operation::Void(VoidPending { pending: TransferId(20), debit, credit, ..VoidPending::default() });
         let post = PostPending { pending: TransferId(21), debit, credit, amount: Some(2), ..PostPending::default() };
@@ -156,7 +162,9 @@ fn balance_at(world: &World, of: (AccountId, Dated), date: Option<u64>, looks: u
 
 #[test]
 fn b3_entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_balances() {
-    let (mut world, mut rng, mut changes) = (world(Flags::NONE), Rng::new(9), [Vec::new(), Vec::new()]);
+    let mut world = world(Flags::NONE);
+    let mut rng = Rng::new(9);
+    let mut changes = [Vec::new(), Vec::new()];
     for id in 1..=30 {
         world.time = 10 + id as u64;
         let effective_at = Date(if rng.chance(50) { 1 + rng.below(50) } else { 0 });
@@ -214,7 +222,9 @@ fn an_entry_leads_to_its_transfer_and_money_arrives_before_it_leaves() {
         debits_posted: 0,
         credits_posted: 6,
     };
-    let (effective_at, transfer, other) = (Date(3), spent.id, AccountId(1));
+    let effective_at = Date(3);
+    let transfer = spent.id;
+    let other = AccountId(1);
     let spent = Entry { effective_at, transfer, other, is_debit: true, amount: 5, code: 9, debits_posted: 5, ..earned };
     assert_eq!(entries(&world, List { of: ListOf::Entries((KEPT, Dated::Posted)), ..ALL }, LOOKS), [earned, spent]);
     // An opening balance is before every date.

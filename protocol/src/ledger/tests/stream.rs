@@ -88,7 +88,8 @@ fn all_rows(cluster: &mut Cluster) -> Vec<Change> {
 /// Two groups with every kind of row. g2's clock is ahead, and g2 has the last change.
 fn story() -> Cluster {
     let (mut g1, mut g2) = pair();
-    (g1.time, g2.time) = (20, 5_000);
+    g1.time = 20;
+    g2.time = 5_000;
     g1.create(&[NewAccount::new(AccountId(101), 1)]);
     g1.transfer(move_money(1, 1, 2, 3));
     g1.transfer(move_money(2, 1, 2, 99));
@@ -101,7 +102,10 @@ fn story() -> Cluster {
     let over = Over::new(of(8, &[pay(1, 11, 1)]), 1);
     g1.one(over.begin());
     g2.one(over.prepare());
-    let (txn, attempt, verdict, at) = (over.txn, attempt(1), Verdict::Commit, g2.ledger.timeline().mark());
+    let txn = over.txn;
+    let attempt = attempt(1);
+    let verdict = Verdict::Commit;
+    let at = g2.ledger.timeline().mark();
     g1.one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));
     g2.one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
     g2.transfer(move_money(9, 11, 12, 11));
@@ -149,7 +153,8 @@ fn windows_that_are_read_ahead_give_the_same_sequence() {
     let all = all_rows(&mut cluster);
     let mut read = |reader: &mut Reader| next_window(&mut cluster, (reader, &Grant::UNRESTRICTED), |_| {}).unwrap();
     let mut reader = Reader::new(&names::map().layout, Timestamp(1), ChangeFilter::ALL, 1);
-    let (mut rows, mut adopted) = (Vec::new(), [0, 0]);
+    let mut rows = Vec::new();
+    let mut adopted = [0, 0];
     while let Some(window) = read(&mut reader) {
         rows.extend(window.rows);
         assert!(reader.ahead(window.since).is_none(), "its bookmarks may be past those rows");
@@ -176,7 +181,8 @@ fn windows_that_are_read_ahead_give_the_same_sequence() {
 #[test]
 fn b12_b22_a_replay_matches_the_check_at_every_cut_and_no_longer_without_any_row() {
     let mut cluster = story();
-    let (all, origin) = (all_rows(&mut cluster), origin(&cluster));
+    let all = all_rows(&mut cluster);
+    let origin = origin(&cluster);
     let [g1, g2] = &mut cluster;
     move_accounts(&[2], ShardId(1), g1, g2);
     move_shard(S0, g1, g2);
@@ -202,7 +208,8 @@ fn b12_b22_a_replay_matches_the_check_at_every_cut_and_no_longer_without_any_row
 
 #[test]
 fn b19_rows_that_were_stored_before_any_reader_have_all_that_the_stream_needs() {
-    let (expected, mut cluster) = (all_rows(&mut story()), story());
+    let expected = all_rows(&mut story());
+    let mut cluster = story();
     for world in &mut cluster {
         world.ledger = reloaded(world);
     }
@@ -307,14 +314,18 @@ fn b30_a_cursor_rests_on_the_last_transaction_whatever_the_filter_and_wherever_i
 #[test]
 fn b32_a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_that() {
     let row = |timestamp, id, sides| {
-        let (transfer, at) = (move_money(id, 1, 2, 1), Moment { timestamp: Timestamp(timestamp), ..Moment::default() });
+        let transfer = move_money(id, 1, 2, 1);
+        let at = Moment { timestamp: Timestamp(timestamp), ..Moment::default() };
         let what = Changed::Posted(Posting { transfer, sides, kind: PostingKind::Alone });
         Change { at, txn: TxnId::from(&transfer), by: None, what }
     };
-    let (whole, half) = (Sides::Both, Sides::Debit);
+    let whole = Sides::Both;
+    let half = Sides::Debit;
     let history = [row(1, 1, whole), row(2, 2, whole), row(2, 3, half), row(2, 4, whole), row(3, 5, whole)];
     let layout = names::map().layout;
-    let (epoch, holdings, last) = (Epoch(1), all_holdings(&layout), Timestamp(3));
+    let epoch = Epoch(1);
+    let holdings = all_holdings(&layout);
+    let last = Timestamp(3);
     let mark = ReplicaMark {
         level: FORMAT,
         epoch,
@@ -338,7 +349,8 @@ fn b32_a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_th
         _ => ChangesAnswer::Mark(mark),
     };
     let read = |from: ChangeCursor| {
-        let (mut reader, mut ids) = (Reader::new(&layout, from.timestamp, ChangeFilter::ALL, usize::MAX), Vec::new());
+        let mut reader = Reader::new(&layout, from.timestamp, ChangeFilter::ALL, usize::MAX);
+        let mut ids = Vec::new();
         reader.skip(&from);
         let mut step = Ok(reader.begin(&[G1]));
         loop {
@@ -431,7 +443,8 @@ fn story_of_terms(manager: &Grant) -> Cluster {
 fn r16_r19_a_replay_follows_the_terms_and_matches_the_check_at_every_cut() {
     let manager = names::user(&[UserRole::Manager], Some(1), None);
     let mut cluster = story_of_terms(&manager);
-    let (origin, all) = (origin(&cluster), all_rows(&mut cluster));
+    let origin = origin(&cluster);
+    let all = all_rows(&mut cluster);
     for cut in all.iter().map(|row| row.at.timestamp.next()) {
         assert_eq!(replay(&origin, &all, &check(&mut cluster, cut)), Ok(()), "at {cut:?}");
     }
@@ -459,7 +472,8 @@ fn r16_r19_a_replay_follows_the_terms_and_matches_the_check_at_every_cut() {
 #[test]
 fn a_replay_finds_a_debit_below_the_floor_and_keeps_reserved_keys_after_an_update() {
     let mut cluster = story_of_terms(&Grant::UNRESTRICTED);
-    let (mut books, mut all) = (Replay::new(&origin(&cluster)), all_rows(&mut cluster));
+    let mut books = Replay::new(&origin(&cluster));
+    let mut all = all_rows(&mut cluster);
     // Without its credit, the last transaction takes 1 from an account that is at -5.
     all.retain(|row| row.what.sided().is_none_or(|(it, _)| it.credit != AccountId(1)));
     let window = Window { rows: all, ..Window::default() };

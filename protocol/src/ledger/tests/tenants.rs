@@ -22,7 +22,8 @@ fn tenant(name: &str, key: &Key) -> Grant {
 
 /// A key of a tenant, in a shard of g1.
 fn key(tenant: &str, shard: u16, name: &str) -> Key {
-    let (map, keys) = (map(), (0..).filter_map(|part| Key::new(format!("{tenant}{part}/{name}"))));
+    let map = map();
+    let keys = (0..).filter_map(|part| Key::new(format!("{tenant}{part}/{name}")));
     keys.into_iter().find(|key| map.shard_of_key(key).0 == shard).unwrap()
 }
 
@@ -32,11 +33,13 @@ fn append(key: &Key, text: &'static str) -> Operation {
 
 /// The changed keys that a reader gets in pages of two rows, and the reported gap.
 fn read_keys(ledger: &Ledger, by: &Grant, prefix: &[u8]) -> (Vec<Key>, Option<KeyParts>) {
-    let (epoch, until) = (ledger.view().map().epoch, ledger.timeline().mark().timestamp);
+    let epoch = ledger.view().map().epoch;
+    let until = ledger.timeline().mark().timestamp;
     let filter = ChangeFilter { of_ledger: false, keys: Some(Bytes::copy_from_slice(prefix)), ..ChangeFilter::ALL };
     let mut question =
         RowsQuestion { epoch, since: Timestamp(1), until, filter, position: None, needs_all_rights: false };
-    let (mut keys, mut gap) = (Vec::new(), None);
+    let mut keys = Vec::new();
+    let mut gap = None;
     loop {
         let answer = ledger.changes(&ChangesCall::Rows(question.clone()), by, &genesis(G1, Limits::default()), 2);
         let Ok(ChangesAnswer::Rows(page)) = answer else { panic!("{answer:?}") };
@@ -55,7 +58,8 @@ fn read_keys(ledger: &Ledger, by: &Grant, prefix: &[u8]) -> (Vec<Key>, Option<Ke
 
 /// A group in which `good` has changed a key, and then `evil` has set a large value and repeated an operation.
 fn flooded(good: &Key, flood: &Operation) -> World {
-    let (mut world, evil) = (World::new(G1), key("evil", 0, "a"));
+    let mut world = World::new(G1);
+    let evil = key("evil", 0, "a");
     world.lead_with(2, Capacity { key_change_bytes: 10_000, ..Capacity::default() });
     assert_eq!(send(&mut world, &tenant("good", good), &of(1, &[put(good, "paid")])).result, COMMITTED);
     for (id, operation) in (2..).zip([put(&evil, &"x".repeat(2_000))].iter().chain([flood; 60])) {
@@ -70,10 +74,13 @@ fn flooded(good: &Key, flood: &Operation) -> World {
 
 #[test]
 fn a_flood_of_key_changes_drops_only_those_of_its_user() {
-    let (good, evil, other) = (key("good", 0, "a"), key("evil", 0, "a"), key("evil", 0, "b"));
+    let good = key("good", 0, "a");
+    let evil = key("evil", 0, "a");
+    let other = key("evil", 0, "b");
     let swap = Operation::Swap(Swap { left: evil.clone(), right: other.clone() });
     for flood in [append(&evil, "x"), put(&evil, &"y".repeat(2_000)), swap, Operation::Delete(other)] {
-        let (mut g1, mut g2) = (flooded(&good, &flood), World::new(G2));
+        let mut g1 = flooded(&good, &flood);
+        let mut g2 = World::new(G2);
         let check = |ledger: &Ledger| {
             assert_eq!(read_keys(ledger, &tenant("good", &good), b""), (vec![good.clone()], None), "{flood:?}");
             assert_eq!(read_keys(ledger, &Grant::UNRESTRICTED, b"good"), (vec![good.clone()], None));
@@ -142,7 +149,9 @@ fn a_gap_in_the_changes_without_a_user_only_concerns_its_shard() {
 
 #[test]
 fn appending_nothing_changes_only_a_key_that_is_missing() {
-    let (good, evil, new) = (key("good", 0, "a"), key("evil", 0, "a"), key("evil", 0, "new"));
+    let good = key("good", 0, "a");
+    let evil = key("evil", 0, "a");
+    let new = key("evil", 0, "new");
     let mut world = flooded(&good, &append(&evil, ""));
     send(&mut world, &tenant("evil", &evil), &of(99, &[append(&new, "")]));
     assert_eq!(read_keys(&world.ledger, &Grant::UNRESTRICTED, b""), (vec![good, evil, new], None));
@@ -184,13 +193,15 @@ fn twins(group: GroupId) -> ([World; 2], [AccountId; 2]) {
     let is_here = |account: AccountId| map().owner_of(account) == Some(group);
     let mut names = (0..).map(|n| format!("alice{n}").parse::<AccountName>().unwrap());
     let name = names.find(|name| is_here(name.account(2))).unwrap();
-    let (account, own) = (name.account(2), if group == G1 { 1 } else { 11 });
+    let account = name.account(2);
+    let own = if group == G1 { 1 } else { 11 };
     let labels = vec![Label::Account { ledger: 2, name }];
     let mut definitions =
         (0..).map(|n| LedgerDefinition { name: format!("L{n}").parse().unwrap(), number: 2 + n, scale: 0 });
     let definition =
         definitions.find(|it| is_here(it.name.account()) && is_here(AccountId::of_ledger(it.number))).unwrap();
-    let (mut with, mut without) = (World::new(group), World::new(group));
+    let mut with = World::new(group);
+    let mut without = World::new(group);
     let creation = vec![Operation::Create(NewAccount::new(account, 2))];
     with.committed(&Transaction { labels, ..Transaction::new(TransferId(1), Vec::new(), creation) });
     with.committed(&Transaction::define(TransferId(2), definition.clone()));
@@ -236,7 +247,8 @@ fn no_entry_tells_whether_a_name_exists_in_another_ledger() {
     for group in [G1, G2] {
         let (worlds, secrets) = twins(group);
         for secret in secrets {
-            let (to, from) = (move_money(9, 1, secret.0, 1), move_money(9, secret.0, 1, 1));
+            let to = move_money(9, 1, secret.0, 1);
+            let from = move_money(9, secret.0, 1, 1);
             let void =
                 VoidPending { pending: TransferId(8), debit: AccountId(1), credit: secret, ..VoidPending::default() };
             let pend = Pend { transfer: Transfer { id: TransferId(8), ..to }, timeout: None };

@@ -259,7 +259,8 @@ fn changing_needs_a_manager_and_forcing_needs_a_forcer() {
         for (operation, is_allowed) in [limit(1, 5), force(1), both.clone()].into_iter().zip(allowed) {
             let transaction = of(1, &[operation, pay(1, 2, 1)]);
             for ledger in [None, Some(1), Some(2)] {
-                let (by, is_allowed) = (user(roles, ledger, None), is_allowed && ledger != Some(2));
+                let by = user(roles, ledger, None);
+                let is_allowed = is_allowed && ledger != Some(2);
                 let expected = if is_allowed { COMMITTED } else { TransferResult::Denied };
                 assert_eq!(send(&mut World::new(G1), &by, &transaction).result, expected, "{transaction:?} by {by:?}");
                 assert_eq!(transaction.is_within(&by), is_allowed);

@@ -48,7 +48,8 @@ fn c1_a_transaction_has_one_timestamp_above_all_earlier_ones() {
 #[test]
 fn c2_to_c4_a_vote_holds_the_mark_back_until_all_rows_get_its_moment() {
     let (mut g1, mut g2) = pair();
-    (g1.time, g2.time) = (20, 50);
+    g1.time = 20;
+    g2.time = 50;
     let over = Over::new(of(1, &[pay(1, 11, 1)]), 1);
     g1.one(over.begin());
     let at = voted_at(&g2.one(over.prepare()));
@@ -61,7 +62,9 @@ fn c2_to_c4_a_vote_holds_the_mark_back_until_all_rows_get_its_moment() {
     };
     let answers = [(11, 60), (12, 60), (12, 91), (1, 60)].map(|(account, until)| is_complete(&g2, account, until));
     assert_eq!(answers, [Ok(false), Ok(true), Ok(false), Err(Why::Moved)]);
-    let (txn, attempt, verdict) = (over.txn, attempt(1), Verdict::Commit);
+    let txn = over.txn;
+    let attempt = attempt(1);
+    let verdict = Verdict::Commit;
     g1.one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));
     g2.one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
     for world in [&g1, &g2] {
@@ -80,7 +83,8 @@ fn c5_the_target_of_a_move_continues_above_the_sources_mark_and_rows_keep_their_
         g1.time = 5_000;
         assert_eq!(g1.transfer(transfer), Some(COMMITTED));
         g1.one(Command::Advance(Timestamp(9_000_000)));
-        let (at, mark) = (moments(&g1, TxnId::from(&transfer))[0], g1.ledger.timeline().mark());
+        let at = moments(&g1, TxnId::from(&transfer))[0];
+        let mark = g1.ledger.timeline().mark();
         if is_shard {
             move_shard(S0, &mut g1, &mut g2);
         } else {

@@ -10,7 +10,8 @@ fn outcome(world: &World, transfer: Transfer) -> Option<Outcome> {
 
 #[test]
 fn a_commit_takes_effect_in_both_groups_and_is_forgotten_at_the_end() {
-    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     assert_eq!(g1.begin(transfer, 1, 1), [VoteKind::Yes]);
     let record = &g1.ledger.view().coordinated()[0];
@@ -72,7 +73,8 @@ fn a_local_rejection_is_a_vote_and_a_rejecting_decision_records_it() {
 
 #[test]
 fn a_conflict_is_not_recorded_by_a_decision() {
-    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    let mut g1 = World::new(G1);
+    let mut g2 = World::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     g1.begin(transfer, 1, 1);
     g2.prepare(transfer, 1, 1);

@@ -40,7 +40,8 @@ fn another_group_cannot_end_an_operation_that_waits_here() {
     let waits = move_money(2, 1, 2, 12);
     assert_eq!(world.transfer(waits), None);
     let attempt = attempt_at(G2, 1);
-    let (txn, verdict) = (TxnId::from(&waits), Verdict::Reject(Reason::Closed.into()));
+    let txn = TxnId::from(&waits);
+    let verdict = Verdict::Reject(Reason::Closed.into());
     let end = Command::Resolve(Resolve { txn, attempt, verdict, at: Date(0).into(), values: Vec::new() });
     assert_eq!(world.one(end), []);
     let outputs = world.resolve(credit, 1, Verdict::Commit);
@@ -266,7 +267,8 @@ fn a_read_that_waits_too_long_expires() {
 #[test]
 fn a_snapshot_is_loaded_however_many_requests_wait_for_one_transfer() {
     let limits = Limits { waiting: 1 << 20, ..Limits::default() };
-    let (mut world, credit) = (World::with(G1, limits), incoming(1, 1, 5));
+    let mut world = World::with(G1, limits);
+    let credit = incoming(1, 1, 5);
     world.prepare(credit, 1, 1);
     for _ in 0..27 {
         world.one(transfers(&vec![move_money(2, 1, 2, 12); 8_000]));

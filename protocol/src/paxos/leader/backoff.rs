@@ -35,7 +35,8 @@ impl Backoff {
         if now < self.next {
             return false;
         }
-        (self.total, self.in_a_row) = (self.total + 1, self.in_a_row.saturating_add(1));
+        self.total = self.total + 1;
+        self.in_a_row = self.in_a_row.saturating_add(1);
         if let Some(slow) = self.in_a_row.checked_sub(QUICK) {
             self.next = now + Span(leader_timeout.0 << slow.saturating_add(DOUBLINGS.0).min(DOUBLINGS.1));
         }

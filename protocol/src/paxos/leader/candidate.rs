@@ -93,7 +93,9 @@ impl Candidate {
 
     /// Removes promises with a log that cannot be applied, and returns their nodes.
     fn drop_disordered(&mut self) -> Vec<NodeId> {
-        let (chosen, leader, ballot) = (self.chosen, self.leader, self.ballot);
+        let chosen = self.chosen;
+        let leader = self.leader;
+        let ballot = self.ballot;
         let is_disordered = |promise: &Promise| {
             let known = chosen.distance_from(promise.start).min(promise.entries.len());
             !are_in_order(&promise.entries[known..], leader, ballot)
@@ -207,7 +209,8 @@ impl Candidate {
             None => (Ballot::default(), Slot(0), Slot(0)),
         };
         let reached = own.filter(|own| !own.promise.maybe_truncated).map(|own| own.promise.reached);
-        let (ballot, incarnation) = (self.ballot, config.incarnation);
+        let ballot = self.ballot;
+        let incarnation = config.incarnation;
         let prepare = Prepare { ballot, accepted, length, chosen, incarnation, reached, question: 0 };
         cx.send(node, PaxosMessage::Prepare(prepare));
     }
@@ -254,7 +257,8 @@ impl Candidate {
             cx.claim_writes_of(node, &promise, self.applied);
             return Next::Stay;
         };
-        let (own, now) = (cx.common.config.node, cx.common.now);
+        let own = cx.common.config.node;
+        let now = cx.common.now;
         if node == own {
             self.chosen = self.chosen.max(promise.chosen);
         }
@@ -318,7 +322,8 @@ impl Candidate {
         if !self.whole().any(|(node, _)| *node == cx.common.config.node) {
             return Next::Stay;
         }
-        let (own, applied) = (cx.common.config.node, self.applied);
+        let own = cx.common.config.node;
+        let applied = self.applied;
         self.promises.retain(|node, partial| *node == own || cx.compare_logs(*node, &partial.promise, applied));
         self.drop_unserved(cx.common);
         if planted!(Bug::ProposedBelowChosen => false, else self.chosen < self.target()) {
@@ -428,7 +433,8 @@ impl Candidate {
     /// snapshot (hazard S27). Any quorum of the others has accepted them, and to Paxos a dropped promise is a lost message. But if
     /// their logs are shorter or contradicted, they are old copies, and only the replica that is ahead has the entries.
     fn drop_unserved(&mut self, common: &Common) {
-        let (chosen, target) = (self.chosen, self.target());
+        let chosen = self.chosen;
+        let target = self.target();
         if chosen < target
             // Before those that have promised lose patience, and stand themselves.
             && common.now >= self.since + Span(common.config.leader_timeout.0 / 2)
@@ -491,7 +497,8 @@ impl Candidate {
     fn is_contradicted_by(&self, other: NodeId, node: NodeId, common: &Common) -> bool {
         let promise = |node| self.promises.get(&node).filter(|partial| partial.whole).map(|partial| &partial.promise);
         let (Some(other), Some(promise)) = (promise(other), promise(node)) else { return false };
-        let (shown, has) = ((promise.accepted, promise.reached), (other.accepted, other.reached));
+        let shown = (promise.accepted, promise.reached);
+        let has = (other.accepted, other.reached);
         let memory = Memory::from(other.evidence.remembered.clone());
         let replica = common.membership.counted(node, promise.incarnation).filter(|_| !promise.maybe_truncated);
         replica.is_some_and(|replica| memory.contradicts(replica, self.ballot, shown, has))
@@ -531,7 +538,8 @@ impl Candidate {
         let followers = followers.map(|(node, promise)| Promised::new(*node, promise));
         let followers: Vec<Promised> = followers.collect();
         assert!(followers.iter().any(|follower| follower.node == own), "a leader has the promise of its own replica");
-        let (old_copies, clocks) = (old_copies.into_iter().collect(), self.clocks.clone());
+        let old_copies = old_copies.into_iter().collect();
+        let clocks = self.clocks.clone();
         Some(ElectionResult { ballot: self.ballot, start, entries, followers, old_copies, members, clocks })
     }
 

@@ -167,7 +167,8 @@ impl Clocks {
 
     /// Determines on what the clocks agree now.
     pub(super) fn agree(&mut self, common: &Common) {
-        let (now, before) = (common.now, self.date(common.now));
+        let now = common.now;
+        let before = self.date(common.now);
         self.readings.retain(|_, reading| now < reading.at + self.lifetime);
         let ahead = planted!(
             Bug::OwnClockTrusted => common.me().and_then(|own| self.readings.get(&own)).map(Reading::middle),
@@ -211,7 +212,8 @@ impl Clocks {
 
     /// The status for operators.
     pub(super) fn status(&self, common: &Common) -> ClocksStatus {
-        let (now, date) = (common.now, self.date(common.now));
+        let now = common.now;
+        let date = self.date(common.now);
         let clock = |(replica, reading): (&ReplicaId, &Reading)| {
             let ahead = reading.middle() + i128::from(now.0) - i128::from(date.0);
             let ahead = ahead.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
@@ -357,7 +359,8 @@ mod tests {
             clocks.agree(common);
         };
         // The clocks are corrected: the date runs at half speed until they have caught up.
-        let (begun, mut now) = (common.now, common.now);
+        let begun = common.now;
+        let mut now = common.now;
         while clocks.date(now).0 > NOW.0 + now.0 - 5 * SECOND {
             now = now + Span(SECOND);
             common.now = now;
@@ -389,7 +392,8 @@ mod tests {
     #[test]
     fn a_jump_before_the_first_entry_is_applied_does_not_move_the_date() {
         let (mut clocks, common) = clocks(&[0, 0, 0], 3);
-        let (date, later) = (clocks.date(common.now), common.now + Span(HOUR));
+        let date = clocks.date(common.now);
+        let later = common.now + Span(HOUR);
         clocks.go_on_from(date, later);
         assert_eq!(clocks.date(later), date + LIFETIME);
     }

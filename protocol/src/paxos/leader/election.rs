@@ -33,7 +33,8 @@ impl PreVote {
     pub(super) fn start(cx: &mut Context<'_>) -> PreVote {
         let common = &mut *cx.common;
         common.backoff.pre_votes += 1;
-        let (round, now) = (common.backoff.pre_votes, common.now);
+        let round = common.backoff.pre_votes;
+        let now = common.now;
         let own = BTreeSet::from([common.config.node]);
         let until = now + common.config.leader_timeout;
         let mut pre_vote = PreVote { round, heard: own.clone(), lost: own, again: now, until };
@@ -269,8 +270,8 @@ mod tests {
     #[test]
     fn a_proposal_without_a_leadership_stops_all_roles() {
         let at = |role| Address { node: NodeId(1), group: GroupId(1), role };
-        let (mut effects, message) =
-            (Effects::new(at(RoleKind::Leader)), Message::Local(LocalMessage::Propose(Vec::new())));
+        let mut effects = Effects::new(at(RoleKind::Leader));
+        let message = Message::Local(LocalMessage::Propose(Vec::new()));
         n1(Ballot::default()).step(Time(1), Input::Message { from: at(RoleKind::Mover), message }, &mut effects);
         let stopped = std::iter::from_fn(|| effects.pop()).filter_map(|effect| match effect {
             Effect::Send { to, message: Message::Local(LocalMessage::Follow(_)) } => Some(to.role),

@@ -24,7 +24,8 @@ pub(super) struct FailureDetector {
 impl FailureDetector {
     /// A detector without heartbeats yet. `least` is the shortest suspicious silence.
     pub(super) fn new(least: Span) -> FailureDetector {
-        let (succession, down) = (Vec::new(), BTreeSet::new());
+        let succession = Vec::new();
+        let down = BTreeSet::new();
         FailureDetector { least, heard: Time(0), gap: 0, deviation: 0, succession, down }
     }
 

@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn a_living_leader_is_named_at_once_or_at_its_next_heartbeat() {
-        let (mut group, first) = (group(), named(Some(NODES[0])));
+        let mut group = group();
+        let first = named(Some(NODES[0]));
         [(1, 1), (1, 2), (2, 3)].into_iter().for_each(|(node, silent)| watch(&mut group, node, silent));
         assert_eq!(group.answers(), vec![first.clone(); 3]);
         watch(&mut group, 2, 1);

@@ -237,7 +237,9 @@ impl Acceptor {
 
     /// Refuses a candidate's or leader's ballot, because it is not the promised one.
     pub(super) fn refuse(&self, node: NodeId, ballot: Ballot, led: Ballot, cx: &mut Context<'_>) {
-        let (promised, incarnation, accepted) = (self.highest_known(led), cx.common.config.incarnation, self.accepted);
+        let promised = self.highest_known(led);
+        let incarnation = cx.common.config.incarnation;
+        let accepted = self.accepted;
         let reached = (!self.doubt.maybe_truncated).then_some(self.reached);
         let refused = Refused { ballot, promised, incarnation, accepted, reached };
         cx.send_leader(node, PaxosMessage::Refused(refused));
@@ -268,9 +270,11 @@ impl Acceptor {
         if !are_well_formed(node, &message.entries, cx) {
             return;
         }
-        let (ballot, chosen_there) = (message.ballot, message.chosen);
+        let ballot = message.ballot;
+        let chosen_there = message.chosen;
         let Some((from, entries)) = self.collect(message) else { return };
-        let (end, chosen) = (from.plus(entries.len()), self.log.chosen());
+        let end = from.plus(entries.len());
+        let chosen = self.log.chosen();
         if end < chosen {
             // Every leader's log begins with the chosen entries, so this sender is not a valid leader.
             cx.effects.note(Event::IgnoreShortSync, format!("to {end} from {node}, but {chosen} are chosen"));
@@ -283,7 +287,9 @@ impl Acceptor {
         self.accepted = ballot;
         self.cut(chosen);
         entries.iter().for_each(|entry| self.log.append(entry.clone()));
-        (self.reached, self.synchronised, self.doubt) = (self.log.length(), true, Doubt::default());
+        self.reached = self.log.length();
+        self.synchronised = true;
+        self.doubt = Doubt::default();
         let record = SynchroniseRecord { ballot, from: chosen, entries, chosen };
         self.persist(vec![Record::Synchronise(record)], cx.effects);
         self.asked = None;
@@ -335,7 +341,8 @@ impl Acceptor {
             return;
         }
         if accept.slot == self.log.length() {
-            let (entries, before) = (std::slice::from_ref(&accept.entry), self.log.leader_before(accept.slot));
+            let entries = std::slice::from_ref(&accept.entry);
+            let before = self.log.leader_before(accept.slot);
             if !are_well_formed(node, entries, cx) || !follow(node, entries, before.max(led), accept.ballot, cx) {
                 return;
             }
@@ -371,7 +378,8 @@ impl Acceptor {
     /// Tells the leader what this replica lacks, but not too often.
     pub(super) fn ask(&mut self, node: NodeId, ballot: Ballot, cx: &mut Context<'_>) {
         planted!(Bug::MissedNotAsked => return, else {});
-        let (synchronised, now) = (self.is_synchronised(ballot), cx.common.now);
+        let synchronised = self.is_synchronised(ballot);
+        let now = cx.common.now;
         let from = if synchronised { self.log.length() } else { self.log.chosen() };
         let missing = Missing { ballot, synchronised, from, life: cx.common.config.seed };
         if self.asked.as_ref().is_some_and(|asked| asked.missing == missing && now < asked.at + ASK_AGAIN) {
@@ -398,7 +406,8 @@ impl Acceptor {
     /// Adds entries known to be chosen, and drops entries that contradict them.
     pub(super) fn learn(&mut self, entries: Vec<Bytes>, effects: &mut Effects) {
         assert!(!entries.is_empty(), "something is learned");
-        let (start, length) = (self.log.chosen(), self.log.length());
+        let start = self.log.chosen();
+        let length = self.log.length();
         for (index, entry) in entries.iter().enumerate() {
             let slot = start.plus(index);
             let contradicts = |own: &Bytes| own != entry;
@@ -468,8 +477,10 @@ impl Acceptor {
     /// Treats an entry as if it were the whole log of its leader.
     fn synchronise_at_once(&mut self, accept: &Accept) {
         if !self.doubt.maybe_truncated && accept.slot <= self.log.length() {
-            (self.promise, self.accepted) = (accept.ballot, accept.ballot);
-            (self.reached, self.synchronised) = (self.log.length(), true);
+            self.promise = accept.ballot;
+            self.accepted = accept.ballot;
+            self.reached = self.log.length();
+            self.synchronised = true;
         }
     }
 }

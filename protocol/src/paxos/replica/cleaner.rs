@@ -83,7 +83,8 @@ impl Cleaner {
 
     /// Does what is due. `snapshot` is the size of the last one.
     pub(super) fn go_on(&mut self, ledger: &mut Ledger, snapshot: u64, cx: &mut Context<'_>) -> Option<Wish> {
-        let (now, map) = (cx.common.now, ledger.view().map());
+        let now = cx.common.now;
+        let map = ledger.view().map();
         let before = self.epoch.replace(map.epoch);
         if before != Some(map.epoch) && self.owners != map.owners {
             self.owners.clone_from(&map.owners);
@@ -117,13 +118,15 @@ impl Cleaner {
         let at = (*last_move + QUIET).min(*since + Span(duration.saturating_mul(WAIT_FACTOR)).min(LONGEST_WAIT));
         self.wake = Some(at.max(self.rested)).filter(|at| now < *at);
         if self.wake.is_none() {
-            (self.waiting, self.rested) = (None, now + Span(duration.saturating_mul(REST_FACTOR)));
+            self.waiting = None;
+            self.rested = now + Span(duration.saturating_mul(REST_FACTOR));
         }
         self.wake.is_none()
     }
 
     fn sweep(&mut self, ledger: &mut Ledger, snapshot: u64, cx: &mut Context<'_>) -> Option<Wish> {
-        let (now, disk) = (cx.common.now, cx.common.space.disk);
+        let now = cx.common.now;
+        let disk = cx.common.space.disk;
         // Half of the reserve, because the clean-up is what relieves a full disk.
         let room = disk.free.saturating_sub(disk.reserve / 2);
         let limit = cx.common.config.snapshot_every.min(REPLACED_LIMIT).max(snapshot);
@@ -169,7 +172,8 @@ mod tests {
 
     /// The seconds at which sweeps begin in an hour, if a move ends every ten seconds.
     fn sweeps(is_of_shards: bool) -> Vec<u64> {
-        let (mut cleaner, mut begun) = (Cleaner::default(), Vec::new());
+        let mut cleaner = Cleaner::default();
+        let mut begun = Vec::new();
         for second in 0..3_600_u64 {
             let now = Time(second * 1_000_000);
             if second.is_multiple_of(10) {

@@ -96,7 +96,8 @@ impl Waiting {
     }
 
     fn examine(&self, ledger: &mut Ledger, progress: Progress, has_room: bool, now: Time) -> Step {
-        let (timeline, by) = (ledger.timeline(), &self.ticket.by);
+        let timeline = ledger.timeline();
+        let by = &self.ticket.by;
         match &self.ticket.call.question {
             CutQuestion::Now(_) => Step::Answer(Ok(CutAnswer::Now(timeline.now()))),
             CutQuestion::AwaitsRestore(_) => Step::Answer(Ok(CutAnswer::AwaitsRestore(timeline.awaits_restore()))),
@@ -241,7 +242,8 @@ impl Cuts {
     }
 
     fn examine(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut Context<'_>) {
-        let (now, next) = (cx.common.now, ledger.timeline().next());
+        let now = cx.common.now;
+        let next = ledger.timeline().next();
         let progress = Progress { mark: ledger.timeline().mark(), announced };
         let mut wanted = next;
         for waiting in std::mem::take(&mut self.waiting) {
@@ -308,7 +310,8 @@ mod tests {
 
     /// Asks for sums at a cut, once for each user, and takes a turn in which none ends. Returns whether it has proposed anything.
     fn ask(users: &[&str], cut: u64) -> (Cuts, bool) {
-        let (mut cuts, mut ledger) = (Cuts::default(), Ledger::new(1, &genesis()));
+        let mut cuts = Cuts::default();
+        let mut ledger = Ledger::new(1, &genesis());
         let mut common = Common::new(lone_config());
         common.config.parts = 0;
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
@@ -332,9 +335,11 @@ mod tests {
 
     #[test]
     fn a_user_pays_for_its_sums_before_it_gets_the_next() {
-        let (mut cuts, mut common) = (ask(&["a"], 1).0, Common::new(lone_config()));
+        let mut cuts = ask(&["a"], 1).0;
+        let mut common = Common::new(lone_config());
         let by = Grant::new("a".parse().unwrap(), &[UserRole::Reader], Some(vec![1]), None).unwrap();
-        (cuts.running[0].0.ticket.by, common.config.parts) = (by.clone(), 20_000);
+        cuts.running[0].0.ticket.by = by.clone();
+        common.config.parts = 20_000;
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         cuts.serve(&mut Ledger::new(1, &genesis()), Timestamp(0), &mut common.with(&mut effects));
         common.pace.settle(Time(0));
@@ -356,7 +361,8 @@ mod tests {
     #[test]
     fn sums_need_a_reader_of_their_ledger_checks_one_of_everything_and_fences_a_manager() {
         let mut ledger = Ledger::new(1, &genesis());
-        let (cut, bookmark) = (Timestamp(1), ledger.timeline().now().bookmark);
+        let cut = Timestamp(1);
+        let bookmark = ledger.timeline().now().bookmark;
         let by = Grant::new("u".parse().unwrap(), &[UserRole::Reader], Some(vec![2]), None).unwrap();
         let sums = |ledger| CutQuestion::Sums(SumsQuestion { ledger, cut, bookmark: bookmark.clone() });
         let questions = [sums(2), sums(1), CutQuestion::Check(CheckQuestion { cut, bookmark: bookmark.clone() })];
@@ -383,9 +389,11 @@ mod tests {
             ledger.begin(ledger.applied(), entry);
             while !ledger.apply(512, &mut Vec::new()) {}
         };
-        let (mut cuts, mut ledger, mut common) =
-            (Cuts::default(), Ledger::new(1, &genesis()), Common::new(lone_config()));
-        let (ballot, members) = (Ballot { round: 1, replica: ReplicaId(1) }, Some(Vec::new()));
+        let mut cuts = Cuts::default();
+        let mut ledger = Ledger::new(1, &genesis());
+        let mut common = Common::new(lone_config());
+        let ballot = Ballot { round: 1, replica: ReplicaId(1) };
+        let members = Some(Vec::new());
         apply(&mut ledger, Content::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         let call =
@@ -409,9 +417,11 @@ mod tests {
     #[test]
     fn b5_a_leaders_clock_is_no_mark() {
         let mut ledger = Ledger::new(1, &genesis());
-        let (mark, bookmark) = (ledger.timeline().mark(), ledger.timeline().now().bookmark);
+        let mark = ledger.timeline().mark();
+        let bookmark = ledger.timeline().now().bookmark;
         // A deposed leader's clock runs on, while its successor writes below it.
-        let (today, cut) = (Date(9_000_000), mark.timestamp.next());
+        let today = Date(9_000_000);
+        let cut = mark.timestamp.next();
         for question in [
             CutQuestion::Sums(SumsQuestion { ledger: 1, cut, bookmark: bookmark.clone() }),
             CutQuestion::Check(CheckQuestion { cut, bookmark }),

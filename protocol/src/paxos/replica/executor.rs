@@ -106,7 +106,8 @@ impl Executor {
 
     /// Whether more can be applied now. Not while the entry waits for the disk, or the next one is not in memory.
     fn has_more(&self, acceptor: &Acceptor) -> bool {
-        let (ledger, log) = (&self.ledger, acceptor.log());
+        let ledger = &self.ledger;
+        let log = acceptor.log();
         if ledger.view().awaits_disk() {
             return false; // It continues once history was flushed or read.
         }
@@ -119,7 +120,8 @@ impl Executor {
         if self.quarantine.is_some() {
             return;
         }
-        let (backlog, first) = (&self.backlog, self.ledger.applied().plus(usize::from(self.ledger.is_busy())));
+        let backlog = &self.backlog;
+        let first = self.ledger.applied().plus(usize::from(self.ledger.is_busy()));
         let entry_at = |slot: Slot| backlog.get(slot.distance_from(first)).or_else(|| acceptor.log().get(slot));
         run_tasks(|| decode_ahead(&mut self.ledger, parts * DECODED_FROM, entry_at), effects);
     }
@@ -155,10 +157,12 @@ impl Executor {
         };
         effects.send_local(RoleKind::Leader, LocalMessage::Serve(serve.clone()));
         let coordinated = self.ledger.view().coordinated();
-        let (bundles, bundle_ends) = (self.ledger.bundles().prepared(group, true), self.ledger.bundles().ends());
+        let bundles = self.ledger.bundles().prepared(group, true);
+        let bundle_ends = self.ledger.bundles().ends();
         let coordinated = Serve { coordinated, bundles, bundle_ends, ..serve.clone() };
         effects.send_local(RoleKind::Coordinator, LocalMessage::Serve(coordinated));
-        let (in_doubt, bundles) = (self.ledger.view().in_doubt(), self.ledger.bundles().prepared(group, false));
+        let in_doubt = self.ledger.view().in_doubt();
+        let bundles = self.ledger.bundles().prepared(group, false);
         let in_doubt = Serve { in_doubt, bundles, ..serve.clone() };
         effects.send_local(RoleKind::Participant, LocalMessage::Serve(in_doubt));
         self.tell_catalog(Vec::new(), effects);
@@ -189,7 +193,8 @@ impl Executor {
     /// Reports the progress: a candidate waits for chosen entries to be applied, and a leader must know about expiry
     /// times and lag.
     fn tell_leader(&mut self, acceptor: &Acceptor, cx: &mut Context<'_>) {
-        let (promise, chosen) = (acceptor.promise(), acceptor.log().chosen());
+        let promise = acceptor.promise();
+        let chosen = acceptor.log().chosen();
         if Some(promise.replica) != cx.common.me {
             return;
         }
@@ -230,7 +235,8 @@ impl Executor {
         let mut coordinator: Vec<TxnOutput> = Vec::new();
         let mut participant: Vec<TxnOutput> = Vec::new();
         let mut mover: Vec<TxnOutput> = Vec::new();
-        let (applied, mut placer) = (self.ledger.applied(), Vec::new());
+        let applied = self.ledger.applied();
+        let mut placer = Vec::new();
         for output in self.outputs.drain(..) {
             match output {
                 Output::Client(answer) => answers.push(answer),
@@ -366,7 +372,8 @@ impl Replica {
         self.executor.applying = None;
         // Read ahead, so that the disk works while the backlog is applied. Without a request here, nothing would cause the
         // next turn when a slice ends with the backlog.
-        let (next, in_memory) = (self.executor.end(), self.acceptor.log().start());
+        let next = self.executor.end();
+        let in_memory = self.acceptor.log().start();
         let is_low = self.executor.backlog.len() <= self.executor.refill_at;
         if next < in_memory && is_low && !self.is_restoring() && !self.executor.is_quarantined() {
             self.learner.fetch_to_apply(next, in_memory, effects);
@@ -375,7 +382,8 @@ impl Replica {
 
     /// Begins the next chosen entry if it is in memory.
     fn begin_next(&mut self) -> bool {
-        let (executor, log) = (&mut self.executor, self.acceptor.log());
+        let executor = &mut self.executor;
+        let log = self.acceptor.log();
         let slot = executor.ledger.applied();
         if slot >= log.chosen() {
             return false;

@@ -108,8 +108,8 @@ impl Holes {
 /// The length up to which the replica has all chosen entries on its disk. Witnesses delete what every full replica has, so counting a hole
 /// could delete its last copy (hazard D28).
 pub(super) fn kept(replica: &Replica) -> Slot {
-    let (chosen, first) =
-        (replica.acceptor.written_chosen(), replica.learner.holes.open(replica.snapshots.start()).next());
+    let chosen = replica.acceptor.written_chosen();
+    let first = replica.learner.holes.open(replica.snapshots.start()).next();
     planted!(Bug::KeptBeyondHole => chosen, else first.map_or(chosen, |hole| hole.start.min(chosen)))
 }
 
@@ -138,7 +138,9 @@ pub(super) fn is_lost(replica: &Replica) -> bool {
 
 /// The open damage of the log. The node counts the damaged files.
 pub(super) fn status(replica: &Replica) -> DamageStatus {
-    let (holes, applied, is_lost) = (&replica.learner.holes, replica.executor.ledger.applied(), is_lost(replica));
+    let holes = &replica.learner.holes;
+    let applied = replica.executor.ledger.applied();
+    let is_lost = is_lost(replica);
     let mut status = DamageStatus::default();
     for slots in holes.open(replica.snapshots.start()) {
         let is_covered = slots.end <= applied || replica.common.is_witness();
@@ -158,7 +160,8 @@ mod tests {
 
     #[test]
     fn an_entry_is_lost_only_after_a_second_round_of_refusals() {
-        let (nodes, mut refusals) = ([NodeId(2), NodeId(3)], Refusals::default());
+        let nodes = [NodeId(2), NodeId(3)];
+        let mut refusals = Refusals::default();
         let mut after = |node: u16| {
             refusals.note(NodeId(node));
             refusals.are_from_all(&nodes)

@@ -144,7 +144,8 @@ impl Learner {
     /// Shows chosen entries to an operator. `start` is the beginning of the log on disk; earlier entries only exist in a
     /// snapshot.
     pub(super) fn show(&mut self, origin: Origin, call: PageCall, start: Slot, log: &Window, effects: &mut Effects) {
-        let (from, chosen) = (Slot(call.from).max(start.min(log.start())), log.chosen());
+        let from = Slot(call.from).max(start.min(log.start()));
+        let chosen = log.chosen();
         // Both numbers come from the caller, so their sum may overflow.
         let until = chosen.min(Slot(from.0.saturating_add(u64::from(call.limit))));
         if from >= until {
@@ -200,7 +201,8 @@ pub(super) fn own_mark(replica: &Replica) -> Option<LogMark> {
 /// Whether the own chosen entries continue those of `mark`, as far as this replica can tell. While it reads its log
 /// back after a start, it may not know yet.
 pub(super) fn continues(replica: &Replica, mark: LogMark) -> bool {
-    let (own, ledger) = (replica.common.mark, &replica.executor.ledger);
+    let own = replica.common.mark;
+    let ledger = &replica.executor.ledger;
     let will_apply = !replica.common.is_witness() && !replica.is_restoring() && replica.executor.quarantine.is_none();
     let is_older = own.is_some_and(|own| mark.length < own.leadership.slot);
     let is_early = will_apply && is_older && ledger.applied() < mark.length;
@@ -211,8 +213,10 @@ pub(super) fn continues(replica: &Replica, mark: LogMark) -> bool {
 /// Another replica has `length` chosen entries, of which the last is by the leader with the ballot `theirs`. Marks the own entries as
 /// chosen as far as they must be the same. Returns the last leader of the own entries up to there.
 pub(super) fn choose_like(replica: &mut Replica, length: Slot, theirs: Ballot) -> Ballot {
-    let (acceptor, skipped) = (&mut replica.acceptor, replica.snapshots.skipped());
-    let (chosen, accepted) = (acceptor.log().chosen(), acceptor.accepted());
+    let acceptor = &mut replica.acceptor;
+    let skipped = replica.snapshots.skipped();
+    let chosen = acceptor.log().chosen();
+    let accepted = acceptor.accepted();
     let common = length.min(acceptor.log().length());
     // The leader's first entry may be before the start of this log.
     let earlier = if chosen >= skipped.applied { skipped.leader } else { Ballot::default() };
@@ -237,8 +241,10 @@ impl Replica {
             // The last copy may be an entry that only the damaged replicas know to be chosen (hazard D30).
             choose_like(self, mark.length, mark.leadership.ballot);
         }
-        let (start, has_no_state) = (self.snapshots.start(), lacks_state(self) || self.common.is_witness());
-        let (ledger, cx) = (&self.executor.ledger, &mut self.common.with(effects));
+        let start = self.snapshots.start();
+        let has_no_state = lacks_state(self) || self.common.is_witness();
+        let ledger = &self.executor.ledger;
+        let cx = &mut self.common.with(effects);
         if fetch.from < start.min(self.snapshots.skipped().start) {
             return cx.send(node, PaxosMessage::LogStart(self.snapshots.skipped()));
         }
@@ -254,7 +260,8 @@ impl Replica {
             return;
         }
         if cx.common.membership.known().is_some_and(|members| members.is_witness(node)) {
-            let (applied, leader) = (ledger.applied(), ledger.view().leader());
+            let applied = ledger.applied();
+            let leader = ledger.view().leader();
             return cx.send(node, PaxosMessage::LogStart(LogStart { start, applied, leader }));
         }
         self.snapshots.offer(node, ledger, cx);
@@ -358,7 +365,8 @@ impl Replica {
         if chosen <= known {
             return;
         }
-        let (is_restoring, lacks) = (self.is_restoring(), lacks_from(self));
+        let is_restoring = self.is_restoring();
+        let lacks = lacks_from(self);
         let cx = &mut self.common.with(effects);
         if self.learner.catch_up.is_none() {
             self.learner.start(node, chosen, lacks, cx);
@@ -387,7 +395,8 @@ impl Replica {
 
     /// Repeats the request, to each replica that may have the entries in turn.
     pub(super) fn retry_catch_up(&mut self, effects: &mut Effects) {
-        let (lacks, now) = (lacks_from(self), self.common.now);
+        let lacks = lacks_from(self);
+        let now = self.common.now;
         let Some(CatchUp { from, target, .. }) = self.learner.catch_up.clone().filter(|it| now >= it.retry) else {
             return;
         };

@@ -119,7 +119,8 @@ impl LocalReads {
             return cx.effects.reply(origin, Response::Refused(refused));
         }
         let ReplicaReadCall { operations, after, settled, deadline, .. } = call;
-        let (now, patience) = (cx.common.now, if settled { PATIENCE } else { AGE_PATIENCE });
+        let now = cx.common.now;
+        let patience = if settled { PATIENCE } else { AGE_PATIENCE };
         let until = now + patience.min(deadline);
         let read = Waiting { origin, by, operations: operations.into(), after, settled, until };
         self.arrived.push(user, |queue| queue.push_back(read));
@@ -156,7 +157,8 @@ impl LocalReads {
         let position = (ledger.applied(), state.fresh);
         if self.looked != position || self.first_end.is_some_and(|end| end <= cx.common.now) {
             // Looking at a read again costs as much as the first time, so it takes its turn again.
-            (self.looked, self.first_end) = (position, None);
+            self.looked = position;
+            self.first_end = None;
             for waiting in self.waiting.drain(..) {
                 self.arrived.push(waiting.by.user().cloned(), |queue| queue.push_back(waiting));
             }
@@ -200,7 +202,8 @@ impl LocalReads {
 
     /// Returns the cost of the response.
     fn serve_or_keep(&mut self, waiting: Waiting, state: &State<'_>, cx: &mut Context<'_>) -> usize {
-        let (ledger, now) = (state.ledger, cx.common.now);
+        let ledger = state.ledger;
+        let now = cx.common.now;
         let over = now >= waiting.until;
         let age = state.fresh.map(|fresh| now.since(fresh));
         let is_behind = planted!(Bug::SessionBelowToken => false, else ledger.applied() < waiting.after);
@@ -251,7 +254,8 @@ impl Age {
 
     /// Requests the chosen length from the leader, but not too often.
     fn ask(&mut self, cx: &mut Context<'_>) {
-        let (now, nonce) = (cx.common.now, cx.common.config.seed);
+        let now = cx.common.now;
+        let nonce = cx.common.config.seed;
         let Some(leader) = cx.common.leader_node() else { return };
         if self.asked.is_some_and(|at| now < at + ASK_AGAIN) {
             return;
@@ -282,7 +286,8 @@ mod tests {
 
     #[test]
     fn nobody_waits_longer_than_promised_while_an_entry_waits_for_its_disk() {
-        let (node, group) = (NodeId(1), GroupId(1));
+        let node = NodeId(1);
+        let group = GroupId(1);
         let (ledger, entry) = flushed_and_next();
         let start = ledger.applied();
         let recovered = Recovered { start, chosen: start, ..Recovered::default() };
@@ -303,7 +308,8 @@ mod tests {
             answers
         };
         let ask = || {
-            let (operations, deadline) = (vec![Operation::Read(AccountId(1))], Span::from_millis(1_000));
+            let operations = vec![Operation::Read(AccountId(1))];
+            let deadline = Span::from_millis(1_000);
             let call = ReplicaReadCall { operations, after: start, settled: true, deadline, epoch: Epoch(1) };
             let request = Request { group, call: Call::ReplicaRead(call) };
             Input::Request { origin: Origin { connection: 1, correlation: 1 }, request, by: Grant::UNRESTRICTED }

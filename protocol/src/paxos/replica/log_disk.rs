@@ -53,7 +53,8 @@ impl LogDisk {
     /// Everything up to this token is on disk.
     pub(super) fn on_persisted(&mut self, token: PersistToken) {
         while let Some((_, length, chosen)) = self.lengths.pop_front_if(|(given, ..)| *given <= token) {
-            (self.length, self.chosen) = (length, self.chosen.max(chosen));
+            self.length = length;
+            self.chosen = self.chosen.max(chosen);
         }
         self.gate.on_persisted(token);
     }

@@ -191,7 +191,8 @@ impl Replica {
         if !self.believes(from.node, &message, effects) || self.common.has_no_room_for(&message) {
             return;
         }
-        let (node, led) = (from.node, self.executor.ledger.view().leader());
+        let node = from.node;
+        let led = self.executor.ledger.view().leader();
         let is_witness = self.common.is_witness();
         let mut cx = self.common.with(effects);
         match message {
@@ -283,13 +284,16 @@ impl Replica {
         let own_kept = holes::kept(self);
         let Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept, excuses_exhausted } = heartbeat;
         let has_hole = operator::needs_peer(self);
-        let (ledger, acceptor) = (&mut self.executor.ledger, &mut self.acceptor);
-        let (led, cx) = (ledger.view().leader(), &mut self.common.with(effects));
+        let ledger = &mut self.executor.ledger;
+        let acceptor = &mut self.acceptor;
+        let led = ledger.view().leader();
+        let cx = &mut self.common.with(effects);
         let is_deposed = planted!(Bug::HeartbeatBelowPromise => false, else ballot < acceptor.promise());
         if is_deposed {
             return acceptor.refuse(node, ballot, led, cx);
         }
-        (cx.common.leader, cx.common.announced) = (Some((node, ballot)), Some(chosen));
+        cx.common.leader = Some((node, ballot));
+        cx.common.announced = Some(chosen);
         cx.common.set_excused(excuses_exhausted && node != cx.common.config.node);
         let heard = HeartbeatSeen { ballot, node, succession };
         cx.effects.send_local(RoleKind::Leader, LocalMessage::HeartbeatSeen(heard));
@@ -297,7 +301,9 @@ impl Replica {
         if !planted!(Bug::HeartbeatBelowPromise => true, else acceptor.has_promised(node, ballot, led, cx)) {
             return;
         }
-        let (life, clock, digest) = (cx.common.config.seed, cx.common.clock(), self.scans.digest());
+        let life = cx.common.config.seed;
+        let clock = cx.common.clock();
+        let digest = self.scans.digest();
         let ack = HeartbeatAck {
             ballot,
             round,
@@ -367,7 +373,8 @@ impl Replica {
     }
 
     fn on_request(&mut self, origin: Origin, request: Request, by: Grant, effects: &mut Effects) {
-        let (ledger, serves) = (&self.executor.ledger, self.executor.serving.is_some());
+        let ledger = &self.executor.ledger;
+        let serves = self.executor.serving.is_some();
         match request.call {
             Call::Operator(OperatorCall::Claims(call)) => {
                 let cx = &mut self.common.with(effects);

@@ -94,7 +94,8 @@ impl Neighbours {
 
     /// Reports with the next turn, because the leader is new, or a node has returned.
     pub(super) fn hurry(&mut self) {
-        (self.report_at, self.reported.1) = (Time(0), 0);
+        self.report_at = Time(0);
+        self.reported.1 = 0;
     }
 
     /// Tells the other groups how far this one has come, if that is due. Only for the leader's replica, whose heartbeats give it
@@ -104,7 +105,8 @@ impl Neighbours {
             return;
         }
         self.report_at = cx.common.now + REPORT_EVERY;
-        let (group, lineage) = (cx.common.config.group, ledger.lineage().clone());
+        let group = cx.common.config.group;
+        let lineage = ledger.lineage().clone();
         let position = LogPosition {
             group,
             lineage,

@@ -73,7 +73,8 @@ impl Replica {
             }
             OperatorCall::InDoubt(_) => OperatorAnswer::InDoubt(ledger.view().pending_page()),
             OperatorCall::Totals(_) => {
-                let (ledger, parts) = (&mut self.executor.ledger, self.common.config.parts);
+                let ledger = &mut self.executor.ledger;
+                let parts = self.common.config.parts;
                 return self.scans.on_totals(origin, ledger, parts, effects);
             }
             OperatorCall::Outcomes(call) if call.ids.len() <= BATCH_LIMIT => {
@@ -102,7 +103,8 @@ impl Replica {
     }
 
     pub(in crate::paxos) fn status(&self) -> ReplicaStatus {
-        let (acceptor, ledger) = (&self.acceptor, &self.executor.ledger);
+        let acceptor = &self.acceptor;
+        let ledger = &self.executor.ledger;
         let witness = self.common.is_witness();
         ReplicaStatus {
             promise: acceptor.promise(),

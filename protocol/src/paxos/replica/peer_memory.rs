@@ -65,7 +65,8 @@ impl PeerMemory {
         if rows.is_empty() {
             return; // Heartbeats for reads do not contain them.
         }
-        let (common, before) = (&*cx.common, self.memory.clone());
+        let common = &*cx.common;
+        let before = self.memory.clone();
         for row in rows.iter().filter(|row| Some(row.replica) != common.me) {
             if common.membership.node(row.replica).is_some() || common.is_witness() {
                 self.memory.note(row.replica, (ballot, row.length));

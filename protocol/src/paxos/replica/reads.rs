@@ -137,7 +137,8 @@ impl Reads {
                 }
                 Read::Query(ticket) => {
                     budget = budget.saturating_sub(cost(&ticket.operations));
-                    let (date, end) = (ledger.date(), cx.common.now + ticket.deadline);
+                    let date = ledger.date();
+                    let end = cx.common.now + ticket.deadline;
                     budget = budget.saturating_sub(self.serve_query(ticket, date, end, ledger, cx));
                 }
             }
@@ -266,7 +267,8 @@ impl Reads {
 
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
         self.cuts.on_timer(cx);
-        let (now, effects) = (cx.common.now, &mut *cx.effects);
+        let now = cx.common.now;
+        let effects = &mut *cx.effects;
         for (ticket, ..) in self.lists.extract_if(.., |(.., end)| now >= *end) {
             expire(ticket.origin, effects);
         }
@@ -373,17 +375,21 @@ mod tests {
     #[test]
     fn the_queries_of_one_user_do_not_delay_those_of_another() {
         let scan = Operation::Scan(Scan { from: Key::new("a").unwrap(), to: None, limit: 1 });
-        let (operations, deadline, epoch) = (vec![scan; 1024], Span(1_000), Epoch(1));
+        let operations = vec![scan; 1024];
+        let deadline = Span(1_000);
+        let epoch = Epoch(1);
         let of_leader = Call::Query(QueryCall { operations: operations.clone(), confirmed: false, deadline, epoch });
         let of_replica =
             Call::ReplicaRead(ReplicaReadCall { operations, after: Slot(0), settled: true, deadline, epoch });
         for call in [of_leader, of_replica] {
-            let (mut replica, group) = (lone_replica(Recovered::default()), GroupId(1));
+            let mut replica = lone_replica(Recovered::default());
+            let group = GroupId(1);
             replica.executor.serving = Some(Ballot::default());
             let mut effects = Effects::new(Address { node: NodeId(1), group, role: RoleKind::Replica });
             for (connection, user) in (0..).zip(["greedy"; 8].into_iter().chain(["modest"])) {
                 let by = Grant::new(user.parse().unwrap(), &[UserRole::Reader], None, None).unwrap();
-                let (origin, request) = (Origin { connection, correlation: 0 }, Request { group, call: call.clone() });
+                let origin = Origin { connection, correlation: 0 };
+                let request = Request { group, call: call.clone() };
                 replica.step(Time(1), Input::Request { origin, request, by }, &mut effects);
             }
             (0..3).for_each(|_| replica.step(Time(1), Input::Turn, &mut effects));
@@ -414,10 +420,12 @@ mod tests {
 
     #[test]
     fn many_reads_that_waited_for_one_slot_are_served_in_slices_and_none_is_lost() {
-        let (node, group) = (NodeId(1), GroupId(1));
+        let node = NodeId(1);
+        let group = GroupId(1);
         let mut replica = lone_replica(Recovered::default());
         replica.executor.serving = Some(Ballot::default());
-        let (me, mut effects) = (Address { node, group, role: RoleKind::Replica }, Vec::new());
+        let me = Address { node, group, role: RoleKind::Replica };
+        let mut effects = Vec::new();
         let mut step = |input: Input| {
             let mut these = Effects::new(me);
             replica.step(Time(1), input, &mut these);

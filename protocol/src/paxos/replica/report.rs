@@ -52,7 +52,8 @@ impl MembersReport {
     /// Handles the groups in the node's cluster map. The node has done all that its earlier maps asked for.
     pub(super) fn on_groups(&mut self, groups: &[GroupFact], group: GroupId) {
         let fact = groups.iter().find(|fact| fact.group == group);
-        (self.mapped, self.level) = (fact.map(|fact| fact.version), fact.map_or(0, |fact| fact.level));
+        self.mapped = fact.map(|fact| fact.version);
+        self.level = fact.map_or(0, |fact| fact.level);
     }
 
     /// Handles new members, which the first `applied` entries lead to.

@@ -43,7 +43,8 @@ pub(super) struct Reports {
 impl Reports {
     /// Answers one call, if it is time for that.
     pub(super) fn serve(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
-        let (config, now) = (&cx.common.config, cx.common.now);
+        let config = &cx.common.config;
+        let now = cx.common.now;
         let Some((origin, call, by)) = self.calls.next(ledger, self.next_page, cx.common) else { return };
         self.trim(config, now);
         let (answer, spent) = effort::measure(|| {
@@ -129,8 +130,8 @@ mod tests {
 
         /// Asks for the names of some ledgers, as a reader of all but ledger 0, and returns the responses of two turns.
         fn ask(&mut self, ledgers: &[u32], now: Time) -> Vec<Response> {
-            let (Served(reports, state, common), me) =
-                (self, Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
+            let Served(reports, state, common) = self;
+            let me = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica };
             let mut effects = Effects::new(me);
             common.now = now;
             for ledger in ledgers {

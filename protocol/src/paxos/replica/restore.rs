@@ -38,7 +38,9 @@ pub(super) fn request_next(replica: &mut Replica, effects: &mut Effects) {
     if !replica.is_restoring() || replica.learner.source().is_some() || has_work {
         return;
     }
-    let (own, start, lacks) = (replica.common.config.node, replica.snapshots.start(), lacks_from(replica));
+    let own = replica.common.config.node;
+    let start = replica.snapshots.start();
+    let lacks = lacks_from(replica);
     // Also without another replica: then the state is lost at once.
     if lacks_state(replica) {
         replica.learner.holes.on_before_start(lacks);
@@ -90,7 +92,9 @@ mod tests {
     }
 
     fn config() -> ReplicaConfig {
-        let (node, incarnation, nodes) = (NodeId(3), Incarnation(3), (1..=3).map(NodeId).collect());
+        let node = NodeId(3);
+        let incarnation = Incarnation(3);
+        let nodes = (1..=3).map(NodeId).collect();
         ReplicaConfig {
             node,
             group: GROUP,
@@ -109,7 +113,8 @@ mod tests {
     fn batch(first: u128, count: u32) -> Content {
         let transfer = |n: u32| {
             let id = TransferId(first + u128::from(n));
-            let (debit, credit) = (AccountId(1), AccountId(2));
+            let debit = AccountId(1);
+            let credit = AccountId(2);
             Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
         };
         let transfers: Vec<Transfer> = (0..count).map(transfer).collect();
@@ -152,8 +157,10 @@ mod tests {
             assert!(expected.apply(usize::MAX, &mut Vec::new()));
         }
         let recovered = Recovered { start: length, chosen: length, ..Recovered::default() };
-        let (mut replica, node) = (Replica::new(config(), recovered), config().node);
-        let (me, from) = (Address { node, group: GROUP, role: RoleKind::Replica }, NodeId(1));
+        let mut replica = Replica::new(config(), recovered);
+        let node = config().node;
+        let me = Address { node, group: GROUP, role: RoleKind::Replica };
+        let from = NodeId(1);
         let mut step = |input: Input| {
             let mut effects = Effects::new(me);
             replica.step(Time(1), input, &mut effects);
@@ -179,7 +186,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_lost_at_once_only_if_there_is_no_other_replica() {
-        let (node, start) = (config().node, Slot(4));
+        let node = config().node;
+        let start = Slot(4);
         for (founders, is_lost) in [(vec![node], true), (config().founders, false)] {
             let recovered = Recovered { start, chosen: start, ..Recovered::default() };
             let mut replica = Replica::new(ReplicaConfig { founders, ..config() }, recovered);
@@ -194,7 +202,8 @@ mod tests {
 
     #[test]
     fn nothing_is_lost_until_a_joining_node_has_refused_too() {
-        let (node, start) = (config().node, Slot(4));
+        let node = config().node;
+        let start = Slot(4);
         let at = |node| Address { node, group: GROUP, role: RoleKind::Replica };
         let fact = GroupFact { joining: vec![NodeId(2)], ..GroupFact::founding(GROUP, vec![node], Vec::new()) };
         let mut replica = Replica::new(config(), Recovered { start, chosen: start, ..Recovered::default() });
@@ -211,7 +220,8 @@ mod tests {
 
     #[test]
     fn a_leaders_hint_is_no_refusal() {
-        let (start, at) = (Slot(4), |node, role| Address { node: NodeId(node), group: GROUP, role });
+        let start = Slot(4);
+        let at = |node, role| Address { node: NodeId(node), group: GROUP, role };
         for (role, is_lost) in [(RoleKind::Leader, false), (RoleKind::Replica, true)] {
             let mut replica = Replica::new(config(), Recovered { start, chosen: start, ..Recovered::default() });
             let none = |node| {
@@ -231,7 +241,8 @@ mod tests {
         let me = Address { node: config().node, group: GROUP, role: RoleKind::Replica };
         let mut replica =
             Replica::new(config(), Recovered { chosen: Slot(log().len() as u64), ..Recovered::default() });
-        let (mut inputs, mut fetches) = (VecDeque::from([Input::Turn]), Vec::new());
+        let mut inputs = VecDeque::from([Input::Turn]);
+        let mut fetches = Vec::new();
         while let Some(input) = inputs.pop_front() {
             let mut effects = Effects::new(me);
             replica.step(Time(1), input, &mut effects);

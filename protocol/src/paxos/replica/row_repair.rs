@@ -121,7 +121,8 @@ impl RowRepair {
 
     /// Another state has replaced this one.
     pub(super) fn on_installed(&mut self) {
-        (self.attempt, self.skip) = (None, None);
+        self.attempt = None;
+        self.skip = None;
         self.hurry();
     }
 
@@ -186,7 +187,8 @@ impl RowRepair {
 
     /// Begins the next attempt that is due.
     fn begin(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
-        let (now, files) = (cx.common.now, ledger.files());
+        let now = cx.common.now;
+        let files = ledger.files();
         let is_awaited = |(log, part)| files.origin_of(log, part).map(|(number, _)| number) == files.awaited();
         let rows = self.open.iter().filter(|((_, part), _)| matches!(part, Part::Rows(_)));
         let next = rows.min_by_key(|(file, it)| (it.next.max(now), !is_awaited(**file), it.next));
@@ -229,7 +231,8 @@ impl RowRepair {
 
     /// Requests the next chunk, unless a request is in progress. Returns false if nothing is left to ask.
     fn ask(&mut self, file: (Log, Part), asking: &mut Asking, cx: &mut Context<'_>) -> bool {
-        let (now, open) = (cx.common.now, asking.patch.open_chunks());
+        let now = cx.common.now;
+        let open = asking.patch.open_chunks();
         let is_open = |request: &(u64, NodeId)| open.contains(&request.0) && !asking.heard.contains_key(request);
         match asking.asked.filter(|(request, _)| is_open(request)) {
             Some((_, until)) if now < until => {
@@ -244,17 +247,20 @@ impl RowRepair {
         }
         let mut requests = open.iter().flat_map(|first| asking.peers.iter().map(|node| (*first, *node)));
         let Some((first, node)) = requests.find(is_open) else { return false };
-        let (mark, snapshot) = (cx.common.mark, self.skip);
+        let mark = cx.common.mark;
+        let snapshot = self.skip;
         cx.send(node, PaxosMessage::FetchRows(FetchRows { log: file.0 as u8, first, mark, snapshot }));
         let until = now + self.open.get(&file).map_or(TIMEOUT, |progress| progress.doubled(TIMEOUT));
-        (asking.asked, self.wake) = (Some(((first, node), until)), Some(until));
+        asking.asked = Some(((first, node), until));
+        self.wake = Some(until);
         true
     }
 
     /// Ends the requests of an attempt, and returns the chunks that are lost. That takes two attempts in which none of the `members`
     /// had a copy, because one may be repaired while another is damaged.
     fn judge(&mut self, file: (Log, Part), asking: &Asking, members: &[NodeId], cx: &mut Context<'_>) -> BTreeSet<u64> {
-        let (now, open) = (cx.common.now, asking.patch.open_chunks());
+        let now = cx.common.now;
+        let open = asking.patch.open_chunks();
         let Some(progress) = self.open.get_mut(&file).filter(|_| !open.is_empty()) else { return BTreeSet::new() };
         let is_early = |first: &u64| asking.heard.iter().any(|((of, _), used)| of == first && *used == Use::Early);
         let has_none = |first: u64, node: NodeId| match asking.heard.get(&(first, node)) {
@@ -270,7 +276,9 @@ impl RowRepair {
         }
         // A replica that only has to catch up soon can use the copy.
         progress.failures = if open.iter().any(is_early) { 1 } else { progress.failures.saturating_add(1) };
-        (progress.next, progress.denied, progress.lost) = (now + progress.doubled(PAUSE), denied, lost.clone());
+        progress.next = now + progress.doubled(PAUSE);
+        progress.denied = denied;
+        progress.lost = lost.clone();
         lost
     }
 
@@ -309,7 +317,8 @@ fn describe(log: Log, part: Part) -> String {
 
 /// Does what is due, at the end of a turn.
 pub(super) fn go_on(replica: &mut Replica, effects: &mut Effects) {
-    let (repair, ledger) = (&mut replica.learner.rows, &mut replica.executor.ledger);
+    let repair = &mut replica.learner.rows;
+    let ledger = &mut replica.executor.ledger;
     let cx = &mut replica.common.with(effects);
     repair.send_lent(cx);
     let damaged = ledger.repairs().damaged();
@@ -320,7 +329,8 @@ pub(super) fn go_on(replica: &mut Replica, effects: &mut Effects) {
     repair.skip.take_if(|slot| *slot <= ledger.applied() || damaged.is_empty());
     repair.take_stock(&damaged, ledger, cx);
     if let Some(attempt) = repair.attempt.take().filter(|attempt| repair.open.contains_key(&attempt.file)) {
-        let (file, was_writing) = (attempt.file, matches!(attempt.stage, Stage::Writing(_)));
+        let file = attempt.file;
+        let was_writing = matches!(attempt.stage, Stage::Writing(_));
         repair.attempt = repair.step(attempt, ledger, cx).map(|stage| Attempt { file, stage });
         if was_writing {
             return; // The next turn takes stock of the new file.
@@ -351,7 +361,8 @@ pub(super) fn on_fetch(replica: &mut Replica, node: NodeId, fetch: &FetchRows, e
         return; // Its rows are not those of this log.
     }
     let has_snapshot = !super::restore::lacks_state(replica);
-    let (lent, ledger) = (&mut replica.learner.rows.lent, &replica.executor.ledger);
+    let lent = &mut replica.learner.rows.lent;
+    let ledger = &replica.executor.ledger;
     let cx = &mut replica.common.with(effects);
     match fetch.snapshot.filter(|slot| has_snapshot && *slot <= ledger.applied()) {
         Some(slot) if slot <= replica.snapshots.start() => replica.snapshots.offer(node, ledger, cx),

@@ -127,7 +127,8 @@ mod tests {
 
     /// An entry with more transfers than one slice applies.
     fn entry() -> Bytes {
-        let (debit, credit) = (AccountId(1), AccountId(2));
+        let debit = AccountId(1);
+        let credit = AccountId(2);
         let transfer =
             |id| Transfer { id: TransferId(id), debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() };
         let transfers: Vec<Transfer> = (1..=1000).map(transfer).collect();
@@ -149,7 +150,8 @@ mod tests {
         let own = Address { node: NodeId(1), group: genesis().group, role: RoleKind::Replica };
         let mut effects = Effects::new(own);
         replica.step(Time(1), input, &mut effects);
-        let (mut told, mut again) = (None, false);
+        let mut told = None;
+        let mut again = false;
         while let Some(effect) = effects.pop() {
             match effect {
                 Effect::Reply { response: Response::Operator(OperatorAnswer::Totals(totals)), .. } => {

@@ -102,7 +102,9 @@ impl InTransit {
     /// Records that a snapshot of the own state is being written.
     pub(super) fn begin_writing(&mut self, ledger: &Ledger) {
         assert!(self.is_idle(), "only one snapshot is written at a time");
-        (self.state, self.known, self.next) = (SnapshotTransfer::Writing(ledger.applied()), None, Contents::of(ledger));
+        self.state = SnapshotTransfer::Writing(ledger.applied());
+        self.known = None;
+        self.next = Contents::of(ledger);
     }
 
     /// Handles a snapshot that has become durable. Returns whether it replaces the state, whose applied length is
@@ -179,7 +181,8 @@ impl InTransit {
         self.give_up_fetching();
         if !std::mem::take(&mut self.refused) {
             let fetched = self.known.take().filter(|(at, _)| *at <= slot);
-            let (own, fetched) = (own.view().known_rows(), fetched.map(|(_, rows)| rows));
+            let own = own.view().known_rows();
+            let fetched = fetched.map(|(_, rows)| rows);
             loader.know(fetched.filter(|rows| rows.len() > own.len()).unwrap_or(own));
         }
         self.state = SnapshotTransfer::Fetching(Box::new(Fetching { loader, version, tries: 0 }));
@@ -368,7 +371,8 @@ mod tests {
     /// The snapshot of a group with this many posted transfers, in pieces.
     fn snapshot_of(transfers: u128) -> (Slot, Vec<Vec<u8>>) {
         let transfer = |number: u128| {
-            let (debit, credit) = (AccountId(number % 100 + 1), AccountId((number + 1) % 100 + 1));
+            let debit = AccountId(number % 100 + 1);
+            let credit = AccountId((number + 1) % 100 + 1);
             Transfer { id: TransferId(number), debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
         };
         let transfers: Vec<Transfer> = (1..=transfers).map(transfer).collect();
@@ -439,10 +443,12 @@ mod tests {
 
         // Returns the bytes that the disk lacks, and the bytes of fetched files that remain.
         let offer = |transfer: &InTransit, free: u64| {
-            let (mut replica, source) = (lone_replica(Default::default()), NodeId(2));
+            let mut replica = lone_replica(Default::default());
+            let source = NodeId(2);
             let effects = &mut Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
             replica.on_chosen_hint(source, slot, effects);
-            (replica.transfer, replica.common.space.disk.free) = (transfer.clone(), free);
+            replica.transfer = transfer.clone();
+            replica.common.space.disk.free = free;
             let offer = SnapshotPiece { slot, offset: 0, piece: Default::default(), size: written + 1_000, version: 1 };
             replica.on_snapshot_piece(source, &offer, effects);
             replica.transfer.give_up_fetching();

@@ -99,7 +99,8 @@ impl Damage {
     }
 
     fn on_replaced(&mut self) {
-        (self.is_urgent, self.is_repair) = (false, std::mem::take(&mut self.is_open));
+        self.is_urgent = false;
+        self.is_repair = std::mem::take(&mut self.is_open);
         self.unsaved = self.unsaved.saturating_sub(1);
     }
 }
@@ -196,7 +197,8 @@ impl OwnSnapshots {
     /// Records that a witness's log begins where that of a full replica does.
     pub(super) fn skip_to(&mut self, other: LogStart, acceptor: &mut Acceptor, effects: &mut Effects) {
         assert!(other.start > acceptor.log().chosen(), "entries that are known to be chosen are not skipped");
-        (self.start, self.skipped) = (other.start, other);
+        self.start = other.start;
+        self.skipped = other;
         acceptor.skip_to(other.start);
         acceptor.persist(vec![Record::Skip(other), Record::Snapshot(other.start)], effects);
     }
@@ -208,7 +210,9 @@ impl OwnSnapshots {
 
     /// The state was replaced by that of a newer snapshot.
     pub(super) fn on_installed(&mut self) {
-        (self.applied, self.is_swept, self.cleaner) = (0, self.damage.unsaved > 0, Cleaner::default());
+        self.applied = 0;
+        self.is_swept = self.damage.unsaved > 0;
+        self.cleaner = Cleaner::default();
     }
 
     /// The node's log is long or old, and this group needs its oldest part.
@@ -221,7 +225,8 @@ impl OwnSnapshots {
     /// `is_idle`.
     pub(super) fn on_files_replaced(&mut self, is_idle: bool, effects: &mut Effects) {
         if self.start > Slot(0) || !is_idle {
-            (self.is_swept, self.damage.unsaved) = (true, if is_idle { 1 } else { 2 });
+            self.is_swept = true;
+            self.damage.unsaved = if is_idle { 1 } else { 2 };
             effects.push(Effect::Continue);
         }
     }
@@ -360,7 +365,9 @@ impl Replica {
         if planted!(Bug::HoleStopsSnapshots => !files.holes().is_empty(), else files.has_unlinked_holes()) {
             return;
         }
-        (self.snapshots.damage.is_urgent, self.snapshots.due, self.snapshots.is_swept) = (false, false, false);
+        self.snapshots.damage.is_urgent = false;
+        self.snapshots.due = false;
+        self.snapshots.is_swept = false;
         self.snapshots.damage.unsaved = self.snapshots.damage.unsaved.min(1);
         self.snapshots.covered = std::mem::take(&mut self.snapshots.applied);
         if slot == self.snapshots.start {
@@ -378,7 +385,8 @@ impl Replica {
 
     /// Handles a snapshot that has become durable: the log now begins there.
     pub(super) fn on_snapshotted(&mut self, slot: Slot, bytes: u64, effects: &mut Effects) {
-        (self.snapshots.size, self.snapshots.rewrites.1) = (bytes, false);
+        self.snapshots.size = bytes;
+        self.snapshots.rewrites.1 = false;
         self.snapshots.damage.on_replaced();
         self.snapshots.covered = 0;
         self.snapshots.is_freeing &=
@@ -410,7 +418,8 @@ pub(super) fn on_abandoned(replica: &mut Replica, effects: &mut Effects) {
     let snapshots = &mut replica.snapshots;
     if replica.transfer.on_abandoned() {
         snapshots.applied += std::mem::take(&mut snapshots.covered);
-        (snapshots.is_swept, snapshots.rewrites.1) = (true, false);
+        snapshots.is_swept = true;
+        snapshots.rewrites.1 = false;
     }
     effects.push(Effect::Continue);
 }
@@ -429,7 +438,8 @@ mod tests {
 
     #[test]
     fn a_replica_that_keeps_starting_over_does_not_hold_a_snapshot_indefinitely() {
-        let (mut sending, mut now) = (Sending::default(), Time(0));
+        let mut sending = Sending::default();
+        let mut now = Time(0);
         let mut holds = |sending: &mut Sending, request: &dyn Fn(&mut Sending, Time)| {
             let mut held = 0_u32;
             for _ in 0..300 {

@@ -35,7 +35,8 @@ pub(super) fn on_disk(replica: &mut Replica, disk: FreeSpace, effects: &mut Effe
 /// Handles a report about the node's memory. An idle group compresses its newest rows, which no flush will take, a chunk at a time.
 pub(super) fn on_memory(replica: &mut Replica, memory: MemoryState) {
     replica.local_reads.reports.on_memory(memory, &replica.common.config, replica.common.now);
-    let (space, ledger) = (&mut replica.common.space, &mut replica.executor.ledger);
+    let space = &mut replica.common.space;
+    let ledger = &mut replica.executor.ledger;
     space.is_memory_full = memory.is_full;
     // Reads wait for applying, so it must not wait for a flush that has no room, as long as memory can hold the rows.
     let waits_for_flushes = memory.is_low || !space.disk.pressure().is_full();

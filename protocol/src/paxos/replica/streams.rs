@@ -94,7 +94,8 @@ impl<C> Calls<C> {
 impl Streams {
     /// Answers one call, so that readers never take more than a slice from each turn.
     pub(super) fn serve(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
-        let (config, now) = (&cx.common.config, cx.common.now);
+        let config = &cx.common.config;
+        let now = cx.common.now;
         let Some((origin, call, by)) = self.next(ledger, now, cx.common) else { return };
         let rows = (config.parts * ROWS_PER_PART).max(LEAST_ROWS);
         let (answer, spent) = effort::measure(|| match ledger.is_busy() {

@@ -6,7 +6,8 @@ use crate::role::Summary;
 impl Replica {
     /// A summary of its state.
     pub fn shown(&self) -> Summary {
-        let (acceptor, executor) = (&self.acceptor, &self.executor);
+        let acceptor = &self.acceptor;
+        let executor = &self.executor;
         let mut shown = vec![
             ("promised", acceptor.promise().to_string()),
             ("log accepted under", acceptor.accepted().to_string()),

@@ -75,7 +75,8 @@ impl Disk {
                     found.reached = Slot(log.len() as u64);
                     found.promise = found.promise.max(sync.ballot);
                     found.chosen = found.chosen.max(sync.chosen);
-                    (found.maybe_truncated, found.lost_tail) = (false, false);
+                    found.maybe_truncated = false;
+                    found.lost_tail = false;
                 }
                 Record::Learn(learn) => {
                     let start = learn.start.0 as usize;
@@ -91,7 +92,8 @@ impl Disk {
                 }
                 Record::Chosen(chosen) => found.chosen = found.chosen.max(*chosen),
                 Record::Doubt(doubt) => {
-                    (found.maybe_truncated, found.lost_tail) = (true, found.lost_tail || doubt.lost_tail)
+                    found.maybe_truncated = true;
+                    found.lost_tail = found.lost_tail || doubt.lost_tail;
                 }
                 Record::Snapshot(slot) => {
                     found.start = *slot;

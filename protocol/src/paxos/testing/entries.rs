@@ -11,7 +11,8 @@ use crate::wire::codec::to_vec;
 
 /// An encoded entry with a command of `count` items.
 pub(in crate::paxos) fn client_entry(kind: CommandKind, count: u32, body: Vec<u8>) -> Vec<u8> {
-    let (deadline, body) = (Span(1), body.into());
+    let deadline = Span(1);
+    let body = body.into();
     let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count, body };
     let content = Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
     to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content })

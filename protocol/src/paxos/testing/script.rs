@@ -264,9 +264,12 @@ fn order(after: ReplicaId, words: &Words<'_>) -> Call {
     let nodes = |name: &str| {
         words.0.iter().skip_while(|word| **word != name).skip(1).map_while(|word| word.parse().ok()).collect()
     };
-    let (add, add_witnesses, add_read_only, remove) =
-        (nodes("add"), nodes("witness"), nodes("read-only"), nodes("remove"));
-    let (even, cancel) = (words.0.contains(&"even"), words.0.contains(&"cancel"));
+    let add = nodes("add");
+    let add_witnesses = nodes("witness");
+    let add_read_only = nodes("read-only");
+    let remove = nodes("remove");
+    let even = words.0.contains(&"even");
+    let cancel = words.0.contains(&"cancel");
     Call::Operator(OperatorCall::ChangeMembers(MembersCall {
         after,
         add,
@@ -280,7 +283,8 @@ fn order(after: ReplicaId, words: &Words<'_>) -> Call {
 
 /// The client's request of a command.
 fn call(words: &Words<'_>) -> Call {
-    let (deadline, epoch) = (DEADLINE, Epoch(1));
+    let deadline = DEADLINE;
+    let epoch = Epoch(1);
     let account = || AccountId(words.get(2));
     match words.0[0] {
         "transfer" => Call::Command(commands(words.ids())),
@@ -305,7 +309,8 @@ fn call(words: &Words<'_>) -> Call {
 
 /// A transfer of 1 from account 1 to account 2 for each of these ids.
 pub(in crate::paxos) fn commands(ids: RangeInclusive<u64>) -> ClientCommand {
-    let (debit, credit) = (AccountId(1), AccountId(2));
+    let debit = AccountId(1);
+    let credit = AccountId(2);
     let transfer = |id: u64| {
         let id = TransferId(id.into());
         Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
@@ -324,7 +329,9 @@ pub(in crate::paxos) fn commands(ids: RangeInclusive<u64>) -> ClientCommand {
 
 /// The only attempt of a transfer of 1 from an account of another group.
 fn attempt(id: u64) -> (Transfer, Attempt) {
-    let (id, debit, credit) = (TransferId(id.into()), AccountId(101), AccountId(1));
+    let id = TransferId(id.into());
+    let debit = AccountId(101);
+    let credit = AccountId(1);
     let transfer = Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() };
     let ballot = Ballot { round: 1, replica: ReplicaId(1) };
     (transfer, Attempt { term: Term(1), home: GroupId(2), ballot, number: 1 })
@@ -345,7 +352,9 @@ fn prepare(id: u64) -> Command {
 
 fn commit(id: u64) -> Command {
     let (transfer, attempt) = attempt(id);
-    let (txn, verdict, at) = (TxnId::from(&transfer), Verdict::Commit, Date(EPOCH).into());
+    let txn = TxnId::from(&transfer);
+    let verdict = Verdict::Commit;
+    let at = Date(EPOCH).into();
     Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() })
 }
 

@@ -56,7 +56,8 @@ pub(super) fn decide(goal: &AccountsGoal, stage: &Stage, cx: &mut Context<'_>) -
 }
 
 fn start(goal: &AccountsGoal, order: Order, cx: &mut Context<'_>) -> Decision {
-    let (from, to) = (goal.from, goal.to);
+    let from = goal.from;
+    let to = goal.to;
     Ok(match send(goal, order, MoveAction::Start(Destination::at(to, cx.event.request.pace)), cx)? {
         OrderResult::Accepted => Progress::To(Stage::Running(order)),
         OrderResult::TooMany => cx.retry(Progress::Wait(format!("accounts wait for other moves out of {from}"))),
@@ -72,7 +73,8 @@ fn start(goal: &AccountsGoal, order: Order, cx: &mut Context<'_>) -> Decision {
 }
 
 fn watch(goal: &AccountsGoal, order: Order, cx: &mut Context<'_>) -> Decision {
-    let (from, to) = (goal.from, goal.to);
+    let from = goal.from;
+    let to = goal.to;
     let Some(running) = moves(from, cx)?.accounts.iter().find(|it| it.order == order.version) else {
         return Ok(ended(goal, outcome(order, cx)?));
     };
@@ -120,7 +122,8 @@ fn ended(AccountsGoal { from, to, .. }: &AccountsGoal, status: &AccountOrderStat
         (MovePhase::Done, _) | (MovePhase::Cancelled, Some(CancelReason::AllSkipped)) => {
             let named =
                 status.skipped.iter().take(4).map(|(account, skip)| format!("{account} ({})", skip_reason(*skip)));
-            let (count, named) = (status.skipped.len(), named.collect::<Vec<_>>().join(", "));
+            let count = status.skipped.len();
+            let named = named.collect::<Vec<_>>().join(", ");
             Progress::refused(format!("{count} of the accounts for {to} stay in {from}: {named}"))
         }
         (MovePhase::Cancelled, Some(CancelReason::Ordered)) => {

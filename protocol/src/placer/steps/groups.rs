@@ -50,7 +50,8 @@ pub(super) fn found(fact: &GroupFact, stage: &Stage, cx: &mut Context<'_>) -> De
     if *stage == Stage::PLANNED && fact.is_data() && cx.around.map.group(fact.group).is_none() {
         cx.unless_forced(check_zones(cx.around.map, fact.group, &[], &fact.voters))?;
     }
-    let (group, order) = (fact.group, logged(fact.group, stage)?);
+    let group = fact.group;
+    let order = logged(fact.group, stage)?;
     cx.require_open(group)?;
     if matches!(stage, Stage::Running(_)) {
         let status = cx.ask_leader(group, OperatorCall::LeaderStatus(NoArguments {}));
@@ -126,7 +127,8 @@ pub(super) fn close(group: GroupId, stage: &Stage, cx: &mut Context<'_>) -> Deci
 pub(super) fn abandon(group: GroupId, stage: &Stage, cx: &mut Context<'_>) -> Decision {
     logged(group, stage)?;
     let founders = cx.around.map.group(group).map_or(&[][..], |fact| &fact.founders);
-    let (mut agreed, waiting) = (0, || Progress::Silence(format!("no node has confirmed the removal of {group}")));
+    let mut agreed = 0;
+    let waiting = || Progress::Silence(format!("no node has confirmed the removal of {group}"));
     // The founders first, because they would know of a beginning.
     for are_founders in [true, false] {
         let tally = order_all(ClusterOrder::AbandonGroup(group), |node| founders.contains(&node) == are_founders, cx);

@@ -75,7 +75,8 @@ pub fn judge_members(
     is_up: impl Fn(NodeId) -> bool,
 ) -> Result<(), MembersResult> {
     let with = |wanted: MemberRole| roles.iter().filter(move |(_, role)| **role == wanted).map(|(node, _)| *node);
-    let (full, witnesses) = (with(MemberRole::Voter).count(), with(MemberRole::Witness).count());
+    let full = with(MemberRole::Voter).count();
+    let witnesses = with(MemberRole::Witness).count();
     let up = with(MemberRole::Voter).chain(with(MemberRole::Witness)).filter(|node| is_up(*node)).count();
     let voters = full + witnesses;
     match voters {
@@ -117,7 +118,8 @@ pub(super) fn decide(goal: &MembersGoal, stage: &Stage, cx: &mut Context<'_>) ->
     let OperatorAnswer::LeaderStatus(LeaderStatus { members: Some(members), followers, .. }) = answer else {
         return Err(no_leader(goal.group));
     };
-    let (step, version) = (Change { goal, members, followers }, u64::from(members.last.0));
+    let step = Change { goal, members, followers };
+    let version = u64::from(members.last.0);
     match stage {
         Stage::Sending(order) if version == order.version => step.send(*order, cx),
         Stage::Sending(order) if version > order.version => {
@@ -199,7 +201,8 @@ impl Change<'_> {
     }
 
     fn watch(&self, order: Order, cx: &mut Context<'_>) -> Decision {
-        let (group, members) = (self.goal.group, self.members);
+        let group = self.goal.group;
+        let members = self.members;
         if !self.goal.is_ordered(members) {
             let text = format!("another order has cancelled the change of {group}");
             return Ok(Progress::To(Stage::Skipped(Skip::new(SkipCause::Cancelled, text))));
@@ -239,7 +242,8 @@ impl Change<'_> {
     }
 
     fn cancel(&self, skip: &Skip, cx: &mut Context<'_>) -> Decision {
-        let (group, members) = (self.goal.group, self.members);
+        let group = self.goal.group;
+        let members = self.members;
         if self.goal.is_ordered(members) {
             if self.goal.open(members).any(|(node, _)| Standing::of(members, node) != Some(Standing::Retired)) {
                 let call = MembersCall { after: members.last, cancel: true, ..MembersCall::default() };
@@ -284,10 +288,12 @@ mod tests {
 
     #[test]
     fn g37_a_replacement_is_one_order_and_a_repeated_command_waits_for_it() {
-        let (mut members, roles) = (members(3), [(3, None), (4, VOTER)]);
+        let mut members = members(3);
+        let roles = [(3, None), (4, VOTER)];
         let call = order(&members, &roles).unwrap().unwrap();
         assert_eq!((call.after, &call.add[..], &call.remove[..]), (ReplicaId(3), &[NodeId(4)][..], &[NodeId(3)][..]));
-        (members.change.add, members.change.remove) = (call.add, call.remove);
+        members.change.add = call.add;
+        members.change.remove = call.remove;
         assert_eq!(order(&members, &roles), Ok(None));
         assert_eq!(order(&members, &[(3, None), (5, VOTER)]), Err("g1 is already adding n4, removing n3".to_owned()));
         members = members.admit(NodeId(4), Incarnation::new(2, false)).retire(NodeId(3));

@@ -156,7 +156,8 @@ pub fn next_steps(event: &Event, around: Surroundings<'_>, reports: &Reports) ->
     let mut next = Next::default();
     // For each source: the number of its moves so far, and the wave of the first open one.
     let mut sources: BTreeMap<GroupId, (usize, Option<usize>)> = BTreeMap::new();
-    let (mut is_first, mut are_moves) = (true, true);
+    let mut is_first = true;
+    let mut are_moves = true;
     for (index, (goal, step)) in (0..).zip(event.goals()) {
         let (count, current) = sources.entry(goal.groups()[0]).or_default();
         let wave = *count / MOVES_LIMIT;
@@ -172,7 +173,8 @@ pub fn next_steps(event: &Event, around: Surroundings<'_>, reports: &Reports) ->
         }
         let asked = next.asks.len();
         let mut cx = Context { event, around, reports, asks: &mut next.asks, status: None };
-        let (progress, status) = (decide(goal, &step.stage, &mut cx).unwrap_or_else(|early| early), cx.status);
+        let progress = decide(goal, &step.stage, &mut cx).unwrap_or_else(|early| early);
+        let status = cx.status;
         let is_overdue = reports.silences.get(&index).is_some_and(|silence| *silence >= around.dead_after);
         match progress {
             Progress::To(stage) => {

@@ -50,7 +50,8 @@ struct Move {
 
 impl Move {
     fn plan(&self, cx: &mut Context<'_>) -> Decision {
-        let (MoveGoal { shard, to, .. }, Ownership { owner, term, .. }) = (self.goal, self.now);
+        let MoveGoal { shard, to, .. } = self.goal;
+        let Ownership { owner, term, .. } = self.now;
         cx.require_open(to)?;
         if cx.around.map.is_placement(to) {
             return Ok(Progress::refused(format!("{to} is the placement group, which takes no shards")));
@@ -72,7 +73,8 @@ impl Move {
         if self.now.term.0 > order.version {
             return Ok(Progress::To(if self.now.owner == to { Stage::Running(order) } else { Stage::PLANNED }));
         }
-        let (from, action) = (order.group, MoveAction::Start(Destination::at(to, cx.event.request.pace)));
+        let from = order.group;
+        let action = MoveAction::Start(Destination::at(to, cx.event.request.pace));
         Ok(match self.send(order, action, cx)? {
             OrderResult::Accepted => Progress::To(Stage::Running(order)),
             OrderResult::Outdated => moves(from, cx).map(|_| cx.retry(self.arriving()))?,
@@ -156,7 +158,8 @@ impl Move {
 
     /// How the step has ended, if the shard has left the term of its order.
     fn outcome(&self, order: Order) -> Option<Progress> {
-        let (MoveGoal { shard, to, .. }, owner) = (self.goal, self.now.owner);
+        let MoveGoal { shard, to, .. } = self.goal;
+        let owner = self.now.owner;
         (self.now.term.0 > order.version).then(|| match owner {
             _ if owner == to => Progress::done(),
             _ if owner == order.group => self.cancelled(order, None),

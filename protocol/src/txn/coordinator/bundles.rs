@@ -152,7 +152,8 @@ impl Bundles {
     pub(super) fn recover(&mut self, serve: &mut Serve, peers: &mut Peers, cx: &Context<'_>) {
         for prepared in std::mem::take(&mut serve.bundles) {
             planted!(Bug::BundlesForgotten => continue, else {});
-            let (id, own) = (prepared.bundle.id, Some((prepared.vote.at, prepared.vote.refused)));
+            let id = prepared.bundle.id;
+            let own = Some((prepared.vote.at, prepared.vote.refused));
             peers.add([id.target], cx.now);
             let voting = Voting { bundle: prepared.bundle, items: Vec::new(), own, other: None, until: None };
             self.progress.insert(id, Progress::Voting(Box::new(voting)));
@@ -258,7 +259,8 @@ impl Bundles {
         }
         let Some(Progress::Voting(voting)) = self.progress.insert(id, Progress::Ending) else { return Vec::new() };
         let Voting { bundle, items, own: Some(own), other: Some(other), .. } = *voting else { return Vec::new() };
-        let (at, refusals) = (own.0.latest(other.0), merge(own.1.clone(), other.1));
+        let at = own.0.latest(other.0);
+        let refusals = merge(own.1.clone(), other.1);
         let verdicts = verdicts(&bundle, &refusals, &own.1);
         let mut alone = Vec::new();
         let mut refused = refusals.iter().peekable();
@@ -419,8 +421,10 @@ impl Voting {
     ) -> Voting {
         cx.shared.number += 1;
         let id = BundleId { home: cx.shared.me.group, target, ballot, number: cx.shared.number };
-        let (mut by, mut count) = (BundleGrants::default(), 0);
-        let (mut until, mut request) = (None::<Time>, None);
+        let mut by = BundleGrants::default();
+        let mut count = 0;
+        let mut until = None::<Time>;
+        let mut request = None;
         for (item, _) in gathered.iter().take(BUNDLE_LIMIT) {
             if request.replace(item.request) != Some(item.request) {
                 let user_of = planted!(Bug::BundleHasOneUser => gathered[0].0, else *item);

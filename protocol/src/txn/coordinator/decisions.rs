@@ -180,7 +180,8 @@ impl Decisions {
         let is_any = |it: &Decisions| !it.ended.is_empty() || !it.ended_bundles.is_empty();
         while self.ended.len() >= FORGET_BATCH || (late && is_any(self)) {
             let rest = self.ended.split_off(self.ended.len().min(FORGET_BATCH));
-            let (ended, bundles) = (std::mem::replace(&mut self.ended, rest), std::mem::take(&mut self.ended_bundles));
+            let ended = std::mem::replace(&mut self.ended, rest);
+            let bundles = std::mem::take(&mut self.ended_bundles);
             proposals.push(Command::Forget(Forget { ended, bundles }));
             self.forget_at = is_any(self).then_some(now + FORGET_DELAY);
         }

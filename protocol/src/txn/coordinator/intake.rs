@@ -76,7 +76,8 @@ pub(super) fn on_command(
     }
     // Reserve a quarter of the deadline for the abort and the response.
     let deadline = command.deadline.min(limit);
-    let (give_up, review) = (cx.now + Span(deadline.0 - deadline.0 / 4), cx.now + cx.shared.inquire_after);
+    let give_up = cx.now + Span(deadline.0 - deadline.0 / 4);
+    let review = cx.now + cx.shared.inquire_after;
     let items = serving.requests.open(origin, by.clone(), (give_up, review), command);
     match asked {
         Asked::Transactions(all) => items.zip(all).for_each(|(item, it)| admit(serving, item, (it, memory), &by, cx)),
@@ -126,7 +127,8 @@ fn admit_transfer(serving: &mut Serving, item: RequestItem, transfer: Transfer, 
     let txn = TxnId::from(&transfer);
     let is_bundled = cx.shared.limits.bundles > 0 && !txn.first.is_name_home();
     let is_known = serving.txns.contains_key(&txn) || serving.decisions.has(txn);
-    let (home, target) = (cx.shared.owner_of(transfer.debit), cx.shared.owner_of(transfer.credit));
+    let home = cx.shared.owner_of(transfer.debit);
+    let target = cx.shared.owner_of(transfer.credit);
     match target {
         Some(target) if home == Some(cx.shared.me.group) && home != Some(target) && is_bundled && !is_known => {
             serving.bundles.gather(target, item, transfer);

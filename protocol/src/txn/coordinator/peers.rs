@@ -117,7 +117,8 @@ impl Peers {
         let is_due = |peer: &Peer| peer.load > 0 && peer.if_silent.min(peer.at_latest) <= now;
         let due = self.0.iter_mut().filter(|(_, peer)| is_due(peer));
         due.map(|(group, peer)| {
-            (peer.at_latest, peer.next) = (now + INTERVAL, Some(Place::FIRST));
+            peer.at_latest = now + INTERVAL;
+            peer.next = Some(Place::FIRST);
             *group
         })
         .collect()
@@ -131,7 +132,8 @@ impl Peers {
     /// A part of the round is sent.
     pub(super) fn probed(&mut self, group: GroupId, next: Option<Place>, cx: &Context<'_>) {
         if let Some(peer) = self.0.get_mut(&group) {
-            (peer.next, peer.if_silent) = (next, cx.now + cx.shared.probe_after);
+            peer.next = next;
+            peer.if_silent = cx.now + cx.shared.probe_after;
         }
     }
 }

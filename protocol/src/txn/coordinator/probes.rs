@@ -66,7 +66,8 @@ impl Serving {
 
 /// What a group owes from `place` on, and where to continue. Looks at a limited number of transactions.
 fn owed(txns: &Txns, decisions: &Decisions, group: GroupId, mut place: Place) -> (Probe, Option<Place>) {
-    let (mut probe, mut left) = (Probe { group, ..Probe::default() }, PROBE_LIMIT);
+    let mut probe = Probe { group, ..Probe::default() };
+    let mut left = PROBE_LIMIT;
     if let Place::Undecided(before) = place {
         let end = before.min(txns.len());
         let start = end.saturating_sub(left);

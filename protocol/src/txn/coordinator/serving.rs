@@ -138,7 +138,9 @@ impl Serving {
     /// Continues a record of the previous leader: rows T2 to T5.
     fn recover(&mut self, record: Coordinated, log_time: LogTime, cx: &mut Context<'_>) {
         let Coordinated { txn, attempt, age, participants, action, deadline, vote, values, verdict, .. } = record;
-        let (at, swapped, by) = (record.at, record.swapped, record.by);
+        let at = record.at;
+        let swapped = record.swapped;
+        let by = record.by;
         let key = (txn, attempt);
         assert_eq!(attempt.home, cx.shared.me.group, "a record belongs to the home of its attempt");
         let others: Groups = participants.others().collect();
@@ -349,7 +351,8 @@ impl Serving {
         let Some(current) = &mut txn.current else { return };
         let Some(place) = txn.participants.groups().position(|other| other == group) else { return };
         if vote == VoteKind::Yes && !values.is_empty() {
-            let (action, shards) = (&txn.action, txn.participants.shards_of(group));
+            let action = &txn.action;
+            let shards = txn.participants.shards_of(group);
             current.answer(place, values, |operation| has_left(action, operation, shards, &cx.shared.map));
         }
         current.vote(place, vote);
@@ -559,7 +562,8 @@ impl Serving {
         let Some(txn) = self.txns.get_mut(&id) else { return };
         let Some(current) = &mut txn.current else { return };
         current.given_up = true;
-        let (begun, attempt) = (current.begun, current.attempt);
+        let begun = current.begun;
+        let attempt = current.attempt;
         cx.effects.trace(Event::GivenUp, || label(id, attempt));
         if begun {
             self.propose_decision(id);

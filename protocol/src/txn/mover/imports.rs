@@ -45,7 +45,8 @@ mod tests {
 
     #[test]
     fn a_piece_is_proposed_once_unless_one_before_it_was_lost() {
-        let (mut imports, stream) = (Imports::default(), StreamId::default());
+        let mut imports = Imports::default();
+        let stream = StreamId::default();
         imports.on_progress(stream, 0);
         assert_eq!([0, 1, 3, 0, 1].map(|number| imports.admit(stream, number)), [true, true, true, false, false]);
         // The response to an offer that was logged before these pieces.

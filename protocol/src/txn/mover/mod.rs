@@ -139,7 +139,8 @@ fn answer_for_accounts(origin: Origin, result: OrderResult, cx: &mut Context<'_>
 
 /// Tells the source of a stream that a disk has no room for it.
 fn refuse(stream: StreamId, cx: &mut Context<'_>) {
-    let (target, history) = (cx.shared.me.group, HistoryCursor::default());
+    let target = cx.shared.me.group;
+    let history = HistoryCursor::default();
     let progress = CopyProgress { stream, target, pieces: 0, history, state: CopyState::DiskFull, refusal: None };
     respond(stream.id.source, MoveMessage::Progress(progress), cx);
 }

@@ -74,7 +74,9 @@ impl Serving {
         }
         if let MoveCommand::Import(piece) = &command {
             if !self.has_room(piece.rows.len() as u64) {
-                let (stream, target, history) = (piece.stream, cx.shared.me.group, HistoryCursor::default());
+                let stream = piece.stream;
+                let target = cx.shared.me.group;
+                let history = HistoryCursor::default();
                 let state = CopyState::DiskFull;
                 return answer(
                     origin,

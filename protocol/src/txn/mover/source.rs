@@ -199,7 +199,8 @@ impl Source {
         proposals: &mut Vec<MoveCommand>,
         cx: &mut Context<'_>,
     ) {
-        let (need, is_decided) = (self.need(), self.record.phase.is_decided());
+        let need = self.need();
+        let is_decided = self.record.phase.is_decided();
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.id() == progress.stream && !is_decided) else {
             return;
         };

@@ -131,7 +131,9 @@ impl Rounds {
         let is_stall = took > SHORT_ROUND && self.last.is_some_and(|(before, _)| took.0 > before.0 / 4 * 3);
         self.stalls = self.stalls.saturating_add(u32::from(is_stall));
         self.largest = self.largest.max(bytes);
-        (self.last, self.ended, self.count) = (Some((took, bytes)), now, self.count + 1);
+        self.last = Some((took, bytes));
+        self.ended = now;
+        self.count = self.count + 1;
     }
 
     /// The next attempt follows a round that ends at `until` or later.
@@ -277,7 +279,8 @@ impl Stream {
         let bytes = piece.rows.len() as u64;
         self.is_pulling = false;
         self.next_pull = self.next_pull + Span(bytes.saturating_mul(1_000_000) / record.to.bytes_per_second.max(1));
-        (self.rounds.rows_left, self.rounds.waits_for) = (rows_left, waits_for);
+        self.rounds.rows_left = rows_left;
+        self.rounds.waits_for = waits_for;
         self.rounds.add(bytes, cx.now);
         let seal = piece.seal.as_ref().map(|seal| (seal.attempt, seal.summary.clone(), false));
         self.seal = planted!(Bug::OlderSealCounted => seal.or(self.seal.take()), else seal);
@@ -294,7 +297,8 @@ impl Stream {
         }
         self.start.get_or_insert(progress.history);
         let bytes: usize = self.unacknowledged.drain(..new as usize).map(|piece| piece.rows.len()).sum();
-        (self.acknowledged, self.is_probed) = ((progress.pieces, self.acknowledged.1 + bytes as u64), false);
+        self.acknowledged = (progress.pieces, self.acknowledged.1 + bytes as u64);
+        self.is_probed = false;
         for piece in self.unacknowledged.iter().filter(|_| new == 0) {
             cx.effects.trace(Event::SentAgain, || format!("piece {} of {}", piece.number, self.id.id));
             cx.send(progress.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));

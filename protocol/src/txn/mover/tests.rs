@@ -64,7 +64,9 @@ fn address(group: usize) -> Address {
 }
 
 fn transfer(id: u128, debit: u128, credit: u128) -> Transfer {
-    let (id, debit, credit) = (TransferId(id), AccountId(debit), AccountId(credit));
+    let id = TransferId(id);
+    let debit = AccountId(debit);
+    let credit = AccountId(credit);
     Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
 }
 
@@ -102,7 +104,10 @@ impl World {
                 Mover::new(TxnConfig { ping_after: None, ..TxnConfig::new(address(index), routes, map.clone(), 7) });
             Group { ledger: Ledger::with_parts(1, &genesis, 1), mover, exports: BTreeMap::new() }
         };
-        let (inputs, network, lose, said) = (VecDeque::new(), VecDeque::new(), Vec::new(), Vec::new());
+        let inputs = VecDeque::new();
+        let network = VecDeque::new();
+        let lose = Vec::new();
+        let said = Vec::new();
         let mut world = World {
             now: Time(0),
             groups: [0, 1].map(group),
@@ -128,7 +133,8 @@ impl World {
     }
 
     fn apply(&mut self, group: usize, content: Content) {
-        let (ledger, mut outputs) = (&mut self.groups[group].ledger, Vec::new());
+        let ledger = &mut self.groups[group].ledger;
+        let mut outputs = Vec::new();
         let epoch = ledger.view().map().epoch;
         ledger.begin(
             ledger.applied(),
@@ -316,8 +322,10 @@ impl World {
         let action = Action::from(transfer(1, 11, 1));
         let txn = TxnId { id: TransferId(1), first: AccountId(11) };
         let attempt = Attempt { term: Term(1), home: GroupId(2), ..Attempt::default() };
-        let (participants, age, deadline, by) =
-            (action.participants(&map()), Age::default(), Span(1), Grant::UNRESTRICTED);
+        let participants = action.participants(&map());
+        let age = Age::default();
+        let deadline = Span(1);
+        let by = Grant::UNRESTRICTED;
         let command = match is_held {
             true => Command::Prepare(Prepare { txn, attempt, age, participants, action: action.into(), deadline, by }),
             false => Command::Resolve(Resolve {

@@ -102,7 +102,8 @@ impl Bundles {
         let entry = self.entries.entry(end.id).or_insert_with(|| Entry::new(Some(from.node), None, cx));
         entry.node = Some(from.node);
         if !entry.ending {
-            (entry.ending, entry.since) = (true, cx.now);
+            entry.ending = true;
+            entry.since = cx.now;
             self.ends.push(end, cx.now);
         }
     }
@@ -150,7 +151,8 @@ impl Bundles {
 
     /// Repeats the votes that the coordinator lacks; returns the bundles that are unknown here.
     pub(super) fn on_probe(&mut self, from: Address, owed: Vec<BundleId>, cx: &mut Context<'_>) -> Vec<BundleId> {
-        let (mut missing, here) = (Vec::new(), cx.shared.me.group);
+        let mut missing = Vec::new();
+        let here = cx.shared.me.group;
         for id in owed.into_iter().filter(|id| id.home == from.group && id.target == here) {
             let Some(entry) = self.entries.get_mut(&id) else {
                 missing.push(id);
@@ -193,7 +195,9 @@ impl Bundles {
             entry.node = cx.shared.leaders.inquire_at(id.home, entry.asked, entry.since);
             entry.awaited = entry.node;
             entry.due = cx.now + Span(patience.0 << entry.asked.min(DOUBLINGS));
-            (entry.ending, entry.asked, entry.since) = (false, entry.asked.saturating_add(1), cx.now);
+            entry.ending = false;
+            entry.asked = entry.asked.saturating_add(1);
+            entry.since = cx.now;
             entry.tell(cx);
             true
         });

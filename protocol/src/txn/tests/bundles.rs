@@ -12,7 +12,8 @@ use crate::wire::codec::{from_slice, to_vec};
 
 impl Words<'_> {
     fn bundle_id(&mut self) -> BundleId {
-        let (home, target) = (self.key("home").unwrap_or(GroupId(1)), self.key("target").unwrap_or(GroupId(2)));
+        let home = self.key("home").unwrap_or(GroupId(1));
+        let target = self.key("target").unwrap_or(GroupId(2));
         let (ballot, number) = self.next().split_once('#').expect("BALLOT#NUMBER");
         BundleId { home, target, ballot: round(self.parse(ballot)), number: self.parse(number) }
     }

@@ -45,7 +45,8 @@ fn vote(effects: &[Effect]) -> Option<VoteKind> {
 
 /// A new hold from g1 to g2, and a release.
 fn hold_and_release() -> [Transaction; 2] {
-    let (debit, credit) = (AccountId(1), AccountId(101));
+    let debit = AccountId(1);
+    let credit = AccountId(101);
     let transfer = Transfer { id: TransferId(1), debit, credit, amount: 1, ..Transfer::default() };
     let void = VoidPending { id: TransferId(2), pending: TransferId(9), debit, credit };
     [Operation::Pend(Pend { transfer, timeout: None }), Operation::Void(void)].map(|it| Transaction::of_chain(vec![it]))
@@ -76,11 +77,13 @@ fn d18_a_coordinator_without_memory_begins_only_the_releases_of_a_batch() {
     let mut role = Serving::new("coordinator");
     role.fill();
     let mut send = |batch: &[Transaction]| {
-        let (kind, count, body) =
-            (CommandKind::TransactionsAcrossAtOnce, batch.len() as u32, to_vec(&batch.to_vec()).into());
+        let kind = CommandKind::TransactionsAcrossAtOnce;
+        let count = batch.len() as u32;
+        let body = to_vec(&batch.to_vec()).into();
         let command =
             ClientCommand { kind, session: None, sequence: 0, deadline: Span(1_000_000), epoch: Epoch(1), count, body };
-        let (origin, request) = (Origin::default(), Request { group: GroupId(1), call: Call::Command(command) });
+        let origin = Origin::default();
+        let request = Request { group: GroupId(1), call: Call::Command(command) };
         role.step(Input::Request { origin, request, by: Grant::UNRESTRICTED })
     };
     let batch = hold_and_release();

@@ -83,7 +83,9 @@ impl Ledger {
         }
         let vote = draw(rng);
         let deadline = time + deadline;
-        let (values, verdict, swapped) = (Vec::new(), None, Vec::new());
+        let values = Vec::new();
+        let verdict = None;
+        let swapped = Vec::new();
         let record = Coordinated {
             txn,
             attempt,
@@ -123,7 +125,8 @@ impl Ledger {
     }
 
     fn prepare(&mut self, prepare: &Prepare, rng: &mut Rng) -> Vec<TxnOutput> {
-        let (txn, attempt) = (prepare.txn, prepare.attempt);
+        let txn = prepare.txn;
+        let attempt = prepare.attempt;
         let vote = match (self.outcomes.get(&txn), self.held.get(&txn)) {
             (Some(Outcome::Committed), _) => Some(VoteKind::AlreadyCommitted),
             (Some(Outcome::Rejected(reason)), _) => Some(VoteKind::No((*reason).into())),
@@ -168,8 +171,10 @@ impl Ledger {
         let mut outputs = Vec::new();
         for (record, vote) in self.records.values_mut() {
             if vote.is_none() && record.verdict.is_none() && rng.chance(3) {
-                (*vote, record.vote) = (Some(VoteKind::Yes), Some(VoteKind::Yes));
-                let (txn, attempt) = (record.txn, record.attempt);
+                *vote = Some(VoteKind::Yes);
+                record.vote = Some(VoteKind::Yes);
+                let txn = record.txn;
+                let attempt = record.attempt;
                 let vote = VoteKind::Yes;
                 outputs.push(TxnOutput::Voted {
                     txn,
@@ -184,7 +189,9 @@ impl Ledger {
         for (txn, (attempt, yes)) in &mut self.held {
             if !*yes && rng.chance(3) {
                 *yes = true;
-                let (txn, attempt, vote) = (*txn, *attempt, VoteKind::Yes);
+                let txn = *txn;
+                let attempt = *attempt;
+                let vote = VoteKind::Yes;
                 outputs.push(TxnOutput::Voted {
                     txn,
                     attempt,
@@ -373,7 +380,8 @@ impl World {
         let adopted = self.rng.below(self.groups[&id].proposed.len() as u64 + 1);
         let old = self.groups[&id].leader;
         let leader = NodeId(3 * id.0 - self.rng.below(3) as u16);
-        let (time, late) = (LogTime(self.now * 1000), self.now + self.rng.below(1000));
+        let time = LogTime(self.now * 1000);
+        let late = self.now + self.rng.below(1000);
         let crash = self.rng.chance(50);
         let group = self.groups.get_mut(&id).expect("both groups exist");
         let count = (adopted as usize).min(group.proposed.len());
@@ -382,7 +390,8 @@ impl World {
             group.ledger.apply(command, time, &mut self.rng);
         }
         let ballot = Ballot { round, replica: ReplicaId(u32::from(leader.0)) };
-        (group.ledger.ballot, group.leader) = (ballot, leader);
+        group.ledger.ballot = ballot;
+        group.leader = leader;
         let held = group.ledger.held.iter();
         let serve = Serve {
             ballot,

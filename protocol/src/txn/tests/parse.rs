@@ -299,22 +299,27 @@ fn serving(verb: &str, words: &Words<'_>, records: &mut Records) -> LocalMessage
 // `resolved ...`, each with `home=G`; `due TXN PENDING:DEBIT->CREDIT:AMOUNT`
 fn event(verb: &str, words: &mut Words<'_>) -> TxnOutput {
     if verb == "due" {
-        let (id, transfer) = (words.txn().id, words.transfer());
+        let id = words.txn().id;
+        let transfer = words.transfer();
         let Transfer { id: pending, debit, credit, .. } = transfer;
         return TxnOutput::Due(Expire { id, pending, debit, credit });
     }
     let home = words.key("home").unwrap_or(HOME);
-    let (txn, attempt, at) = (words.txn(), words.attempt(home), words.date().into());
+    let txn = words.txn();
+    let attempt = words.attempt(home);
+    let at = words.date().into();
     match verb {
         "begun" => TxnOutput::Begun { txn, attempt },
         "void" => TxnOutput::Void { txn, attempt },
         "denied" => TxnOutput::Denied { txn, attempt },
         "voted" => {
-            let (vote, counter) = (words.vote(), words.key("counter").unwrap_or(0));
+            let vote = words.vote();
+            let counter = words.key("counter").unwrap_or(0);
             TxnOutput::Voted { txn, attempt, vote, counter, at, values: Vec::new() }
         }
         "decided" => {
-            let (verdict, leader) = (words.verdict(), words.key("leader").map_or(attempt.ballot, round));
+            let verdict = words.verdict();
+            let leader = words.key("leader").map_or(attempt.ballot, round);
             TxnOutput::Decided { txn, attempt, verdict, leader, at, replies: Vec::new() }
         }
         "resolved" => TxnOutput::Resolved { txn, attempt },
@@ -335,7 +340,8 @@ fn message(me: Address, verb: &str, words: &mut Words<'_>) -> Input {
     let group = words.key("of").unwrap_or(GroupId(node.0.div_ceil(3)));
     let message = match verb {
         "prepare" => {
-            let (transfer, attempt) = (words.transfer(), words.attempt(group));
+            let transfer = words.transfer();
+            let attempt = words.attempt(group);
             TxnMessage::Prepare(Prepare {
                 txn: TxnId::from(&transfer),
                 attempt,
@@ -347,7 +353,8 @@ fn message(me: Address, verb: &str, words: &mut Words<'_>) -> Input {
             })
         }
         "resolve" => {
-            let (txn, attempt) = (words.txn(), words.attempt(group));
+            let txn = words.txn();
+            let attempt = words.attempt(group);
             TxnMessage::Resolve(Resolve {
                 txn,
                 attempt,
@@ -357,8 +364,10 @@ fn message(me: Address, verb: &str, words: &mut Words<'_>) -> Input {
             })
         }
         "vote" => {
-            let (txn, attempt) = (words.txn(), words.attempt(HOME));
-            let (vote, counter) = (words.vote(), words.key("counter").unwrap_or(0));
+            let txn = words.txn();
+            let attempt = words.attempt(HOME);
+            let vote = words.vote();
+            let counter = words.key("counter").unwrap_or(0);
             TxnMessage::Vote(Vote { txn, attempt, group, vote, counter, at: words.date().into(), values: Vec::new() })
         }
         "ack" => TxnMessage::Resolved(Resolved { txn: words.txn(), attempt: words.attempt(HOME), group }),

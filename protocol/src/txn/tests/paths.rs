@@ -34,7 +34,8 @@ impl Cluster {
         let mut roles: BTreeMap<Address, Box<dyn Role>> = BTreeMap::new();
         for node in 1..=6 {
             let config = |me| TxnConfig { ping_after: Some(Span::from_millis(100)), ..config(me) };
-            let (coordinator, participant) = (at(node, RoleKind::Coordinator), at(node, RoleKind::Participant));
+            let coordinator = at(node, RoleKind::Coordinator);
+            let participant = at(node, RoleKind::Participant);
             roles.insert(coordinator, Box::new(Coordinator::new(config(coordinator))));
             roles.insert(participant, Box::new(Participant::new(config(participant))));
         }
@@ -54,7 +55,8 @@ impl Cluster {
     }
 
     fn step(&mut self, me: Address, input: Input) {
-        let (role, mut effects) = (self.roles.get_mut(&me).expect("a role"), Effects::new(me));
+        let role = self.roles.get_mut(&me).expect("a role");
+        let mut effects = Effects::new(me);
         [input, Input::Turn].into_iter().for_each(|input| role.step(self.now, input, &mut effects));
         while let Some(effect) = effects.pop() {
             match effect {

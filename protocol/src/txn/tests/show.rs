@@ -58,7 +58,8 @@ fn content(action: &EncodedAction, age: &Age, participants: &Participants, deadl
         Action::Expire(it) => format!("expire {:x}:{}->{}", it.pending.0, it.debit, it.credit),
         Action::Transaction(_) => panic!("the scripts have no transactions"),
     };
-    let (age, groups) = (age.counter, groups.join(","));
+    let age = age.counter;
+    let groups = groups.join(",");
     format!("{what} age {age} in {groups} within {}", millis(deadline))
 }
 

@@ -39,7 +39,9 @@ impl Cluster {
     fn new() -> Cluster {
         let mut cluster = Cluster::default();
         for (number, counter) in [(1, 0), (2, 0), (3, 100)] {
-            let (group, limits, ancestors) = (GroupId(number), Limits::default(), Vec::new());
+            let group = GroupId(number);
+            let limits = Limits::default();
+            let ancestors = Vec::new();
             let genesis = Genesis { group, map: map(), accounts: 300, initial_balance: 10, limits, ancestors };
             cluster.ledgers.insert(group, Ledger::new(7, &genesis));
             let start = LeaderStart { ballot: parse::round(5), members: None, capacity: Capacity::default() };
@@ -64,14 +66,17 @@ impl Cluster {
     /// Sends one command with these payments, whose ids count up from 1.
     fn pay(&mut self, group: u16, payments: &[&[Leg]]) {
         let leg = |&(debit, credit, amount): &Leg| {
-            let (debit, credit) = (AccountId(debit), AccountId(credit));
+            let debit = AccountId(debit);
+            let credit = AccountId(credit);
             Operation::Transfer(Transfer { debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() })
         };
         let all = Vec::from_iter(payments.iter().map(|legs| {
             self.last_id += 1;
             Transaction::new(TransferId(self.last_id), Vec::new(), legs.iter().map(leg).collect())
         }));
-        let (kind, count, body) = (CommandKind::TransactionsAcrossAtOnce, all.len() as u32, to_vec(&all).into());
+        let kind = CommandKind::TransactionsAcrossAtOnce;
+        let count = all.len() as u32;
+        let body = to_vec(&all).into();
         let deadline = Span::from_millis(2000);
         let command = ClientCommand { kind, session: None, sequence: 1, deadline, epoch: Epoch(1), count, body };
         let request = Request { group: GroupId(group), call: Call::Command(command) };
@@ -84,7 +89,8 @@ impl Cluster {
             self.now = self.now + Span::from_millis(1);
             let mut inputs = std::mem::take(&mut self.inputs);
             for me in Vec::from_iter(self.roles.keys().copied()) {
-                let (role, mut effects) = (self.roles.get_mut(&me).expect("a role"), Effects::new(me));
+                let role = self.roles.get_mut(&me).expect("a role");
+                let mut effects = Effects::new(me);
                 let all = inputs.remove(&me).into_iter().flatten().chain([Input::Turn]);
                 all.for_each(|input| role.step(self.now, input, &mut effects));
                 std::iter::from_fn(|| effects.pop()).for_each(|effect| self.execute(me, effect));
@@ -115,7 +121,8 @@ impl Cluster {
     }
 
     fn apply(&mut self, group: GroupId, content: Content) -> Vec<TxnOutput> {
-        let (ledger, mut outputs) = (self.ledgers.get_mut(&group).expect("a group"), Vec::new());
+        let ledger = self.ledgers.get_mut(&group).expect("a group");
+        let mut outputs = Vec::new();
         let entry = Entry { format: FORMAT, time: LogTime(self.now.0), date: Date(self.now.0), content };
         ledger.begin(ledger.applied(), to_vec(&entry));
         while !ledger.apply(512, &mut outputs) {}
@@ -210,7 +217,8 @@ fn l16_a_lost_group_withholds_no_other_result_of_the_same_command() {
     let mut cluster = Cluster::new();
     cluster.pay(1, &[&[(3, 203, 1)]]);
     cluster.run(10);
-    (cluster.lost, cluster.responses) = (Some(GroupId(3)), Vec::new());
+    cluster.lost = Some(GroupId(3));
+    cluster.responses = Vec::new();
     cluster.pay(1, &[&[(1, 101, 1)], &[(2, 202, 1)], &[(4, 104, 11)]]);
     cluster.run(310);
     assert_eq!(cluster.responses, [listing(&[(1, TransferResult::Waiting), (2, POOR)])]);
@@ -221,7 +229,8 @@ fn a_command_that_is_only_slow_gets_one_response() {
     let mut cluster = Cluster::new();
     cluster.pay(1, &[&[(3, 103, 1)]]);
     cluster.run(10);
-    (cluster.lost, cluster.responses) = (Some(GroupId(2)), Vec::new());
+    cluster.lost = Some(GroupId(2));
+    cluster.responses = Vec::new();
     cluster.pay(1, &[&[(1, 101, 1)], &[(2, 102, 1)]]);
     cluster.run(400);
     cluster.lost = None;
@@ -254,7 +263,8 @@ fn a_participant_logs_no_bundle_for_another_group_or_in_the_name_of_one() {
     for case @ (from, home, target) in [(1, 1, 2), (1, 1, 3), (1, 1, 1), (1, 2, 2), (2, 2, 2), (3, 1, 2), (3, 3, 2)] {
         let mut cluster = Cluster::new();
         let bundle = TxnBundle { home: GroupId(home), target: GroupId(target), ..good.clone() };
-        let (to, message) = (leader(2, RoleKind::Participant), Message::Txn(TxnMessage::TxnBundle(bundle)));
+        let to = leader(2, RoleKind::Participant);
+        let message = Message::Txn(TxnMessage::TxnBundle(bundle));
         cluster.execute(leader(from, RoleKind::Coordinator), Effect::Send { to, message });
         cluster.run(1);
         assert_eq!(cluster.logged.len(), usize::from(case == (1, 1, 2)), "{case:?}");

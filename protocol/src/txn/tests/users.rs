@@ -20,7 +20,8 @@ fn begins((role, effects): &mut (Coordinator, Effects), id: u64, by: &Grant) -> 
     let put = Put { key: Key::new("orders/1").unwrap(), value: Value::new(vec![0; VALUE_LIMIT]).unwrap() };
     let operations = vec![Operation::Read(AccountId(1)), Operation::Read(AccountId(101)), Operation::Put(put)];
     let body = to_vec(&Transaction::new(TransferId(id.into()), Vec::new(), operations)).into();
-    let (kind, deadline) = (CommandKind::TransactionAcross, Span(100));
+    let kind = CommandKind::TransactionAcross;
+    let deadline = Span(100);
     let command = ClientCommand { session: None, sequence: 0, deadline, epoch: Epoch(1), kind, count: 1, body };
     let request = Request { group: GroupId(1), call: Call::Command(command) };
     let origin = Origin { connection: id, correlation: 1 };
@@ -57,7 +58,8 @@ fn endless_read((role, effects): &mut (Coordinator, Effects), id: u64, by: &Gran
     let get = Operation::Get(Key::new("orders/1").unwrap());
     let operations = vec![Operation::Read(AccountId(1)), Operation::Read(AccountId(101)), get];
     let body = to_vec(&Transaction::new(TransferId(id.into()), Vec::new(), operations)).into();
-    let (kind, deadline) = (CommandKind::TransactionAcross, Span(u64::MAX));
+    let kind = CommandKind::TransactionAcross;
+    let deadline = Span(u64::MAX);
     let command = ClientCommand { session: None, sequence: 0, deadline, epoch: Epoch(1), kind, count: 1, body };
     let request = Request { group: GroupId(1), call: Call::Command(command) };
     role.step(
@@ -88,7 +90,8 @@ fn a_transaction_without_a_deadline_holds_its_locks_for_seconds_only() {
 
 #[test]
 fn the_votes_of_ended_attempts_do_not_add_up() {
-    let (mut coordinator, by) = (serving(), user("reader", UserRole::Reader, "orders"));
+    let mut coordinator = serving();
+    let by = user("reader", UserRole::Reader, "orders");
     for _ in 0..200 {
         let Begin { txn, attempt, .. } = endless_read(&mut coordinator, 1, &by);
         let values = vec![OperationReply { operation: 2, reply: Reply::Value(Value::new(vec![0; VALUE_LIMIT])) }];

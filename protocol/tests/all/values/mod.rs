@@ -191,7 +191,8 @@ fn users() -> impl Strategy<Value = Vec<Option<UserName>>> {
 fn grant() -> impl Strategy<Value = Grant> {
     let rights = (any::<u16>(), 0..=UserRole::OF_DATA.len(), any::<Option<[u32; 2]>>(), any::<Option<u8>>());
     let of_user = rights.prop_map(|(user, roles, ledgers, part)| {
-        let (user, keys) = (format!("u{user}").parse().unwrap(), part.map(|part| vec![part.to_string()]));
+        let user = format!("u{user}").parse().unwrap();
+        let keys = part.map(|part| vec![part.to_string()]);
         Grant::new(user, &UserRole::OF_DATA[..roles], ledgers.map(Vec::from), keys.clone())
             .unwrap()
             .with_names(keys.filter(|_| roles > 2))

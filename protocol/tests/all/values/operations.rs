@@ -101,7 +101,8 @@ prop_compose! {
 fn update() -> BoxedStrategy<Update> {
     let drawn = (account_id(), u32s(), terms(), any::<[bool; 5]>());
     let update = drawn.prop_map(|(account, ledger, terms, [limits, freezes, closes, metadata, forced])| {
-        let (overdraft_limit, frozen) = (limits.then_some(terms.overdraft_limit), freezes.then_some(terms.frozen));
+        let overdraft_limit = limits.then_some(terms.overdraft_limit);
+        let frozen = freezes.then_some(terms.frozen);
         let closed_before = (closes && !forced).then_some(terms.closed_before);
         Update { account, ledger, overdraft_limit, frozen, closed_before, metadata, forced }
     });
@@ -225,7 +226,8 @@ fn listed() -> BoxedStrategy<Listed> {
             credits_pending: 0,
             credits_posted: total,
         });
-    let (kept, states) = (option::of(transfer()), option::of(one_of(PendingState::ALL)));
+    let kept = option::of(transfer());
+    let states = option::of(one_of(PendingState::ALL));
     let recorded =
         (transfer_id(), account_id(), u64s(), kept, states).prop_map(|(id, first, at, transfer, state)| Recorded {
             txn: TxnId { id, first },

@@ -17,7 +17,9 @@ fn id(name: &str, source: &impl Encode, id: TransferId) -> Value {
 }
 
 pub(super) fn vectors() -> Vec<Value> {
-    let (plain, txn, due) = (transfer(), TxnId::from(&transfer()), Date(1_800_000_000_000_000));
+    let plain = transfer();
+    let txn = TxnId::from(&transfer());
+    let due = Date(1_800_000_000_000_000);
     let naming = Naming { name: "order-4711".parse().unwrap(), ledgers: vec![840], note: "note".into() };
     let named = Transaction::new(TransferId(0), Vec::new(), vec![Operation::Transfer(plain)]).named(naming);
     let expire = || Expire { id: txn.expiry(due), pending: plain.id, debit: plain.debit, credit: plain.credit };

@@ -32,11 +32,13 @@ pub(super) fn numbers() -> Vec<Value> {
     let shard = |account| map().shard_of(account).unwrap().0;
     let of_transaction = |text: &str| {
         let txn = text.parse::<TxnName>().unwrap().txn(&map());
-        let (first, id) = (txn.first.to_string(), txn.id.to_string());
+        let first = txn.first.to_string();
+        let id = txn.id.to_string();
         json!({ "first": first, "id": id, "name": text, "of": "transaction", "shard": shard(txn.first), "shards": SHARDS })
     };
     let of_account = |of: &str, text: &str, ledger: u32, account: AccountId| {
-        let (number, shard) = (account.to_string(), shard(account));
+        let number = account.to_string();
+        let shard = shard(account);
         json!({ "account": number, "ledger": ledger, "name": text, "of": of, "shard": shard, "shards": SHARDS })
     };
     let mut vectors = Vec::from(["order-4711", "7", "007", "shop:a_b.c=D"].map(of_transaction));
@@ -53,7 +55,8 @@ pub(super) fn numbers() -> Vec<Value> {
 /// Encodings.
 pub(super) fn values() -> Vec<Value> {
     let name: AccountName = "customer:alice".parse().unwrap();
-    let (account, balance) = (name.account(978), Balance { negative: false, magnitude: 5 });
+    let account = name.account(978);
+    let balance = Balance { negative: false, magnitude: 5 };
     let conditions = vec![
         Condition::AvailableAtLeast(BalanceIs { account, balance }),
         Condition::AvailableAtMost(BalanceIs { account, balance }),

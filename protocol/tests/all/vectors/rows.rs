@@ -6,7 +6,8 @@ use drachma_protocol::time::Dated;
 use super::*;
 
 pub(super) fn values() -> Vec<Value> {
-    let (it, txn) = (transfer(), TxnId { id: TransferId(42), first: transfer().debit });
+    let it = transfer();
+    let txn = TxnId { id: TransferId(42), first: transfer().debit };
     let entry = Entry {
         at: Date(1_800_000_005_000_000),
         effective_at: Date(1_700_000_000_000_000),

@@ -59,7 +59,8 @@ impl Fetch {
         let mut asked = JoinSet::new();
         for (place, group) in groups.iter().enumerate() {
             for (index, node) in group.nodes.iter().copied().enumerate() {
-                let (fetch, group) = (self.clone(), group.id);
+                let fetch = self.clone();
+                let group = group.id;
                 asked.spawn(async move { (place, index, fetch.totals_of(node, group).await) });
             }
         }

@@ -37,7 +37,8 @@ impl Judgement {
                     self.posted_twice(&row.transfer, finding);
                 }
                 Difference::Changed { reference: expected, other: row } => {
-                    let (row, expected) = (name(&row.transfer), name(&expected.transfer));
+                    let row = name(&row.transfer);
+                    let expected = name(&expected.transfer);
                     self.report.violated(format!("{group}: {other} has posted {row}, but {reference} {expected}"));
                 }
             }

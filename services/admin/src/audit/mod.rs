@@ -176,14 +176,16 @@ impl Audit {
     /// transactions in progress, or until there was no progress within `limit`, so a replica that is far behind has the
     /// time it needs.
     async fn settle(&self, limit: Duration) -> Round {
-        let (mut end, mut least) = (Instant::now() + limit, u64::MAX);
+        let mut end = Instant::now() + limit;
+        let mut least = u64::MAX;
         let mut last: Option<Vec<GroupView>> = None;
         loop {
             let groups = self.fetch.totals(&self.fetch.groups().await).await;
             let lag = groups.iter().map(GroupView::lag).sum();
             // The lag of a group without any response is unknown.
             if lag < least && groups.iter().all(|group| group.seen().next().is_some()) {
-                (end, least) = (Instant::now() + limit, lag);
+                end = Instant::now() + limit;
+                least = lag;
             }
             let same = last.as_ref() == Some(&groups);
             let is_over = Instant::now() >= end;
@@ -283,14 +285,16 @@ impl Audit {
         judgement: &mut Judgement,
     ) -> Result<(), Silent> {
         let mut comparison = Comparison::default();
-        let (mut here, mut there) = (start, start);
+        let mut here = start;
+        let mut there = start;
         loop {
             let (rows, next) = self.fetch.posted(reference, group, here..counts.0).await?;
             let (others, other_next) = self.fetch.posted(other, group, there..counts.1).await?;
             if (next, other_next) == (here, there) {
                 break;
             }
-            (here, there) = (next, other_next);
+            here = next;
+            there = other_next;
             rows.into_iter().for_each(|row| comparison.reference(row));
             others.into_iter().for_each(|row| comparison.other(row));
         }
@@ -387,7 +391,8 @@ impl Audit {
                 if passes == PASSES {
                     return judgement.report.incomplete(keeps_moving(group));
                 }
-                (round, passes) = (self.settle(settle).await, passes + 1);
+                round = self.settle(settle).await;
+                passes = passes + 1;
                 // Otherwise some replicas would not be asked, and the verdict is from a round in which all were there.
                 let is_silent = |view: &GroupView| view.seen().count() < view.replicas.len();
                 if !round.placement.is_whole() || round.groups.iter().any(is_silent) {

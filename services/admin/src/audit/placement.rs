@@ -29,7 +29,8 @@ impl Placement {
         let mut groups: BTreeMap<_, _> =
             (0..).map(ShardId).take(map.owners.len()).map(|shard| (shard, Vec::new())).collect();
         let is_complete = listed.iter().all(|(_, own)| own.is_some());
-        let (mut map, mut lists) = (ShardMap::new(map.layout.clone(), map.owners.clone()), Vec::new());
+        let mut map = ShardMap::new(map.layout.clone(), map.owners.clone());
+        let mut lists = Vec::new();
         for (group, own) in listed {
             let (shards, guests) = own.unwrap_or_default();
             shards.iter().for_each(|it| groups.entry(it.shard).or_default().push(group));

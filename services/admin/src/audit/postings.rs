@@ -187,7 +187,8 @@ impl Matching {
     /// Adds a posting of a group.
     pub(super) fn posted(&mut self, group: GroupId, row: Posted) {
         let has = [row.sides != Sides::Credit, row.sides != Sides::Debit];
-        let (counts, key) = (self.counts(&row), key(&row));
+        let counts = self.counts(&row);
+        let key = key(&row);
         let before = *counts;
         *counts = [0, 1].map(|side| before[side].saturating_add(has[side].into()));
         if (0..2).any(|side| has[side] && self.is_doubled(key, side)) {

@@ -17,7 +17,8 @@ use super::totals::{GroupView, ReplicaView, is_quiet, judge, sums_differ};
 
 fn totals(sent: u128, received: u128) -> Totals {
     // Sent amounts are debits, received ones credits.
-    let (debits, credits) = (500 + sent, 500 + received);
+    let debits = 500 + sent;
+    let credits = 500 + received;
     let ledger = LedgerTotals { ledger: 1, debits, credits, sent, received, ..LedgerTotals::default() };
     Totals {
         applied: Slot(40),
@@ -58,7 +59,8 @@ fn judged(groups: &[GroupView]) -> AuditReport {
 }
 
 fn posted(id: u128, debit: u128, credit: u128, amount: u128, sides: Sides) -> Posted {
-    let (debit, credit) = (AccountId(debit), AccountId(credit));
+    let debit = AccountId(debit);
+    let credit = AccountId(credit);
     let transfer = Transfer { id: TransferId(id), debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() };
     Posted { transfer, sides, posted_at: Date(id as u64), transaction: None }
 }
@@ -101,7 +103,10 @@ fn a_wrong_digest_at_the_same_position_names_the_replica_that_stands_alone() {
 #[test]
 fn another_position_is_no_difference_but_not_everything_is_seen() {
     let mut groups = cluster();
-    change(&mut groups, 0, 2, |totals| (totals.applied, totals.digest) = (Slot(39), 0xa9));
+    change(&mut groups, 0, 2, |totals| {
+        totals.applied = Slot(39);
+        totals.digest = 0xa9;
+    });
     assert!(!is_quiet(&groups));
     let report = judged(&groups);
     assert_eq!(report.verdict, Verdict::Incomplete);
@@ -159,7 +164,8 @@ fn conservation_is_modulo_2_to_the_128() {
     let mut groups = cluster();
     for replica in 0..3 {
         // More was received than sent, and the debits have wrapped around.
-        let (sent, received) = (u128::MAX - 1, u128::MAX - 5);
+        let sent = u128::MAX - 1;
+        let received = u128::MAX - 5;
         let none = LedgerTotals::default();
         let ledger = LedgerTotals { ledger: 2, debits: 3, credits: u128::MAX, sent, received, ..none };
         change(&mut groups, 0, replica, |totals| totals.ledgers.push(ledger));
@@ -302,7 +308,8 @@ fn matched(rows: &[(u16, Posted)]) -> AuditReport {
 
 #[test]
 fn every_debit_side_has_its_credit_side_in_another_group() {
-    let (debit, credit) = (posted(1, 1, 5, 2, Sides::Debit), posted(1, 1, 5, 2, Sides::Credit));
+    let debit = posted(1, 1, 5, 2, Sides::Debit);
+    let credit = posted(1, 1, 5, 2, Sides::Credit);
     let inside = posted(2, 1, 2, 1, Sides::Both);
     assert_eq!(matched(&[(1, debit), (1, inside), (2, credit)]), AuditReport::default());
     let half = matched(&[(1, debit), (1, inside)]);
@@ -352,7 +359,8 @@ fn p7_an_audit_counts_only_if_it_has_seen_both_ends_of_an_account_move() {
         };
         let source = listed(0, has_left, GuestTally { count: 0, crossings: 77 });
         let target = listed(1, has_arrived, GuestTally { count: 1, crossings: 77_u64.wrapping_neg() });
-        let (placement, mut report) = (Placement::new(&map, vec![source, target]), AuditReport::default());
+        let placement = Placement::new(&map, vec![source, target]);
+        let mut report = AuditReport::default();
         placement.judge(true, &mut report);
         (placement.is_whole(), report.verdict, placement.groups_of(account).to_vec())
     };
@@ -377,7 +385,8 @@ fn the_move_of_a_shard_leaves_the_accounts_of_other_shards_unaffected() {
 
 #[test]
 fn a_double_that_all_replicas_share_is_found_by_matching() {
-    let (debit, credit) = (posted(1, 1, 5, 2, Sides::Debit), posted(1, 1, 5, 2, Sides::Credit));
+    let debit = posted(1, 1, 5, 2, Sides::Debit);
+    let credit = posted(1, 1, 5, 2, Sides::Credit);
     let report = matched(&[(1, debit), (2, credit), (2, credit)]);
     assert_eq!((report.verdict, report.doubled, report.missing), (Verdict::Violated, 1, 0));
     // The same id under a different debit account is a different transfer.
@@ -444,11 +453,14 @@ fn b28_a_client_may_use_a_derived_id_once() {
         let side = |group, sides| rows.iter().map(move |row| (group, Posted { sides, ..*row }));
         matched(&Vec::from_iter(side(1, Sides::Debit).chain(side(2, Sides::Credit).rev())))
     };
-    let (derived, twin, separate) = (within(1, Sides::Both), within(2, Sides::Both), alone(2, Sides::Both));
+    let derived = within(1, Sides::Both);
+    let twin = within(2, Sides::Both);
+    let separate = alone(2, Sides::Both);
     for rows in [[derived, separate], [separate, derived], [derived, twin], [derived, derived]] {
         assert_eq!((matched(&rows.map(|row| (1, row))), across(&rows)), Default::default(), "{rows:?}");
     }
-    let (again, own) = (Posted { posted_at: Date(0), ..derived }, Posted { transaction: Some(txn), ..rows()[0] });
+    let again = Posted { posted_at: Date(0), ..derived };
+    let own = Posted { transaction: Some(txn), ..rows()[0] };
     for rows in [&[derived, twin, separate][..], &[derived, separate, separate], &[derived, again], &[own, own]] {
         assert_eq!(across(rows).doubled, 1, "{rows:?}");
     }

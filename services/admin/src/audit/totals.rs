@@ -170,7 +170,8 @@ fn sums_of(groups: &[GroupView], of: impl Fn(&LedgerTotals) -> (u128, u128)) -> 
         for ledger in &totals.ledgers {
             let (left, right) = sums.entry(ledger.ledger).or_default();
             let more = of(ledger);
-            (*left, *right) = (left.wrapping_add(more.0), right.wrapping_add(more.1));
+            *left = left.wrapping_add(more.0);
+            *right = right.wrapping_add(more.1);
         }
     }
     sums

@@ -89,7 +89,8 @@ impl Following {
     pub async fn direct(admin: &Admin, request: EventRequest) -> Result<Following, Error> {
         check(&request)?;
         let direct = Direct::new(admin, request).await?;
-        let (event, source) = (direct.page().event.ok_or(Error::EventInvalid)?, Source::Direct(Box::new(direct)));
+        let event = direct.page().event.ok_or(Error::EventInvalid)?;
+        let source = Source::Direct(Box::new(direct));
         Ok(Following { source, event, waits: Vec::new(), is_repeated: false, is_stale: false })
     }
 
@@ -142,7 +143,8 @@ impl Following {
         until: Until,
         mut progress: impl FnMut(&Following),
     ) -> Result<(), Error> {
-        let (begun, mut changed) = (Instant::now(), Instant::now());
+        let begun = Instant::now();
+        let mut changed = Instant::now();
         loop {
             progress(self);
             let waited = begun.elapsed();
@@ -169,7 +171,8 @@ impl Following {
                     if event.version != self.event.version {
                         changed = Instant::now();
                     }
-                    (self.event, self.waits) = (event, waits);
+                    self.event = event;
+                    self.waits = waits;
                 }
                 Ok(_) => return Err(Error::NoSuchEvent(number)),
                 Err(Error::PlacementDown(_)) => {}

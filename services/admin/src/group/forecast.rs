@@ -75,7 +75,8 @@ pub(super) async fn forecast(
     let load = |owners| {
         sample.as_ref().map_or_else(|| Traffic::Random.load(owners), |it| Load::of(it.iter().copied(), owners))
     };
-    let (now, after) = (load(&survey.map().owners), load(&owners));
+    let now = load(&survey.map().owners);
+    let after = load(&owners);
     let traffic = traffic(sample.as_deref());
     let gain = |kind: Kind| (kind, kind.capacity(&traffic, &owners) / kind.capacity(&traffic, &survey.map().owners));
     Ok(Some(Forecast {

@@ -102,7 +102,8 @@ impl Addition {
     /// If its id is taken, it could not work with these nodes, one of them is down or too old, or another group has no leader.
     pub async fn plan(admin: &Admin, place: &Place, empty: bool) -> Result<Addition, Error> {
         let map = admin.cluster_map().await?;
-        let (group, order) = (place.group, place.founding());
+        let group = place.group;
+        let order = place.founding();
         judge_members(&place.roles(&map)?, place.even, |_| true)
             .map_err(|result| member::refusal(group, &Members::default(), GoalRefusal::Members(result)))?;
         let exists = life::is_founded(&map, &order)?;

@@ -34,7 +34,8 @@ pub async fn resume(
 ) -> Result<Vec<NodeId>, Error> {
     let map = admin.cluster_map().await?;
     let nodes: Vec<NodeId> = checks::group(&map, group)?.nodes().collect();
-    let (mut silent, mut resumed) = (Vec::new(), Vec::new());
+    let mut silent = Vec::new();
+    let mut resumed = Vec::new();
     for node in nodes {
         let Some(before) = status(admin, node, group).await else {
             silent.push(node);

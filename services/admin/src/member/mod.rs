@@ -69,7 +69,8 @@ impl Plan {
     pub async fn replace(admin: &Admin, old: NodeId, new: NodeId) -> Result<Plan, Error> {
         let map = admin.cluster_map().await?;
         checks::nodes(&map, &[old, new])?;
-        let ((groups, omitted), mut changes) = (affected(admin, &map, &[old]).await?, Vec::new());
+        let (groups, omitted) = affected(admin, &map, &[old]).await?;
+        let mut changes = Vec::new();
         for led in groups {
             let mut goal = without(led.group, &[old]);
             match Standing::of(&led.members, old) {
@@ -110,7 +111,8 @@ impl Plan {
         let up = checks::eligible(admin, &map, &allowed).await;
         let mut loads: BTreeMap<NodeId, usize> =
             up.iter().map(|node| (*node, checks::hosted(&map, *node).count())).collect();
-        let ((groups, omitted), mut changes) = (affected(admin, &map, nodes).await?, Vec::new());
+        let (groups, omitted) = affected(admin, &map, nodes).await?;
+        let mut changes = Vec::new();
         for led in groups {
             if map.is_placement(led.group) {
                 let goal = leave_placement(&map, &led, nodes, &up)?;

@@ -75,7 +75,9 @@ impl Plan {
     ) -> Result<Plan, Error> {
         let old = goals.iter().flat_map(|(led, _)| led.members.nodes()).collect();
         let up = checks::responding(admin, &old).await;
-        let (mut steps, mut unchanged, mut new) = (Vec::new(), Vec::new(), Vec::new());
+        let mut steps = Vec::new();
+        let mut unchanged = Vec::new();
+        let mut new = Vec::new();
         for (LeaderView { group, leader, members }, goal) in goals {
             let mut roles = Vec::from_iter(goal.open(&members));
             if roles.is_empty() {

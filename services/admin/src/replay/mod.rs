@@ -154,7 +154,8 @@ impl LogReplay {
             Content::LeaderStart(_) | Content::Members(_) => Vec::new(),
             Content::Commands(commands) => commands,
         };
-        let (mut seen, mut steps) = (BTreeSet::new(), BTreeMap::<_, Vec<Command>>::new());
+        let mut seen = BTreeSet::new();
+        let mut steps = BTreeMap::<_, Vec<Command>>::new();
         for command in commands.iter().flat_map(Command::steps) {
             seen.extend(self.starts(&command).into_iter().filter(|txn| self.is_settled(*txn)));
             if let Command::Prepare(prepare) = &command
@@ -172,7 +173,8 @@ impl LogReplay {
             Output::Client(ClientOutput { command, result: CommandResult::Late(item) }) => Some((*command, item.index)),
             _ => None,
         });
-        let (late, date) = (late.collect(), self.ledger.date());
+        let late = late.collect();
+        let date = self.ledger.date();
         let mut records = EntryRecords {
             slot,
             date,
@@ -194,7 +196,8 @@ impl LogReplay {
         }
         self.begin_what_waits(&mut records);
         self.look_at_keys(&records);
-        let (open, map) = (&self.open, &self.genesis.map);
+        let open = &self.open;
+        let map = &self.genesis.map;
         self.waiting.retain(|_, actions| actions.iter().any(|action| open.contains_key(&action.txn(map))));
         Ok(records.list)
     }
@@ -257,7 +260,8 @@ impl LogReplay {
                 let committed = TransactionDone::from(TransferResult::Done(Outcome::Committed));
                 let batch = self.asked(command, records);
                 for (index, action) in (0..).zip(&batch) {
-                    let (txn, done) = (action.txn(&self.genesis.map), told.get(&index).unwrap_or(&committed));
+                    let txn = action.txn(&self.genesis.map);
+                    let done = told.get(&index).unwrap_or(&committed);
                     if done.result == TransferResult::Waiting {
                         self.begin(txn, action.clone(), records);
                         self.waiting.insert(command, batch.clone());
@@ -306,7 +310,8 @@ impl LogReplay {
                 let Some(resolve) = records.resolve(txn, attempt) else { return };
                 let values = resolve.values.iter();
                 let swapped = values.filter_map(|value| swapped(value.operation as usize, value.reply.clone()));
-                let (verdict, swapped) = (resolve.verdict, swapped.collect());
+                let verdict = resolve.verdict;
+                let swapped = swapped.collect();
                 self.end(txn, Some(verdict), &swapped, records);
             }
             TxnOutput::Move(_) => {}
@@ -326,7 +331,8 @@ impl LogReplay {
                 let transfers: Vec<Transfer> = from_slice(&end.body).unwrap_or_default();
                 let refused: BTreeMap<u32, Verdict> = end.refused.into_iter().collect();
                 for (index, transfer) in (0..).zip(transfers) {
-                    let (txn, verdict) = (TxnId::from(&transfer), refused.get(&index).copied());
+                    let txn = TxnId::from(&transfer);
+                    let verdict = refused.get(&index).copied();
                     if verdict.is_some_and(|it| it != Verdict::Commit && it.is_final()) {
                         self.begin(txn, transfer.into(), records);
                     }

@@ -103,7 +103,8 @@ impl Reader {
         if !self.is_next_applied(admin).await? {
             return Ok(None);
         }
-        let (node, group) = (self.node, self.group());
+        let node = self.node;
+        let group = self.group();
         let records = match &mut self.rest {
             None => self.replay.apply(&entry)?,
             Some(rest) => {
@@ -118,7 +119,9 @@ impl Reader {
 
     /// Whether the replica has applied the next entry. One that panics there would do so in this process, too.
     async fn is_next_applied(&mut self, admin: &Admin) -> Result<bool, Error> {
-        let (node, group, slot) = (self.node, self.group(), self.position());
+        let node = self.node;
+        let group = self.group();
+        let slot = self.position();
         if slot >= self.applied {
             match ask(admin, node, group, OperatorCall::ReplicaStatus(NoArguments {})).await? {
                 OperatorAnswer::ReplicaStatus(it) if it.quarantined.is_some_and(|at| at <= slot) => {

@@ -72,7 +72,8 @@ impl Rest {
                 Command::Resolve(resolve) => self.end(resolve.txn, Some(resolve.verdict), None, &mut records),
                 command => {
                     for (index, txn) in (0..).zip(self.alone(command)) {
-                        let (by, known) = (command.user(index), outcomes.get(&txn));
+                        let by = command.user(index);
+                        let known = outcomes.get(&txn);
                         if known.is_some_and(|(_, user)| user.as_ref() != by) {
                             continue; // The outcome is that of another user's command.
                         }

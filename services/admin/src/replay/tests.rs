@@ -17,7 +17,9 @@ const BALLOT: Ballot = Ballot { round: 1, replica: ReplicaId(1) };
 const ATTEMPT: Attempt = Attempt { term: Term(1), home: GroupId(1), ballot: BALLOT, number: 1 };
 
 fn transfer(id: u128, debit: u128, credit: u128, amount: u128) -> Transfer {
-    let (id, debit, credit) = (TransferId(id), AccountId(debit), AccountId(credit));
+    let id = TransferId(id);
+    let debit = AccountId(debit);
+    let credit = AccountId(credit);
     Transfer { id, debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() }
 }
 
@@ -118,7 +120,8 @@ fn what_is_sent_again_is_told_once() {
 #[test]
 fn each_group_tells_its_own_side_of_a_transaction() {
     let transfer = transfer(1, 5, 3005, 4);
-    let (txn, participants) = (TxnId::from(&transfer), participants(transfer));
+    let txn = TxnId::from(&transfer);
+    let participants = participants(transfer);
     let age = Age { counter: 1, id: transfer.id };
     let deadline = Span::from_millis(2000);
     let mut coordinator = log(1);
@@ -224,12 +227,15 @@ fn transaction(id: u128, operations: Vec<Operation>) -> Transaction {
 }
 
 fn alone(transaction: &Transaction) -> Command {
-    let (kind, body) = (CommandKind::Transaction, to_vec(transaction).into());
+    let kind = CommandKind::Transaction;
+    let body = to_vec(transaction).into();
     Command::client(ClientCommand { kind, session: None, body, ..empty() }, Grant::UNRESTRICTED)
 }
 
 fn at_once(batch: &[Transaction]) -> Command {
-    let (kind, count, body) = (CommandKind::TransactionsAtOnce, batch.len() as u32, to_vec(&batch.to_vec()).into());
+    let kind = CommandKind::TransactionsAtOnce;
+    let count = batch.len() as u32;
+    let body = to_vec(&batch.to_vec()).into();
     Command::client(ClientCommand { kind, session: None, count, body, ..empty() }, Grant::UNRESTRICTED)
 }
 
@@ -241,7 +247,8 @@ fn told_of(key: &Key, replay: &mut LogReplay, commands: Vec<Command>) -> Vec<Str
 
 #[test]
 fn transactions_that_came_together_are_told_one_by_one() {
-    let (mut replay, key) = (log(1), key(1, "a"));
+    let mut replay = log(1);
+    let key = key(1, "a");
     let add = |id| transaction(id, vec![Operation::Add(Add { key: key.clone(), delta: 1 })]);
     let pay = |id, amount| transaction(id, vec![Operation::Transfer(transfer(0, 5, 6, amount))]);
     let command = at_once(&[add(1), pay(2, 11), pay(3, 10), add(1)]);
@@ -261,7 +268,8 @@ fn transactions_that_came_together_are_told_one_by_one() {
 
 #[test]
 fn a_transaction_of_one_group_tells_each_new_value_and_balance_once() {
-    let (mut replay, key) = (log(1), key(1, "a"));
+    let mut replay = log(1);
+    let key = key(1, "a");
     let add = |delta| Operation::Add(Add { key: key.clone(), delta });
     let pay = |amount| Operation::Transfer(transfer(0, 5, 6, amount));
     let first = transaction(1, vec![put(&key, "4"), add(2), pay(3), pay(1)]);
@@ -278,16 +286,21 @@ fn a_transaction_of_one_group_tells_each_new_value_and_balance_once() {
 
 #[test]
 fn a_swap_between_groups_tells_on_each_side_what_came_from_the_other() {
-    let (left, right) = (key(1, "a"), key(2, "a"));
+    let left = key(1, "a");
+    let right = key(2, "a");
     let swap = transaction(1, vec![Operation::Swap(Swap { left: left.clone(), right: right.clone() })]);
     let map = Settings::by_range().genesis(GroupId(1)).map;
-    let (txn, participants, action) = (swap.txn(&map), swap.participants(&map), Action::from(swap));
-    let (age, deadline) = (Age { counter: 1, id: TransferId(1) }, Span::from_millis(2000));
+    let txn = swap.txn(&map);
+    let participants = swap.participants(&map);
+    let action = Action::from(swap);
+    let age = Age { counter: 1, id: TransferId(1) };
+    let deadline = Span::from_millis(2000);
     let held = Swapped { left: Some(value("l")), right: Some(value("r")) };
 
     let mut coordinator = log(1);
     told(&mut coordinator, vec![alone(&transaction(8, vec![put(&left, "l")]))]);
-    let (of, deciding) = (participants.clone(), action.clone());
+    let of = participants.clone();
+    let deciding = action.clone();
     let begin = Begin {
         txn,
         attempt: ATTEMPT,
@@ -316,11 +329,15 @@ fn a_swap_between_groups_tells_on_each_side_what_came_from_the_other() {
 
 #[test]
 fn what_waited_is_told_after_what_it_waited_for() {
-    let (mut replay, here, there) = (log(1), key(1, "a"), key(2, "a"));
+    let mut replay = log(1);
+    let here = key(1, "a");
+    let there = key(2, "a");
     let over = transaction(1, vec![put(&here, "first"), put(&there, "x")]);
     let map = Settings::by_range().genesis(GroupId(1)).map;
-    let (txn, participants) = (over.txn(&map), over.participants(&map));
-    let (age, deadline) = (Age { counter: 1, id: TransferId(1) }, Span::from_millis(2000));
+    let txn = over.txn(&map);
+    let participants = over.participants(&map);
+    let age = Age { counter: 1, id: TransferId(1) };
+    let deadline = Span::from_millis(2000);
     let begin = Begin {
         txn,
         attempt: ATTEMPT,
@@ -386,13 +403,19 @@ fn a_log_without_its_beginning_tells_what_became_of_its_transactions() {
 
 #[test]
 fn the_steps_of_a_bundle_are_told_one_by_one_with_their_users() {
-    let (attempt, deadline, verdict, at) = (ATTEMPT, Span::from_millis(2000), Verdict::Commit, Date(1).into());
+    let attempt = ATTEMPT;
+    let deadline = Span::from_millis(2000);
+    let verdict = Verdict::Commit;
+    let at = Date(1).into();
     for (group, account, balance) in [(1, 0, 6), (2, 3000, 14)] {
-        let (mut prepares, mut commits) = (Vec::new(), Vec::new());
+        let mut prepares = Vec::new();
+        let mut commits = Vec::new();
         for (id, user) in [(1, "ann"), (2, "ben")] {
             let transfer = transfer(id, id, 3000 + id, 4);
-            let (txn, age) = (TxnId::from(&transfer), Age { counter: 1, id: transfer.id });
-            let (participants, action) = (participants(transfer), transfer.into());
+            let txn = TxnId::from(&transfer);
+            let age = Age { counter: 1, id: transfer.id };
+            let participants = participants(transfer);
+            let action = transfer.into();
             let by = Grant::new(user.parse().unwrap(), &[UserRole::Poster], None, None).unwrap();
             if group == 1 {
                 prepares.push(Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by }));

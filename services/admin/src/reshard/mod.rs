@@ -35,7 +35,8 @@ pub async fn present(admin: &Admin) -> Result<Present, Error> {
 
 /// Where accounts are, without the guests of groups that have no leader.
 pub(crate) async fn locate(admin: &Admin, survey: &Survey) -> Result<Present, Error> {
-    let (map, mut lists) = (survey.map().clone(), Vec::new());
+    let map = survey.map().clone();
+    let mut lists = Vec::new();
     let hosting = map.owners.iter().zip(&map.guests).filter(|(_, tally)| tally.count > 0).map(|(group, _)| *group);
     for group in BTreeSet::from_iter(hosting) {
         if let Some(leader) = survey.leader(group) {
@@ -76,7 +77,8 @@ pub struct Mistake {
 /// The first mistake.
 pub fn check(map: &MapDone, moves: &[PlannedMove]) -> Result<(), Mistake> {
     let groups: BTreeSet<GroupId> = map.groups.iter().map(|it| it.group).collect();
-    let (shards, owners) = (&map.map, BTreeSet::from_iter(&map.map.owners));
+    let shards = &map.map;
+    let owners = BTreeSet::from_iter(&map.map.owners);
     let unknown = |group| format!("there is no group {group} with accounts; the groups are {}", list(&groups));
     for (index, PlannedMove { account, from, to, host }) in moves.iter().copied().enumerate() {
         let (part, message) = match host {

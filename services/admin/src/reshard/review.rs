@@ -96,12 +96,15 @@ impl Review {
     }
 
     fn new(plan: &[PlannedMove], map: &ShardMap, found: &BTreeMap<AccountId, Found>) -> Review {
-        let (mut review, mut vacancies) = (Review::default(), Vacancies::new(map));
+        let mut review = Review::default();
+        let mut vacancies = Vacancies::new(map);
         // For each source and target: the move that is being filled, and its holds.
         let mut open: BTreeMap<(GroupId, GroupId), (usize, usize)> = BTreeMap::new();
         for planned in plan {
             let Some((group, whereabouts)) = found.get(&planned.account) else { continue };
-            let (from, to, holds) = (planned.from, planned.to, whereabouts.holds as usize);
+            let from = planned.from;
+            let to = planned.to;
+            let holds = whereabouts.holds as usize;
             review.moving.extend((whereabouts.obstacle == Some(Skip::Moving)).then_some(planned.account));
             match place(planned, (*group, *whereabouts), map, &mut vacancies) {
                 Err(stay) => review.stays.push((*planned, stay)),
@@ -112,7 +115,8 @@ impl Review {
                         goal.accounts.len() == MOVED_ACCOUNTS_LIMIT || *held + holds > MOVED_HOLDS_LIMIT
                     };
                     if review.moves.get(*at).is_none_or(is_full) {
-                        (*at, *held) = (review.moves.len(), 0);
+                        *at = review.moves.len();
+                        *held = 0;
                         review.moves.push(AccountsGoal { from, to, accounts: Vec::new() });
                     }
                     review.moves[*at].accounts.push(account);

@@ -47,7 +47,8 @@ pub async fn sample(admin: &Admin, since: Date, mut progress: impl FnMut(usize))
 
 /// The follower with the longest history, or else the leader; with its number of rows.
 async fn reader(admin: &Admin, group: GroupId) -> Result<(NodeId, u64), Error> {
-    let (leader, replicas) = (admin.leader(group).await.map(|(node, _)| node), admin.full_replicas(|it| it == group));
+    let leader = admin.leader(group).await.map(|(node, _)| node);
+    let replicas = admin.full_replicas(|it| it == group);
     let answers = admin.ask_replicas(&replicas, OperatorCall::Posted(PageCall { from: 0, limit: 0 })).await;
     let total = |((node, _), answer)| {
         if let Ok(OperatorAnswer::Posted(page)) = answer { Some((node, page.total)) } else { None }
@@ -61,7 +62,8 @@ async fn reader(admin: &Admin, group: GroupId) -> Result<(NodeId, u64), Error> {
 /// A move appends old rows, so the dates are not sorted, and a binary search could stop at such a block. This probes the whole
 /// history, at distances that double.
 async fn start(admin: &Admin, (node, group): (NodeId, GroupId), total: u64, since: Date) -> Result<u64, Error> {
-    let (mut span, mut distance) = (NEWEST, NEWEST);
+    let mut span = NEWEST;
+    let mut distance = NEWEST;
     while distance < total {
         let PostedPage { rows, .. } =
             estimate::postings(admin, group, node, PageCall { from: total - distance, limit: PAGE }).await?;

@@ -70,8 +70,11 @@ pub async fn prepare(
     wait: Duration,
     mut on_wait: impl FnMut(&str),
 ) -> Result<Vec<GroupId>, Error> {
-    let (node, begun, mut watch) = (step.node, Instant::now(), Watch::begin(admin).await);
-    let (mut transferred, mut rounds) = (Vec::new(), 0);
+    let node = step.node;
+    let begun = Instant::now();
+    let mut watch = Watch::begin(admin).await;
+    let mut transferred = Vec::new();
+    let mut rounds = 0;
     loop {
         if let Some(why) = watch.view.obstacle(node, &step.downtime) {
             if begun.elapsed() >= wait {
@@ -110,7 +113,8 @@ pub async fn await_return(
     wait: Duration,
     mut on_wait: impl FnMut(&str),
 ) -> Result<(), Error> {
-    let (begun, mut watch) = (Instant::now(), Watch::begin(admin).await);
+    let begun = Instant::now();
+    let mut watch = Watch::begin(admin).await;
     let mut process = Process::Silent;
     loop {
         // Before the request, so that a slow response cannot make an old process look new.

@@ -22,7 +22,8 @@ const READER: Standing = Standing::Member(Role::ReadOnly);
 const LEARNER: Standing = Standing::Joining(Role::Voter);
 
 fn status(standing: Standing) -> ReplicaStatus {
-    let (end, nothing) = (Slot(100), Capacity::ZERO);
+    let end = Slot(100);
+    let nothing = Capacity::ZERO;
     ReplicaStatus {
         promise: Ballot::default(),
         accepted: Ballot::default(),
@@ -163,7 +164,9 @@ fn a_learner_that_is_too_old_for_its_group_is_restarted_first() {
         let mut members = Members::default();
         members.change.add.push(NodeId(4));
         health.groups[0].members = Some(members);
-        let (kind, text, advice) = ("level_unknown".to_owned(), String::new(), String::new());
+        let kind = "level_unknown".to_owned();
+        let text = String::new();
+        let advice = String::new();
         let problem =
             Problem { kind, impact: Impact::Replica, group: Some(G1), peer: None, text, advice, is_past: false };
         health.reports.0.insert(NodeId(4), vec![problem]);
@@ -220,7 +223,9 @@ fn a_node_is_back_when_it_votes_and_has_caught_up() {
     assert_eq!(lack(3, |health| follower(health, 3).votes = false).unwrap(), "g1: the leader does not count its vote");
     assert_eq!(lack(2, |health| health.groups[0].replicas[0].leader = None).unwrap(), "g1: no leader");
     let broken = |health: &mut Health| {
-        let (kind, text, advice) = (String::new(), "broken".to_owned(), String::new());
+        let kind = String::new();
+        let text = "broken".to_owned();
+        let advice = String::new();
         let problem = Problem { kind, impact: Impact::Replica, group: None, peer: None, text, advice, is_past: false };
         health.reports.0.insert(NodeId(2), vec![problem]);
     };

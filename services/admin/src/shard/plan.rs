@@ -122,7 +122,8 @@ pub(crate) fn even(survey: &Survey, groups: &BTreeSet<GroupId>) -> Option<Target
 pub(crate) fn steps(survey: &Survey, targets: &Targets) -> Result<Vec<Step>, Error> {
     let mut steps = Vec::new();
     for (shard, to) in targets.iter().map(|(shard, to)| (*shard, *to)) {
-        let (owner, size) = (survey.owner(shard), survey.size(shard).copied());
+        let owner = survey.owner(shard);
+        let size = survey.size(shard).copied();
         if let Some(other) = survey.undecided(shard).filter(|status| status.target != to) {
             return Err(Error::AlreadyMoving { shard, target: Some(other.target) });
         }

@@ -128,7 +128,8 @@ impl Tally {
                     Transition::Created((new, label)) => {
                         let name =
                             if let Some(Label::Account { name, .. }) = label { Some(name.clone()) } else { None };
-                        let (is_reserved, created_at) = (self.layout.is_reserved(new.id), row.at.date);
+                        let is_reserved = self.layout.is_reserved(new.id);
+                        let created_at = row.at.date;
                         let entry = Entry { account: (*new).into(), name, created_at, is_reserved, exists: counts };
                         self.accounts.insert(new.id, entry);
                     }
@@ -271,7 +272,8 @@ mod tests {
         let created =
             |id| Changed::Transition(Box::new(Transition::Created((NewAccount::new(AccountId(id), 1), None))));
         let paid = |debit, credit, amount| {
-            let (debit, credit) = (AccountId(debit), AccountId(credit));
+            let debit = AccountId(debit);
+            let credit = AccountId(credit);
             let transfer = Transfer { debit, credit, amount, ledger: 1, ..Transfer::default() };
             Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone })
         };

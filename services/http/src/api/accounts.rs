@@ -85,7 +85,8 @@ pub(crate) async fn get_account(With(mut call, Dated { ledger, name, at, include
     if include.is_some() {
         call.reserve(VALUES_MEMORY)?;
     }
-    let (books, deadline) = (call.books().await?, Some(call.time_left()));
+    let books = call.books().await?;
+    let deadline = Some(call.time_left());
     let account = match at {
         Some(at) => Account::from(books.account_at(&ledger.0, &name.0, at.0, deadline).await?).at(at),
         None => Account::from(books.account(&ledger.0, &name.0, deadline).await?),
@@ -127,8 +128,11 @@ pub(crate) struct Listing {
 ))]
 pub(crate) async fn list_accounts(With(call, asked): With<Listing>) -> Answer {
     let Listing { ledger, code, order, pattern, cursor, limit } = asked;
-    let (code, pattern, paging) = (code.map(|code| code.0), pattern.map(|it| it.0), paging(cursor, limit));
-    let (books, deadline) = (call.books().await?, Some(call.time_left()));
+    let code = code.map(|code| code.0);
+    let pattern = pattern.map(|it| it.0);
+    let paging = paging(cursor, limit);
+    let books = call.books().await?;
+    let deadline = Some(call.time_left());
     let page = if order.is_some() || pattern.is_some() || paging.cursor.as_ref().is_some_and(|it| it.is_of(Of::Sorted))
     {
         books.accounts_by_name(&ledger.0, pattern.as_ref(), code, &paging, deadline).await?
@@ -274,8 +278,11 @@ pub(crate) struct Updates {
 ))]
 pub(crate) async fn list_updates(With(mut call, asked): With<Updates>) -> Answer {
     let Updates { ledger, name, since, until, order, cursor, limit } = asked;
-    let (since, until, newest) = (since.map(|it| it.0), until.map(|it| it.0), order.map(|it| it == Order::Desc));
-    let (period, paging) = (Period { since, until, effective: None, newest }, paging(cursor, limit));
+    let since = since.map(|it| it.0);
+    let until = until.map(|it| it.0);
+    let newest = order.map(|it| it == Order::Desc);
+    let period = Period { since, until, effective: None, newest };
+    let paging = paging(cursor, limit);
     call.reserve_records(paging.limit)?;
     let page = call.books().await?.updates(&ledger.0, &name.0, period, &paging, Some(call.time_left())).await?;
     call.ok(&UpdatePage::from(page))

@@ -13,7 +13,8 @@ const HEADER: &str = "at,effective_at,transaction,other,amount,balance,code,refe
 pub(super) fn of(entries: &[Entry]) -> String {
     let row = |Entry { at, effective_at, transaction, other, amount, balance, code, reference, .. }: &Entry| {
         let (at, effective_at) = (date::show(at.0), effective_at.map(|at| date::show(at.0)).unwrap_or_default());
-        let (transaction, other) = (transaction.as_ref().map(name).unwrap_or_default(), name(other));
+        let transaction = transaction.as_ref().map(name).unwrap_or_default();
+        let other = name(other);
         let reference = reference.as_deref().map(cell).unwrap_or_default();
         format!("{at},{effective_at},{transaction},{other},{amount},{balance},{code},{reference}\r\n")
     };
@@ -24,7 +25,8 @@ pub(super) fn of_report(lines: &[ReportLine]) -> String {
     let row = |line: &ReportLine| {
         let Figures { opening, debits, credits, change, closing } = line.figures;
         let [opening, closing] = [opening, closing].map(|sum| sum.map(|sum| sum.to_string()).unwrap_or_default());
-        let (label, kind) = (cell(&line.label), line.kind.map_or("", AccountType::name));
+        let label = cell(&line.label);
+        let kind = line.kind.map_or("", AccountType::name);
         format!("{label},{kind},{opening},{debits},{credits},{change},{closing}\r\n")
     };
     lines

@@ -77,7 +77,8 @@ pub(crate) async fn list_events(With(mut call, listing): With<Listing>) -> Answe
     let needs = batch.needs();
     call.reserve(MEMORY_PER_BYTE * bytes + memory_of_records(needs.records.len() as u32))?;
     // Reading may have used up the request's time. Without more, a slow reader would never get past this page.
-    let (books, deadline) = (call.books().await?, Some(call.time_left().max(STALL)));
+    let books = call.books().await?;
+    let deadline = Some(call.time_left().max(STALL));
     let known = Box::pin(books.look_up_all(&needs, deadline)).await?;
     let events = batch.finish(&known);
     let accounts = match balances {

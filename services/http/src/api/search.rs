@@ -74,7 +74,8 @@ pub(crate) async fn search_transactions(WithPairs(mut call, mut pairs): WithPair
     let paging = paging(search.cursor.take(), search.limit.take());
     let filter = search.filter(metadata)?;
     call.reserve_records(paging.limit)?;
-    let (books, deadline) = (call.books().await?, Some(call.time_left()));
+    let books = call.books().await?;
+    let deadline = Some(call.time_left());
     // Callers take a hit of this search for money that has arrived, which an entry of the list need not be (hazard R4).
     let is_by_reference = paging.cursor.as_ref().map_or(filter.reference.is_some(), |cursor| cursor.is_of(Of::Search));
     let found = if is_by_reference && !has_filter {

@@ -43,7 +43,8 @@ pub(crate) async fn get_cluster(With(call, Recent { activity }): With<Recent>) -
     if !call.grant().await?.has(UserRole::Operator) {
         return Err(kinds::DENIED.because("this needs the role `operator`"));
     }
-    let (books, seconds) = (call.books().await?, activity.map_or(60, |seconds| seconds.0));
+    let books = call.books().await?;
+    let seconds = activity.map_or(60, |seconds| seconds.0);
     let report: ClusterReport = cluster::survey(books.client(), books, seconds).await;
     call.ok(&report)
 }
@@ -56,7 +57,8 @@ pub(crate) async fn get_cluster(With(call, Recent { activity }): With<Recent>) -
     responses((status = 200, description = "The token's user.", body = Whoami)),
 ))]
 pub(crate) async fn whoami(With(call, Nothing {}): With<Nothing>) -> Answer {
-    let (cluster, is_read_only) = (call.shared.cluster.clone(), call.shared.users.is_read_only());
+    let cluster = call.shared.cluster.clone();
+    let is_read_only = call.shared.users.is_read_only();
     let whoami = Whoami::new(&call.grant().await?, cluster, is_read_only);
     call.ok(&whoami)
 }

@@ -77,7 +77,8 @@ pub(super) struct End {
 
 /// Reads the items of one page.
 pub(super) async fn read(call: &mut Call, query: &Query, items: &mut dyn Items) -> Result<End, Problem> {
-    let (stopping, mut reached) = (call.shared.stopping.clone(), None);
+    let stopping = call.shared.stopping.clone();
+    let mut reached = None;
     match stopping.run_until_cancelled(follow(call, query, items, &mut reached)).await {
         Some(end) => end,
         // Only a long poll has a cursor, and it never waits once it has items.
@@ -94,10 +95,13 @@ async fn follow(
     reached: &mut Option<ChangeCursor>,
 ) -> Result<End, Problem> {
     let bytes = query.bytes.clamp(SMALLEST_WINDOW, LARGEST_WINDOW);
-    let (books, session) = (call.books().await?.clone(), call.session());
-    let (client, filter) = (books.client(), Box::pin(query.filter(&books, call)).await?);
+    let books = call.books().await?.clone();
+    let session = call.session();
+    let client = books.client();
+    let filter = Box::pin(query.filter(&books, call)).await?;
     let memory = MEMORY_PER_BYTE * bytes + PAGE_BYTES * client.map().groups.len();
-    let (wider, mut first) = (items.take_filter(&filter), None);
+    let wider = items.take_filter(&filter);
+    let mut first = None;
     let source = wider.as_ref().unwrap_or(&filter);
     loop {
         let read = Box::pin(async {
@@ -221,8 +225,11 @@ async fn page(
     limit: usize,
     bytes: usize,
 ) -> Result<Read, Problem> {
-    let (from, is_poll) = (changes.cursor(), call.prefers_to_wait());
-    let (mut cursor, mut used, mut windows) = (from, 0, 0);
+    let from = changes.cursor();
+    let is_poll = call.prefers_to_wait();
+    let mut cursor = from;
+    let mut used = 0;
+    let mut windows = 0;
     let may_wait = || !call.time_left().is_zero() && !call.shared.is_cut_off.load(Ordering::Relaxed);
     let has_more = 'windows: loop {
         let window = match changes.next(Some(call.time_left().min(STALL))).await {

@@ -57,7 +57,8 @@ fn ids(groups: &[GroupId]) -> Vec<String> {
 fn lines_of(action: &Action, books: &Books, ledgers: &BTreeMap<u32, Ledger>) -> Vec<Line> {
     let line = |it: &Transfer, effect| {
         let ledger = ledgers.get(&it.ledger).cloned().unwrap_or(Ledger { name: None, number: it.ledger, scale: 0 });
-        let (from, to) = (AccountRef::Raw(it.debit), AccountRef::Raw(it.credit));
+        let from = AccountRef::Raw(it.debit);
+        let to = AccountRef::Raw(it.credit);
         Line { amount: ledger.amount(it.amount), ledger, from, to, code: it.code, effect, forced: false }
     };
     let of_operation = |operation: &Operation| match operation {

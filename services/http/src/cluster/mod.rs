@@ -164,7 +164,8 @@ fn moves_of(
         detail: describe::detail(status),
     });
     let waiting = shards.shards().filter_map(|it| {
-        let (from, to) = (it.ownership.owner, *planned.get(&it.id)?);
+        let from = it.ownership.owner;
+        let to = *planned.get(&it.id)?;
         (from != to && begun.iter().all(|(_, status)| status.shard != it.id)).then(|| ClusterMove {
             shard: Some(it.id.to_string()),
             from: from.to_string(),

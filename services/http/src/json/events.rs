@@ -128,7 +128,8 @@ impl From<books::Event> for Event {
             EventKind::AccountUpdated => EventType::AccountUpdated,
             EventKind::PeriodClosed => EventType::PeriodClosed,
         };
-        let (id, cursor) = (event.id.to_string(), event.cursor.to_string());
+        let id = event.id.to_string();
+        let cursor = event.cursor.to_string();
         Event { id, cursor, kind, at: DateTime(event.at), data: event.what.into() }
     }
 }

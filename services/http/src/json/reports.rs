@@ -229,7 +229,9 @@ impl From<books::Figures> for Figures {
 impl From<books::ReportLine> for ReportLine {
     fn from(books::ReportLine { label, kind, selector, figures }: books::ReportLine) -> ReportLine {
         let Figures { opening, debits, credits, change, closing } = figures.into();
-        let (kind, pattern, code) = (kind.map(AccountType::from), selector.pattern.map(Pattern), selector.code);
+        let kind = kind.map(AccountType::from);
+        let pattern = selector.pattern.map(Pattern);
+        let code = selector.code;
         ReportLine { label, kind, pattern, code, opening, debits, credits, change, closing }
     }
 }
@@ -239,7 +241,8 @@ impl From<books::Report> for Report {
         use books::AccountType::{Asset, Equity, Expense, Income, Liability};
         let total = |kind| types.iter().find(|it| it.0 == kind).map(|it| Figures::from(it.1));
         let [asset, liability, equity, income, expense] = [Asset, Liability, Equity, Income, Expense].map(total);
-        let (earnings, all) = (earnings.map(Figures::from), all.into());
+        let earnings = earnings.map(Figures::from);
+        let all = all.into();
         let totals = ReportTotals { asset, liability, equity, income, expense, earnings, all };
         Report { ledger: ledger.into(), complete, lines: lines.into_iter().map(ReportLine::from).collect(), totals }
     }

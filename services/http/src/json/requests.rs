@@ -603,7 +603,8 @@ struct ScanRead {
 impl ScanRead {
     fn read(self) -> Result<(Read, bool), String> {
         let ScanRead { from, to, limit, hex } = self;
-        let (from, to) = (parse_key(from, hex)?, to.map(|to| parse_key(to, hex)).transpose()?);
+        let from = parse_key(from, hex)?;
+        let to = to.map(|to| parse_key(to, hex)).transpose()?;
         if to.as_ref().is_some_and(|to| to.part() != from.part()) {
             return Err("`from` and `to` must have the same part before the first `/`".to_owned());
         }

@@ -193,7 +193,8 @@ impl From<Details> for Transaction {
                 PendingState::Voided => HoldState::Released,
                 PendingState::Expired => HoldState::Expired,
             });
-            (terms.expires_at, terms.ended_by) = (now.expires_at.map(DateTime), now.ended_by.map(TransactionId));
+            terms.expires_at = now.expires_at.map(DateTime);
+            terms.ended_by = now.ended_by.map(TransactionId);
         }
         transaction
     }
@@ -244,7 +245,9 @@ impl From<Line> for Transfer {
             books::Effect::Released => Effect::Released,
             books::Effect::Reversed => Effect::Reversed,
         };
-        let (from, to, amount) = (AccountName(from), AccountName(to), Amount(amount));
+        let from = AccountName(from);
+        let to = AccountName(to);
+        let amount = Amount(amount);
         let forced = forced.then_some(true);
         Transfer { ledger: ledger.into(), from, to, amount, code, effect, forced, captured: None, reversed: None }
     }
@@ -272,7 +275,8 @@ struct UpdatedAccount {
 
 impl From<books::AccountUpdate> for UpdatedAccount {
     fn from(it: books::AccountUpdate) -> UpdatedAccount {
-        let (frozen, overdraft_limit) = (it.frozen.map(Freeze::from), it.overdraft_limit.map(Amount));
+        let frozen = it.frozen.map(Freeze::from);
+        let overdraft_limit = it.overdraft_limit.map(Amount);
         UpdatedAccount { ledger: LedgerId(it.ledger), name: AccountName(it.account), frozen, overdraft_limit }
     }
 }
@@ -673,7 +677,8 @@ pub struct Statement {
 
 impl From<books::Statement> for Statement {
     fn from(books::Statement { opening, closing, complete, page, updates, .. }: books::Statement) -> Statement {
-        let (data, next) = (page.rows.into_iter().map(Entry::from).collect(), page.next.map(Cursor));
+        let data = page.rows.into_iter().map(Entry::from).collect();
+        let next = page.next.map(Cursor);
         let UpdatePage { data: updates, next: updates_next } = updates.into();
         Statement { opening: Amount(opening), closing: Amount(closing), complete, data, next, updates, updates_next }
     }
@@ -756,7 +761,8 @@ pub struct KeyValue {
 impl KeyValue {
     /// Uses hexadecimal digits on request, or if the bytes are not UTF-8.
     pub fn new(key: &Key, value: Option<&Value>, wants_hex: bool) -> KeyValue {
-        let (key, value) = (key.as_bytes(), value.map(Value::as_bytes));
+        let key = key.as_bytes();
+        let value = value.map(Value::as_bytes);
         let is_hex = wants_hex || [Some(key), value].into_iter().flatten().any(|bytes| str::from_utf8(bytes).is_err());
         let text = |bytes| if is_hex { to_hex(bytes) } else { String::from_utf8_lossy(bytes).into_owned() };
         KeyValue { key: text(key), value: value.map(text), hex: is_hex.then_some(true) }

@@ -25,10 +25,12 @@ pub(super) fn survivors(places: &[PathBuf]) -> Result<Vec<Survivor>, Failure> {
     for place in places {
         for directory in directories(place)? {
             let new = Survivor::open(&directory, known_level()).map_err(unusable)?;
-            let (cluster, node) = (new.identity.cluster, new.identity.node);
+            let cluster = new.identity.cluster;
+            let node = new.identity.node;
             if let Some(old) = survivors.iter().find(|it| it.identity.cluster != cluster || it.identity.node == node) {
                 let what = if old.identity.cluster == cluster { "the same node" } else { "different clusters" };
-                let (old, new) = (old.path.display(), new.path.display());
+                let old = old.path.display();
+                let new = new.path.display();
                 return Err(Failure::usage(format!("{old} and {new} belong to {what}; leave one out")));
             }
             survivors.push(new);
@@ -143,9 +145,12 @@ fn remark_losses(contents: &Contents, name: &str) {
 }
 
 fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
-    let (mut file, mut warnings) = (SalvageFile::new(begin_file(path)?, &unfinished(path)), Vec::new());
+    let mut file = SalvageFile::new(begin_file(path)?, &unfinished(path));
+    let mut warnings = Vec::new();
     for replica in std::mem::take(&mut survivor.replicas) {
-        let (mut bar, name, mut blocks) = (Bar::new(), format!("{} on {}", replica.group, replica.node), 0);
+        let mut bar = Bar::new();
+        let name = format!("{} on {}", replica.group, replica.node);
+        let mut blocks = 0;
         let replayed = (!replica.incarnation.is_witness())
             .then(|| survivor.replay(&replica, |done| bar.show(done, || format!("replaying {name}"))));
         let contents = match replayed {
@@ -162,7 +167,8 @@ fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
         };
         drop(bar);
         contents.iter().for_each(|contents| remark_losses(contents, &name));
-        let (cluster, origin) = (survivor.identity.cluster, survivor.origin());
+        let cluster = survivor.identity.cluster;
+        let origin = survivor.origin();
         file.add(Salvage { cluster, origin, replica: Some(replica), contents, marks: Marks::default() });
     }
     let cluster = survivor.identity.cluster;

@@ -74,7 +74,8 @@ impl SalvageFile {
         let content = chain::pack(value, limit(self.length))
             .map_err(|flaw| Failure::failed(format!("{} {flaw}", self.path.display())))?;
         let bytes = Envelope { level: STREAM, is_encrypted: false, content }.seal();
-        let (offset, length) = (self.length, bytes.len() as u64);
+        let offset = self.length;
+        let length = bytes.len() as u64;
         self.file.write_all_at(&bytes, offset).map_err(at(&self.path))?;
         self.length += length;
         Ok((offset, length, chain::hash_of(&bytes)))
@@ -101,7 +102,8 @@ impl SalvageFile {
     pub(super) fn open(path: &Path) -> Result<(SalvageFile, Source), Failure> {
         let mut file = SalvageFile::new(File::open(path).map_err(at(path))?, path);
         file.length = file.file.metadata().map_err(at(path))?.len();
-        let (end, mut length) = (file.length.saturating_sub(8), [0; 8]);
+        let end = file.length.saturating_sub(8);
+        let mut length = [0; 8];
         length.copy_from_slice(&file.bytes(end, 8)?);
         let length = u64::from_be_bytes(length);
         let offset = end.saturating_sub(length);

@@ -69,7 +69,9 @@ pub(super) fn url(path: &Path) -> Result<&str, Failure> {
 /// Merges the files in `directory`, shows the result, and asks whether to keep it.
 pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Result<(), Failure> {
     let Collected { mut files, mut warnings, mut users, newest_named } = open_all(directory)?;
-    let (_lock, result, report_path) = (occupy(directory)?, directory.join(BACKUP), directory.join(REPORT));
+    let _lock = occupy(directory)?;
+    let result = directory.join(BACKUP);
+    let report_path = directory.join(REPORT);
     if result.exists() || report_path.exists() && !unfinished(&result).exists() {
         return Err(Failure::usage(format!("{} has the result of an earlier merge", directory.display())).hint(
             "restore it with `drachma backup restore`. To merge again, first move the backup and its report elsewhere",
@@ -155,7 +157,9 @@ fn open_all(directory: &Path) -> Result<Collected, Failure> {
     let mut users = KnownUsers::default();
     let mut named = BTreeMap::new();
     let mut lists = BTreeMap::new();
-    let (mut files, mut warnings, mut map) = (BTreeMap::new(), Vec::new(), None::<ClusterMap>);
+    let mut files = BTreeMap::new();
+    let mut warnings = Vec::new();
+    let mut map = None::<ClusterMap>;
     let mut dates = Vec::new();
     for path in file::all(directory)? {
         let (file, ((node, date, (list, denials)), known, unusable)) = SalvageFile::open(&path)?;
@@ -235,7 +239,8 @@ async fn verify(url: &str) -> Result<Verified, Failure> {
 
 /// Shows the progress of reading a backup. It installs no signal handler, so that Ctrl-C still ends the later steps.
 async fn shown<T>(backup: &Backup, verb: &str, work: impl Future<Output = T>) -> T {
-    let (mut bar, activity) = (Bar::new(), backup.activity());
+    let mut bar = Bar::new();
+    let activity = backup.activity();
     let show = async {
         loop {
             tokio::time::sleep(Duration::from_millis(200)).await;

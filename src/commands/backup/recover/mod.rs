@@ -149,7 +149,8 @@ fn begin_file(path: &Path) -> Result<File, Failure> {
 
 /// Gives a file or directory its final name, durably.
 fn finish(path: &Path) -> Result<(), Failure> {
-    let (from, sync) = (unfinished(path), |path: &Path| File::open(path)?.sync_all());
+    let from = unfinished(path);
+    let sync = |path: &Path| File::open(path)?.sync_all();
     let renamed = sync(&from).and_then(|()| std::fs::rename(&from, path)).and_then(|()| std::path::absolute(path));
     let whole = renamed.map_err(at(path))?;
     let parent = whole.parent().unwrap_or(&whole);

@@ -29,12 +29,15 @@ const RESTORER: &str =
 
 /// Runs the steps that are not finished, and says how to start the new cluster.
 pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Result<(), Failure> {
-    let (shape, survivors) = (settings(globals)?, collect::survivors(&args.data)?);
+    let shape = settings(globals)?;
+    let survivors = collect::survivors(&args.data)?;
     if shape.is_sample() && survivors.iter().any(|it| it.founded.name() != shape.name()) {
         return Err(Failure::usage("the new cluster needs a configuration")
             .hint("name the old cluster.toml with --config, or one with other nodes and groups"));
     }
-    let (backup, config, data) = (into.join(BACKUP), into.join(CONFIG), into.join(DATA));
+    let backup = into.join(BACKUP);
+    let config = into.join(CONFIG);
+    let data = into.join(DATA);
     if let Some(file) = &args.access {
         users::from_file(file, &shape)?;
         if data.exists() || config.exists() {
@@ -42,7 +45,8 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
                 .hint("omit --access, and change them with `drachma access apply`"));
         }
     }
-    let (inputs, noted) = (inputs(args, &survivors), into.join(INPUTS));
+    let inputs = inputs(args, &survivors);
+    let noted = into.join(INPUTS);
     if backup.exists() {
         let is_marked = survivors.iter().all(|it| storage::refuse_collected(&it.path).is_err());
         if !is_marked || !std::fs::read_to_string(&noted).is_ok_and(|earlier| earlier == inputs) {
@@ -54,7 +58,9 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
         return Err(Failure::usage(format!("{} already has a cluster; choose a new directory", into.display())));
     } else {
         check_sources(args, &survivors, into)?;
-        let (nodes, groups, origin) = (shape.nodes().len(), shape.groups().len(), shape.origin());
+        let nodes = shape.nodes().len();
+        let groups = shape.groups().len();
+        let origin = shape.origin();
         output::remark(format!("The new cluster gets the {nodes} nodes and {groups} groups of {origin}"));
         collect::collect(survivors, into, args.merge.yes, globals.output)?;
         begin_file(&noted)?.write_all(inputs.as_bytes()).map_err(at(&noted))?;
@@ -74,7 +80,9 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
     if shape.tls_mode() != TlsMode::Off {
         output::remark(format!("Unless [tls] has a `dir`, first copy the old certificates to {}/tls", data.display()));
     }
-    let (config, data, report) = (config.display(), data.display(), into.join(REPORT));
+    let config = config.display();
+    let data = data.display();
+    let report = into.join(REPORT);
     output::remark(format!(
         "The new cluster is in {data}. Start it, audit it, and resend what {} says:\n  \
          drachma --config {config} up --detach\n  drachma --config {config} cluster audit\n\
@@ -110,8 +118,11 @@ fn check_sources(args: &RecoverArgs, survivors: &[Survivor], into: &Path) -> Res
 /// Founds the new cluster on this machine, restores the backup into it, and stops it. Meanwhile it has other ports and certificates,
 /// so that no client reaches it.
 async fn fill(shape: &Settings, into: &Path, access: Option<&Path>, globals: &Globals) -> Result<(), Failure> {
-    let (location, config, data) = (into.join(BACKUP), into.join(CONFIG), into.join(DATA));
-    let (url, draft) = (merge::url(&location)?, begin_directory(&data)?);
+    let location = into.join(BACKUP);
+    let config = into.join(CONFIG);
+    let data = into.join(DATA);
+    let url = merge::url(&location)?;
+    let draft = begin_directory(&data)?;
     let backup = Backup::open(url, None).await?;
     let mut text = shape.for_restore((backup.cluster(), backup.end()), backup.origin(), crate::id::random()?);
     if let Some(users) = users::choose(&backup.users().await?, access, shape)? {

@@ -92,11 +92,13 @@ pub(crate) fn webhook(args: &WebhookArgs, globals: &Globals) -> Outcome {
     let receiver = Receiver::new(&args.url, &args.secret_file, args.receiver_ca.as_deref(), args.request_timeout)?;
     let file = CursorFile::open(&args.cursor_file)?;
     ask(globals, async move |context| {
-        let ((activity, shown), began) = (watch::channel(Activity::default()), SystemTime::now());
+        let (activity, shown) = watch::channel(Activity::default());
+        let began = SystemTime::now();
         if let Some(address) = args.metrics {
             serve_metrics(address, move || metrics(&shown.borrow(), began)).await?;
         }
-        let (mut stop, mut sender) = (StopSignals::new()?, Sender { args, receiver, file, activity });
+        let mut stop = StopSignals::new()?;
+        let mut sender = Sender { args, receiver, file, activity };
         let outcome = tokio::select! {
             () = stop.wait() => Ok(Exit::Done),
             outcome = context.with_data(sender.run(context)) => outcome,
@@ -114,7 +116,8 @@ struct Sender<'a> {
 
 impl Sender<'_> {
     async fn run(&mut self, context: &Context) -> Outcome {
-        let (deadline, mut waits) = (Some(context.timeout), Waits::default());
+        let deadline = Some(context.timeout);
+        let mut waits = Waits::default();
         let filter = self.args.selection.resolve(context).await?;
         require_reader(context, filter.ledger).await?;
         let from = match self.file.cursor() {
@@ -181,7 +184,8 @@ impl Sender<'_> {
 
     /// Returns when the receiver has taken the event.
     async fn deliver(&self, event: Event) -> Result<(), Failure> {
-        let (id, kind) = (event.id, event.kind().name());
+        let id = event.id;
+        let kind = event.kind().name();
         if self.args.skip.contains(&id) {
             output::remark(format!("Skipped {id} ({kind})"));
             return Ok(());

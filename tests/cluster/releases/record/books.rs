@@ -35,7 +35,8 @@ impl Book {
     }
 
     fn update(&self, name: &str, mut members: Value) -> Value {
-        (members["ledger"], members["name"]) = (json!(self.ledger()), json!(name));
+        members["ledger"] = json!(self.ledger());
+        members["name"] = json!(name);
         json!({"update": [members]})
     }
 
@@ -106,7 +107,8 @@ impl Book {
     }
 
     pub(super) fn reads(&self) -> Vec<Step> {
-        let (n, ledger) = (self.0, self.ledger());
+        let n = self.0;
+        let ledger = self.ledger();
         let resources = [
             "/chart",
             "/closing",

@@ -41,7 +41,8 @@ pub(super) fn raw_writes(n: u32) -> Vec<Step> {
 
 /// The same with names.
 pub(super) fn named_writes(n: u32) -> Vec<Step> {
-    let (alice, bob) = (&format!("alice-{n}"), &format!("bob-{n}"));
+    let alice = &format!("alice-{n}");
+    let bob = &format!("bob-{n}");
     let pay = |status, name: &str, body| Step::named(status, &format!("{name}-{n}"), "", body);
     let follow = |name: &str, of: &str, action: &str, body| {
         Step::named(201, &format!("{name}-{n}"), &format!("/{of}-{n}/{action}"), body)

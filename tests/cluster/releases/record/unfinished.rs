@@ -35,8 +35,10 @@ fn open_in(rig: &Rig, api: &Api, shard: ShardId, rule: &str) -> String {
 
 /// The payment that g1 commits without telling g3, and the checks that it takes effect there without a retry, and only once.
 fn decided(rig: &Rig, api: &Api) -> (Step, Vec<Step>) {
-    let (payer, payee) = (open_in(rig, api, IN_G1, "none"), open_in(rig, api, IN_G3, "no_overdraft"));
-    let (name, key) = (format!("decided@{YEN}:{payer}"), key_in(rig, IN_G3, "decided"));
+    let payer = open_in(rig, api, IN_G1, "none");
+    let payee = open_in(rig, api, IN_G3, "no_overdraft");
+    let name = format!("decided@{YEN}:{payer}");
+    let key = key_in(rig, IN_G3, "decided");
     let payment = command(0, "txn decided.txn").with(format!(
         "name = '{name}'\nledger = 'JPY'\n\
          [[operations]]\ntransfer = {{ debit = '{payer}', credit = '{payee}', amount = '70' }}\n\
@@ -74,7 +76,8 @@ fn undecided(rig: &Rig) -> (Step, Vec<Step>) {
 
 /// Stops all nodes. Returns the checks for after their next start.
 pub(super) fn stop_halfway(rig: &mut Rig, api: &Api) -> Vec<Step> {
-    let ((decided, first), (undecided, second)) = (decided(rig, api), undecided(rig));
+    let (decided, first) = decided(rig, api);
+    let (undecided, second) = undecided(rig);
     // A failpoint only sees messages that leave their node, and n3 must not take a leadership with it.
     for line in ["leader move g1 n1", "leader move g2 n1"] {
         rig.says(0, line);

@@ -83,7 +83,8 @@ fn webhook(rig: &Rig) {
     let (mut stream, _) = connection.unwrap();
     stream.set_nonblocking(false).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let (mut request, mut byte) = (Vec::new(), [0]);
+    let mut request = Vec::new();
+    let mut byte = [0];
     while !request.ends_with(b"]}}") {
         stream.read_exact(&mut byte).unwrap();
         request.push(byte[0]);
@@ -110,7 +111,8 @@ fn restore_in_a_gap(rig: &Rig, api: &Api) {
     until("the changes are erased", || api.get(&format!("/v1/changes?from={cursor}&keys=greeting/")).status == 410);
     rig.says(0, &format!("backup {BACKUP}"));
 
-    let (scratch, backup) = (Scratch::new("gap"), rig.scratch.path(BACKUP));
+    let scratch = Scratch::new("gap");
+    let backup = rig.scratch.path(BACKUP);
     let shape = scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
     let prepare = ["--config", &shape, "backup", "restore", &backup, "--before", "in-gap", "--prepare", "new.toml"];
     scratch.refused(&prepare, 2, &["lacks the keys of", "`greeting`"]);
@@ -190,11 +192,13 @@ fn events_and_export(rig: &Rig) {
 
 /// One node loses a page of its history, and the second copy of its map.
 fn repair(rig: &Rig) {
-    let (node, directory) = (NodeId(2), rig.cluster.data().join("n2"));
+    let node = NodeId(2);
+    let directory = rig.cluster.data().join("n2");
     let check = format!("node disk check {}", directory.display());
     rig.says(0, "node stop n2");
     rig.expect(0, &check, "no damage in");
-    let (damaged, twin) = (history(rig, node).remove(0), directory.join("twins/map"));
+    let damaged = history(rig, node).remove(0);
+    let twin = directory.join("twins/map");
     flip(&damaged, 9);
     fs::remove_file(&twin).unwrap();
     rig.expect(1, &check, "damaged page 0");

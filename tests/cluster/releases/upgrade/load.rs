@@ -34,8 +34,11 @@ struct Worker {
 impl Worker {
     /// `round` gets its number, and returns the amount that it has paid.
     fn start(name: &str, gate: &Arc<RwLock<()>>, mut round: impl FnMut(u64) -> u64 + Send + 'static) -> Worker {
-        let (rounds, is_over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-        let (count, must_stop, gate) = (rounds.clone(), is_over.clone(), gate.clone());
+        let rounds = Arc::new(AtomicU64::new(0));
+        let is_over = Arc::new(AtomicBool::new(false));
+        let count = rounds.clone();
+        let must_stop = is_over.clone();
+        let gate = gate.clone();
         let work = move || {
             let mut paid = 0;
             while !must_stop.load(Ordering::SeqCst) {
@@ -103,7 +106,8 @@ fn open(api: &Api, name: &str) -> [String; 2] {
 
 /// Runs command lines that must succeed, with the program that the rig has now.
 fn command_line(rig: &Rig) -> impl Fn(String) + Send + use<> {
-    let (program, directory) = (rig.program.clone(), rig.scratch.0.clone());
+    let program = rig.program.clone();
+    let directory = rig.scratch.0.clone();
     move |line: String| {
         let words: Vec<&str> = line.split(' ').chain(["--timeout", "30s"]).collect();
         let output = command_as(&program, &directory, &words).stdin(Stdio::null()).output().unwrap();
@@ -139,7 +143,9 @@ fn library(rig: &Rig, driver: &Path, name: &str) -> impl FnMut(u64) -> u64 + Sen
     move |round: u64| {
         let hold = |round: u64| format!("{name}:hold:{round}");
         let mut commit = |call: &str, key: String, body: Value| {
-            (line["call"], line["key"], line["body"]) = (json!(call), json!(key), body);
+            line["call"] = json!(call);
+            line["key"] = json!(key);
+            line["body"] = body;
             line["of"] = json!(hold(round.saturating_sub(1)));
             writeln!(process.0.stdin.as_mut().unwrap(), "{line}").unwrap();
             let result: Value = serde_json::from_str(&results.next().expect("a result").unwrap()).unwrap();

@@ -194,7 +194,8 @@ fn a_cluster_is_upgraded_under_load_and_all_features_work_on_its_old_data() {
     load.add_clients(&rig, &api, &drivers);
     stored::force_snapshots(&rig);
     load.keep_moving(&rig);
-    let (mut backup, mut reader) = (Backup::follow(&rig), Reader::new());
+    let mut backup = Backup::follow(&rig);
+    let mut reader = Reader::new();
     assert_versions(&rig, 0, FORMAT);
     check(&rig, &api, &answers, &load, &mut backup, &mut reader);
 

@@ -33,7 +33,8 @@ pub(super) fn fill(rig: &Rig, api: &Api) -> Answers {
         api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).is(201);
         api.put(&format!("/v1/ledgers/{ledger}/accounts/bank"), json!({"rule": "none"})).is(201);
     }
-    let (mut steps, mut cursor) = (Vec::new(), None);
+    let mut steps = Vec::new();
+    let mut cursor = None;
     for line in fs::read_to_string(Release::old_backup(REQUESTS).0.join(ANSWERS)).unwrap().lines() {
         let mut fields: Value = serde_json::from_str(line).unwrap();
         let mut request = fields["request"].as_str().unwrap().to_owned();
@@ -78,7 +79,8 @@ pub(super) fn force_snapshots(rig: &Rig) {
         let snapshots = rig.cluster.data().join(format!("{node}/snapshots"));
         !named(&snapshots, &format!("g{}-", node.0.div_ceil(3)), ".history").is_empty()
     };
-    let (long, mut key) = ("x".repeat(100_000), 0);
+    let long = "x".repeat(100_000);
+    let mut key = 0;
     until("every voter has a snapshot", || {
         key += 1;
         rig.says(1, &format!("kv cas filler-{key} {long} never"));

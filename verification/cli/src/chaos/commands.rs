@@ -48,7 +48,8 @@ impl Backup {
     /// # Errors
     /// If a system call fails.
     pub(super) fn start(local: &LocalCluster) -> Result<Backup, Failure> {
-        let (place, log) = (local.data().join("backup"), local.data().join("backup.log"));
+        let place = local.data().join("backup");
+        let log = local.data().join("backup.log");
         let mut follow = command(local, &["backup", "--follow"]);
         let process = follow.arg(&place).stdout(Stdio::null()).stderr(std::fs::File::create(&log)?).spawn()?;
         Ok(Backup { process, place, log })

@@ -65,7 +65,8 @@ impl Seen {
         for (during, outcome) in &self.debits {
             let is_within = |[freeze, thaw]: &[During; 2]| freeze.end < during.start && during.end < thaw.start;
             let overlaps = |[freeze, thaw]: &[During; 2]| freeze.start <= during.end && during.start <= thaw.end;
-            let (must, may) = (self.freezes.iter().any(is_within), self.freezes.iter().any(overlaps));
+            let must = self.freezes.iter().any(is_within);
+            let may = self.freezes.iter().any(overlaps);
             if !is_possible(outcome, "frozen", must, may) {
                 let card = if must { "frozen" } else { "not frozen" };
                 return Err(format!("a debit has the outcome `{outcome}`, but its card was {card}"));
@@ -142,7 +143,8 @@ impl Office {
         let seen = self.shared.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let frozen = seen.debits.iter().filter(|(_, outcome)| outcome != COMMITTED).count();
         let late = seen.bookings.iter().filter(|booking| booking.outcome != COMMITTED).count();
-        let (freezes, periods) = (seen.freezes.len(), seen.periods.len());
+        let freezes = seen.freezes.len();
+        let periods = seen.periods.len();
         let text = format!(
             "{} stopped {}; {} stopped {}",
             count(freezes, "freeze"),
@@ -236,7 +238,8 @@ impl Clerk {
     /// Repeats a request until it succeeds, or is rejected. Only a transaction gets a key.
     async fn send(&mut self, method: &str, path: &str, body: &Value) -> Result<(During, Value), String> {
         let key = (path == "/v1/transactions").then(|| format!("office-{:016x}", self.rng.next_u64()));
-        let (sent, body) = (Instant::now(), if body.is_null() { String::new() } else { body.to_string() });
+        let sent = Instant::now();
+        let body = if body.is_null() { String::new() } else { body.to_string() };
         let finals: &[u16] = if key.is_some() { &[201, 402] } else { &[200, 201] };
         let response = insist(&self.shared.site, &mut self.rng, (method, path), key.as_deref(), &body, finals).await?;
         let mut answer: Value = serde_json::from_str(&response.body).map_err(|error| format!("{path}: {error}"))?;
@@ -307,7 +310,8 @@ impl Clerk {
     }
 
     async fn book(&mut self) -> Result<(), String> {
-        let (effective, cents) = (date::now() - self.rng.below(2 * MARGIN), 1 + self.rng.below(10_000));
+        let effective = date::now() - self.rng.below(2 * MARGIN);
+        let cents = 1 + self.rng.below(10_000);
         let (during, outcome) = self.transact(&booking(effective, cents)).await?;
         self.seen().bookings.push(Booking { during, effective, cents, outcome });
         Ok(())
@@ -363,7 +367,8 @@ mod tests {
                 vec![Booking { during: during(origin, span), effective, cents: 5, outcome: outcome.to_owned() }];
             Seen { bookings, periods, ..Seen::default() }.judge().is_ok()
         };
-        let (with, without) = ((true, "0.05"), (true, "0.00"));
+        let with = (true, "0.05");
+        let without = (true, "0.00");
         assert!(passes([5, 25], 99, COMMITTED, with) && !passes([5, 25], 99, COMMITTED, without));
         assert!(!passes([5, 25], 99, COMMITTED, (false, "0.05")));
         assert!(passes([21, 25], 99, "period_closed", without) && !passes([21, 25], 99, COMMITTED, with));

@@ -121,8 +121,8 @@ impl Operator {
     async fn order_all(&self, order: ClusterOrder) -> usize {
         let mut asked = JoinSet::new();
         for node in self.nodes() {
-            let (client, call) =
-                (self.client.clone(), OperatorCall::ChangeCluster(ClusterCall { order: order.clone() }));
+            let client = self.client.clone();
+            let call = OperatorCall::ChangeCluster(ClusterCall { order: order.clone() });
             asked.spawn(async move { client.operator(node, GroupId::NONE, call, ANSWER).await.ok() });
         }
         let is_done = |answer: &&OperatorAnswer| matches!(answer, OperatorAnswer::ChangeCluster(done) if matches!(done.result, ClusterResult::Done(_)));

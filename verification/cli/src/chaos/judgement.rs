@@ -13,7 +13,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Checks a history, real or simulated.
 pub(super) fn judge(recorded: &Recorded) -> Verdict {
-    let (begun, (operations, keys, accounts)) = (Instant::now(), recorded.size());
+    let begun = Instant::now();
+    let (operations, keys, accounts) = recorded.size();
     let (state, text) = match recorded.judge(&|| begun.elapsed() > PATIENCE) {
         verify::Verdict::Good => {
             let verb = if operations == 1 { "is" } else { "are" };

@@ -25,7 +25,8 @@ impl Leaders {
 
     /// Starts polling for a group.
     pub(super) fn watch(&self, client: &Client, group: GroupId) -> AbortHandle {
-        let (known, client) = (self.0.clone(), client.clone());
+        let known = self.0.clone();
+        let client = client.clone();
         let ask = async move {
             loop {
                 if let Some((leader, _)) = client.leader(group, ANSWER).await {

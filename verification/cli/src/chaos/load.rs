@@ -63,7 +63,9 @@ impl Load {
         // The setup is part of the history.
         let stage = Stage::new(play, client);
         stage.open(&client.recorded(recorder), rng).await?;
-        let (stop, committed, seen) = (AtomicBool::new(false), AtomicU64::new(0), Mutex::default());
+        let stop = AtomicBool::new(false);
+        let committed = AtomicU64::new(0);
+        let seen = Mutex::default();
         let shared = Arc::new(Shared { stage, began: Instant::now(), stop, committed, seen });
         let pace = Duration::from_secs(1) * script.clients / u32::try_from(script.rate).unwrap_or(u32::MAX).max(1);
         let mut clients = JoinSet::new();

@@ -35,7 +35,9 @@ pub(super) fn page(report: &Report) -> String {
         escaped(&report.proves)
     );
     let place = if report.simulated { "simulated" } else { "real processes" };
-    let (workload, clients, seed) = (report.workload, report.clients, report.seed);
+    let workload = report.workload;
+    let clients = report.clients;
+    let seed = report.seed;
     // Writing to a string cannot fail.
     let _ = write!(
         text,
@@ -47,7 +49,9 @@ pub(super) fn page(report: &Report) -> String {
     );
     text.push_str("<table>");
     for verdict in &report.verdicts {
-        let (word, checker, what) = (verdict.state.word(), verdict.checker, escaped(&verdict.text));
+        let word = verdict.state.word();
+        let checker = verdict.checker;
+        let what = escaped(&verdict.text);
         let _ = write!(text, "<tr><td class=\"{word}\">{word}<td>{checker}<td>{what}");
     }
     text.push_str("</table>");
@@ -74,7 +78,9 @@ fn diagram(text: &mut String, report: &Report) {
         "<svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"faults, rate and latency over time\">"
     );
     for ((event, end), lane) in faults.iter().zip(lanes) {
-        let (from, y, what) = (x(event.at), lane as f64 * LANE, escaped(&event.text));
+        let from = x(event.at);
+        let y = lane as f64 * LANE;
+        let what = escaped(&event.text);
         let width = (x(*end) - from).max(2.0);
         let _ = write!(
             text,
@@ -94,14 +100,16 @@ fn diagram(text: &mut String, report: &Report) {
     label(text, top, &format!("{most:.0}/s"));
     label(text, bottom, "0/s");
     for (place, bucket) in buckets.iter().enumerate() {
-        let (left, tall) = (LEFT + place as f64 * step, bucket.done as f64 * per_second / most * CURVE);
+        let left = LEFT + place as f64 * step;
+        let tall = bucket.done as f64 * per_second / most * CURVE;
         let y = bottom - tall;
         let _ = write!(
             text,
             "<rect class=\"rate\" x=\"{left:.1}\" y=\"{y:.1}\" width=\"{step:.2}\" height=\"{tall:.1}\"/>"
         );
     }
-    let (top, bottom) = (bottom + 25.0, bottom + 25.0 + CURVE);
+    let top = bottom + 25.0;
+    let bottom = bottom + 25.0 + CURVE;
     let (least, most) = LATENCIES;
     let y = |micros: f64| bottom - (micros.clamp(least, most) / least).ln() / (most / least).ln() * CURVE;
     for (micros, name) in [(1e3, "1 ms"), (1e4, "10 ms"), (1e5, "100 ms"), (1e6, "1 s"), (1e7, "10 s")] {
@@ -113,7 +121,8 @@ fn diagram(text: &mut String, report: &Report) {
         for (place, bucket) in buckets.iter().enumerate() {
             let latency = if class == "median" { bucket.median } else { bucket.most };
             if bucket.done > 0 {
-                let (x, y) = (LEFT + (place as f64 + 0.5) * step, y(latency.as_micros() as f64));
+                let x = LEFT + (place as f64 + 0.5) * step;
+                let y = y(latency.as_micros() as f64);
                 let _ = write!(text, "{}{x:.1} {y:.1}", if is_down { 'L' } else { 'M' });
             }
             is_down = bucket.done > 0;

@@ -132,7 +132,8 @@ impl Reader<'_> {
         match units::parse(value.get_ref()) {
             Ok(duration) if duration >= allowed.start && duration <= allowed.end => Ok(micros(duration)),
             Ok(_) => {
-                let (least, most) = (units::show(allowed.start), units::show(allowed.end));
+                let least = units::show(allowed.start);
+                let most = units::show(allowed.end);
                 self.wrong(value.span(), format!("{name} must be {least} to {most}, got {}", value.get_ref()))
             }
             Err(message) => self.wrong(value.span(), format!("{name}: {message}")),

@@ -144,8 +144,11 @@ impl Stage<'_> {
     async fn play(&mut self, director: &mut Director) -> Result<(), Failure> {
         let length = Duration::from_micros(self.plan.script.length);
         while self.now() < length {
-            let (running, paused, leaders) = (self.nodes.running(), self.nodes.paused(), self.leaders.known());
-            let (committed, groups) = (self.load.committed(), self.nodes.growth.groups());
+            let running = self.nodes.running();
+            let paused = self.nodes.paused();
+            let leaders = self.leaders.known();
+            let committed = self.load.committed();
+            let groups = self.nodes.growth.groups();
             let seen = Seen { groups: &groups, leaders: &leaders, running: &running, paused: &paused, committed };
             let now = self.now();
             for cue in director.due(now.as_micros() as u64, &seen) {

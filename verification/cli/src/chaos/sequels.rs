@@ -57,8 +57,8 @@ impl Sequels {
         survivors.retain(|node| self.groups.last().is_none_or(|last| !last.voters.contains(node)));
         survivors
             .extend(self.groups.iter().filter_map(|fact| fact.voters.iter().copied().find(|it| has_state(fact, it))));
-        let (salvage, mut collect) =
-            (local.data().join("salvage"), command(local, &["backup", "recover", "collect", "--yes"]));
+        let salvage = local.data().join("salvage");
+        let mut collect = command(local, &["backup", "recover", "collect", "--yes"]);
         for node in survivors {
             collect.arg("--data").arg(data::directory(local.data(), node));
         }

@@ -164,7 +164,8 @@ impl Shop {
         site.open_accounts(ACCOUNTS, OPENING).await.map_err(Failure::failed)?;
         let shared = Arc::new(Shared { site, stop: AtomicBool::new(false), books: Mutex::default() });
         let mut service = || Service { shared: shared.clone(), recording: recorder.client(), rng: rng.fork() };
-        let (reader, mut clients) = (service(), JoinSet::new());
+        let reader = service();
+        let mut clients = JoinSet::new();
         // The first read fixes the totals from which the checker counts.
         reader.clone().read().await;
         (0..CLIENTS).for_each(|_| drop(clients.spawn(service().run())));
@@ -242,7 +243,8 @@ impl Service {
 
     async fn run(mut self) {
         while !self.shared.stop.load(Ordering::Relaxed) {
-            let (first, second) = (self.leg(), self.leg());
+            let first = self.leg();
+            let second = self.leg();
             let key = self.key(first.0);
             match self.rng.below(6) {
                 // The same legs in another order, and another payer.
@@ -279,7 +281,9 @@ impl Service {
     /// Sends a request that posts `legs`, which may be none. Returns whether it has committed.
     async fn post(mut self, path: &str, key: &str, body: String, legs: &[Leg]) -> bool {
         let transfer = |&(from, to, cents): &Leg| {
-            let (debit, credit, amount) = (number(from), number(to), cents.into());
+            let debit = number(from);
+            let credit = number(to);
+            let amount = cents.into();
             Operation::Transfer(Transfer {
                 debit,
                 credit,
@@ -316,7 +320,8 @@ impl Service {
         let mut payments = JoinSet::new();
         for _ in 0..SEVERAL {
             let legs = self.legs();
-            let (key, service) = (self.key(legs[0].0), self.fork());
+            let key = self.key(legs[0].0);
+            let service = self.fork();
             payments.spawn(async move { service.pay(&key, legs).await });
         }
         payments.join_all().await;
@@ -325,7 +330,8 @@ impl Service {
     /// Holds several legs without an expiry, and then races their capture against their release.
     async fn hold(&mut self) {
         let legs = self.legs();
-        let (key, body) = (self.key(legs[0].0), json!({ "transfers": transfers(&legs), "hold": { "expires": false } }));
+        let key = self.key(legs[0].0);
+        let body = json!({ "transfers": transfers(&legs), "hold": { "expires": false } });
         if self.fork().post("/v1/transactions", &key, body.to_string(), &[]).await {
             let [capture, release] = ENDS.map(|end| (format!("/v1/transactions/{key}/{end}"), related(&key, end)));
             tokio::join!(
@@ -369,8 +375,10 @@ impl Service {
             found["accounts"][index as usize][member].as_str()?.replace('.', "").parse::<u128>().ok()
         };
         let reply = |index: u64| {
-            let (id, flags) = (number(index), Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
-            let (debits_posted, credits_posted) = (cents(index, "debits")?, cents(index, "credits")?);
+            let id = number(index);
+            let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
+            let debits_posted = cents(index, "debits")?;
+            let credits_posted = cents(index, "credits")?;
             Some(Reply::Account(Account {
                 id,
                 ledger: LEDGER_NUMBER,

@@ -21,7 +21,8 @@ use super::{Plan, judgement};
 fn simulate(plan: &Plan, lines: usize) -> (world::Outcome, Performed) {
     let Plan { script, settings, seed, .. } = plan;
     let mut rng = Rng::new(*seed);
-    let (timers, first) = (settings.timers(), settings.groups()[0].id);
+    let timers = settings.timers();
+    let first = settings.groups()[0].id;
     let shape = script::shape(plan.groups(), &settings.genesis(first), timers.heartbeat, timers.leader_timeout);
     let swarm = script::swarm(script, shape, &mut rng);
     let director = Director::new(script, plan.groups(), rng.next_u64());

@@ -80,7 +80,8 @@ fn scenarios() -> Vec<(String, Script)> {
         .collect();
     files.sort();
     let script = |path: PathBuf| {
-        let (name, text) = (path.display().to_string(), std::fs::read_to_string(&path).expect("a text"));
+        let name = path.display().to_string();
+        let text = std::fs::read_to_string(&path).expect("a text");
         let script = read::read(&text, &name, &settings()).unwrap_or_else(|error| panic!("{error}"));
         (name, script)
     };

@@ -165,9 +165,11 @@ fn exit_of(class: Class) -> Exit {
 }
 
 fn hunt(args: &SimArgs, format: Format, stop: &AtomicBool) -> Outcome {
-    let (count, threads) = (args.seeds.unwrap_or(SEEDS), threads(args));
+    let count = args.seeds.unwrap_or(SEEDS);
+    let threads = threads(args);
     let progress = Progress::default();
-    let (began, watch) = (Instant::now(), Watch::new(count));
+    let began = Instant::now();
+    let watch = Watch::new(count);
     let hunt = Hunt {
         from: args.from,
         count,

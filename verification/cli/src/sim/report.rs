@@ -22,7 +22,8 @@ pub(super) struct Totals {
 
 /// The remark that a trace was larger than its limit.
 pub(super) fn left_out(run: &Outcome, limit: usize) -> String {
-    let (left_out, kept) = (run.left_out, run.lines.len());
+    let left_out = run.left_out;
+    let kept = run.lines.len();
     format!(
         "the trace is larger than {limit} bytes (--trace-limit): the first {left_out} lines were dropped, the last \
          {kept} kept"
@@ -54,7 +55,8 @@ pub(super) fn failure(failure: &Failure, format: Format) -> String {
 
 pub(super) fn summary(summary: &Summary, totals: &Totals, format: Format) -> String {
     let seeds = summary.seeds();
-    let (hours, rate) = (summary.length as f64 / 3.6e9, seeds as f64 / totals.seconds.max(0.001));
+    let hours = summary.length as f64 / 3.6e9;
+    let rate = seeds as f64 / totals.seconds.max(0.001);
     if format == Format::Json {
         let failed: Vec<u64> = summary.failed.iter().map(|(seed, _)| *seed).collect();
         let not_judged: Vec<u64> = summary.not_judged.iter().map(|(seed, _)| *seed).collect();
@@ -121,7 +123,9 @@ pub(super) fn run(plan: &Plan, run: &Outcome, lines: &[String], format: Format) 
     for (_, name, count) in run.coverage.iter().filter(|(.., count)| *count > 0) {
         let _ = writeln!(text, "{count:>12} {name}");
     }
-    let (events, length, hash) = (run.events, run.length as f64 / 1e6, run.hash);
+    let events = run.events;
+    let length = run.length as f64 / 1e6;
+    let hash = run.hash;
     let _ = write!(
         text,
         "seed {}: {}; {events} events, {length:.6} simulated seconds, trace {hash:016x}",

@@ -103,7 +103,8 @@ impl Watch {
 
     fn line(&self, progress: &Progress) -> String {
         let read = |number: &std::sync::atomic::AtomicU64| number.load(Ordering::Relaxed);
-        let (seeds, seconds) = (read(&progress.seeds), self.began.elapsed().as_secs_f64());
+        let seeds = read(&progress.seeds);
+        let seconds = self.began.elapsed().as_secs_f64();
         format!(
             "{seeds} of {} seeds, {:.1} seeds/s, {:.2} simulated hours, {:.1} M events, {} failed",
             self.count,

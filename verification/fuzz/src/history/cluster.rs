@@ -63,11 +63,15 @@ impl Cluster {
     pub(super) fn found(map: &ShardMap, level: u8, ancestors: Vec<(ClusterId, Timestamp)>) -> Cluster {
         let ids = Vec::from_iter((1..).map(GroupId).take_while(|group| map.owners.contains(group)));
         let group = |group: &GroupId| {
-            let (map, limits, ancestors) = (map.clone(), Limits::default(), ancestors.clone());
+            let map = map.clone();
+            let limits = Limits::default();
+            let ancestors = ancestors.clone();
             let genesis = Genesis { group: *group, map, accounts: 2, initial_balance: 10, limits, ancestors };
             Group { ledger: empty(&genesis), genesis, log: Vec::new() }
         };
-        let (groups, order, due) = (ids.iter().map(group).collect(), Vec::new(), Vec::new());
+        let groups = ids.iter().map(group).collect();
+        let order = Vec::new();
+        let due = Vec::new();
         let mut cluster = Cluster { map: map.clone(), groups, order, level, date: FOUNDED, due };
         let start = LeaderStart { ballot: BALLOT, members: Some(voters()), capacity: Capacity::default() };
         cluster.everywhere(&Content::LeaderStart(start));
@@ -83,7 +87,8 @@ impl Cluster {
     }
 
     fn append(&mut self, group: GroupId, content: Content) -> Vec<Output> {
-        let (index, time) = (usize::from(group.0) - 1, LogTime(self.date.since(FOUNDED).0));
+        let index = usize::from(group.0) - 1;
+        let time = LogTime(self.date.since(FOUNDED).0);
         let entry = Bytes::from(to_vec(&Entry { format: self.level, time, date: self.date, content }));
         let outputs = apply(&mut self.groups[index].ledger, &entry, usize::MAX);
         self.groups[index].log.push(entry);
@@ -131,7 +136,8 @@ impl Cluster {
 
     /// Unless it `forgets`, a coordinator keeps its record, as if the acknowledgements were still on their way.
     pub(super) fn execute(&mut self, action: &Action, forgets: bool) -> Outcome {
-        let (txn, participants) = (action.txn(&self.map), action.participants(&self.map));
+        let txn = action.txn(&self.map);
+        let participants = action.participants(&self.map);
         let (kind, body) = match action {
             // No coordinator begins an attempt with the id 0.
             _ if participants.are_several() && txn.id.0 != 0 => return self.coordinate(action, &participants, forgets),
@@ -139,7 +145,9 @@ impl Cluster {
             Action::Transaction(transaction) => (CommandKind::Transaction, to_vec(&**transaction)),
             Action::Expire(_) => unreachable!("a group ends its own holds"),
         };
-        let (deadline, epoch, body) = (DEADLINE, Epoch(1), body.into());
+        let deadline = DEADLINE;
+        let epoch = Epoch(1);
+        let body = body.into();
         let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count: 1, body };
         let outputs = self.run(self.home(txn), Command::client(command, Grant::UNRESTRICTED));
         let result = outputs.iter().find_map(|output| match output {
@@ -157,13 +165,18 @@ impl Cluster {
     }
 
     fn coordinate(&mut self, action: &Action, participants: &Participants, forgets: bool) -> Outcome {
-        let (txn, number) = (action.txn(&self.map), self.order.len() as u64);
-        let (home, deadline) = (self.home(txn), DEADLINE);
-        let (attempt, age) =
-            (Attempt { term: Term(1), home, ballot: BALLOT, number }, Age { counter: number, id: txn.id });
-        let (mut verdict, mut at) = (Verdict::Commit, Moment::default());
+        let txn = action.txn(&self.map);
+        let number = self.order.len() as u64;
+        let home = self.home(txn);
+        let deadline = DEADLINE;
+        let attempt = Attempt { term: Term(1), home, ballot: BALLOT, number };
+        let age = Age { counter: number, id: txn.id };
+        let mut verdict = Verdict::Commit;
+        let mut at = Moment::default();
         for group in [home].into_iter().chain(participants.others()) {
-            let (participants, action, by) = (participants.clone(), action.clone().into(), Grant::UNRESTRICTED);
+            let participants = participants.clone();
+            let action = action.clone().into();
+            let by = Grant::UNRESTRICTED;
             let command = match group == home {
                 true => Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by }),
                 false => Command::Prepare(Prepare { txn, attempt, age, participants, action, deadline, by }),

@@ -35,7 +35,8 @@ fn map_of(groups: u16) -> ShardMap {
 /// test level it accepts no [excess](hostile::excess).
 pub fn history(data: &[u8]) -> Checked {
     let mut draw = Draw::new(data);
-    let (map, other) = (map_of(draw.pick(&[2, 3, 1])), map_of(draw.pick(&[1, 2, 3])));
+    let map = map_of(draw.pick(&[2, 3, 1]));
+    let other = map_of(draw.pick(&[1, 2, 3]));
     let mut cluster = Cluster::found(&map, draw.pick(&[NEXT, NEXT, FORMAT]), Vec::new());
     let turns = usize::from(draw.byte()) % TURNS;
     let mut below = |bound| u64::from(draw.byte()) % bound;
@@ -98,7 +99,8 @@ fn send(cluster: &mut Cluster, request: Request, forgets: bool) -> Vec<Operation
 /// Stops the cluster after any of its entries, and leaves some groups with one replica that lags, or with none.
 fn lose(cluster: &Cluster, hostile: &mut Hostile<'_>) -> Vec<Remains> {
     let mut part = |all: usize| all - (all - 1) * hostile.below(256) / 255;
-    let (past, spared) = (&cluster.order[..part(cluster.order.len())], part(cluster.groups.len()) - 1);
+    let past = &cluster.order[..part(cluster.order.len())];
+    let spared = part(cluster.groups.len()) - 1;
     let remains = (0..cluster.groups.len()).map(|group| {
         let length = past.iter().filter(|it| **it == group).count().max(1);
         match part(8) {

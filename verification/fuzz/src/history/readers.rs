@@ -61,7 +61,8 @@ pub(super) fn sorted<'a>(rows: impl Iterator<Item = &'a Change>) -> Vec<&'a Chan
 
 /// Reads the change stream to its end, or to a cut.
 fn stream(cluster: &mut Cluster, cut: Option<Timestamp>) -> Vec<Part> {
-    let (groups, mut parts) = (cluster.ids(), Vec::new());
+    let groups = cluster.ids();
+    let mut parts = Vec::new();
     let mut reader = Reader::new(&cluster.map.layout, FIRST, ChangeFilter::ALL, WINDOW_BYTES);
     reader.stop_at(cut);
     let mut answer = |(group, question): (GroupId, Question)| {
@@ -96,7 +97,8 @@ fn stream(cluster: &mut Cluster, cut: Option<Timestamp>) -> Vec<Part> {
 
 /// All entries of an account.
 fn statement(ledger: &Ledger, account: &Account, dated: Dated) -> Vec<Entry> {
-    let (of, mut entries) = (ListOf::Entries((account.id, dated)), Vec::new());
+    let of = ListOf::Entries((account.id, dated));
+    let mut entries = Vec::new();
     let mut list = List { of, newest: false, since: None, until: None, from: None, limit: PAGE_ROWS };
     loop {
         let QueryState::Ready(mut found) = ledger.peek(&[Operation::List(list.clone())], &Grant::UNRESTRICTED) else {
@@ -135,7 +137,8 @@ fn collect(group: &Group, origin: &StreamOrigin, remains: Remains) -> Vec<(Salva
         Remains::One { chosen, length } => (1, chosen, length),
         Remains::Nothing => return Vec::new(),
     };
-    let (mut collector, mut blocks) = (Collector::new(empty(&group.genesis), Slot(chosen as u64), None), Vec::new());
+    let mut collector = Collector::new(empty(&group.genesis), Slot(chosen as u64), None);
+    let mut blocks = Vec::new();
     let mut device = MemoryDevice::default();
     let Ok(()) = group.log[..length].iter().try_for_each(|entry| collector.apply(entry.clone(), &mut device));
     let Ok(contents) = collector.finish(|block| {
@@ -169,7 +172,9 @@ fn collect(group: &Group, origin: &StreamOrigin, remains: Remains) -> Vec<(Salva
 impl Backup {
     /// Stores and verifies some parts.
     fn verified(origin: StreamOrigin, parts: Vec<Part>) -> Backup {
-        let (mut verifier, mut tip, mut decided) = (Verifier::new(&origin), Tip::EMPTY, Vec::new());
+        let mut verifier = Verifier::new(&origin);
+        let mut tip = Tip::EMPTY;
+        let mut decided = Vec::new();
         let verify = |part: Part| {
             let part: Part = part.pack().and_then(|bytes| unpack(&bytes, PART_LIMIT)).expect("a part is stored");
             tip.pass(&part, origin.layout.shards()).expect("it continues the backup");
@@ -186,8 +191,9 @@ impl Backup {
     /// Backs a cluster up, and compares the result with its accounts and statements.
     pub(super) fn take(cluster: &mut Cluster) -> Backup {
         let genesis = &cluster.groups[0].genesis;
-        let (layout, accounts, initial_balance) =
-            (genesis.map.layout.clone(), genesis.accounts, genesis.initial_balance);
+        let layout = genesis.map.layout.clone();
+        let accounts = genesis.accounts;
+        let initial_balance = genesis.initial_balance;
         let origin = StreamOrigin { layout, accounts, initial_balance, ancestors: Vec::new() };
         let backup = Backup::verified(origin, stream(cluster, None));
         backup.rows().for_each(assert_printable);
@@ -225,7 +231,8 @@ impl Backup {
 
     /// The cluster has the posted totals of this backup, and the statements of its postings.
     fn assert_books(&self, cluster: &Cluster) {
-        let (books, postings) = (self.replay(|_, _| {}), self.postings());
+        let books = self.replay(|_, _| {});
+        let postings = self.postings();
         for Group { ledger, .. } in &cluster.groups {
             let call = AccountsCall { from: 0, limit: 1000, changed: false, reserved: false };
             for account in ledger.view().accounts_page(&call).accounts.iter().filter(|it| it.ledger == hostile::LEDGER)

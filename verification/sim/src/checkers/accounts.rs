@@ -103,7 +103,8 @@ fn is_true(
     result: CreateResult,
 ) -> Verdict {
     let account = found.get(&new.id);
-    let (is_ordinary, period) = (!owners.founding().layout.is_reserved(new.id), (creation.invoked, answered));
+    let is_ordinary = !owners.founding().layout.is_reserved(new.id);
+    let period = (creation.invoked, answered);
     let is_here = is_ordinary && owners.had_once(creation.group, new.id, period);
     let is_right = match result {
         CreateResult::Created | CreateResult::Exists => is_here && account.is_some_and(|account| new.is(account)),

@@ -76,7 +76,8 @@ impl Checker for Agreement {
 
     fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
         let Message::Paxos(message) = sent.message else { return Ok(()) };
-        let (node, group) = (sent.from.node, sent.from.group);
+        let node = sent.from.node;
+        let group = sent.from.group;
         if let Some((ballot, chosen)) = told_chosen(message) {
             return self.told(group, ballot, chosen).map_err(|text| format!("{node} leads {group}, and {text}"));
         }
@@ -86,7 +87,8 @@ impl Checker for Agreement {
         if length >= accepted.length.0 {
             return Ok(());
         }
-        let (ballot, told) = (accepted.ballot, accepted.length);
+        let ballot = accepted.ballot;
+        let told = accepted.length;
         Err(format!("{group} on {node} tells of {told} entries accepted under {ballot}; on its disk are {length}"))
     }
 

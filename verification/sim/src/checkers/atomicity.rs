@@ -40,7 +40,8 @@ pub struct Atomicity {
 impl Default for Atomicity {
     fn default() -> Atomicity {
         // A table suffices, because the order does not matter, and every posting of every replica is looked up.
-        let (posted, paid) = (Table::new(0, 1), Table::new(0, 1));
+        let posted = Table::new(0, 1);
+        let paid = Table::new(0, 1);
         Atomicity {
             parts: false,
             tried: BTreeMap::new(),

@@ -103,8 +103,10 @@ impl Checker for Ballots {
         disk.lives += 1;
         disk.pending.clear();
         let found = Pair { promise: recovered.promise, accepted: recovered.accepted };
-        let (least, most) = (disk.durable, disk.written);
-        (disk.written, disk.durable) = (found, found);
+        let least = disk.durable;
+        let most = disk.written;
+        disk.written = found;
+        disk.durable = found;
         disk.forgotten = disk.forgotten.max((found.promise < least.promise).then_some(least.promise));
         let is_another = std::mem::replace(&mut disk.incarnation, recovered.incarnation) != recovered.incarnation;
         if damaged || is_another {
@@ -139,7 +141,8 @@ impl Checker for Ballots {
 
     fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
         let Message::Paxos(message) = sent.message else { return Ok(()) };
-        let (node, group) = (sent.from.node, sent.from.group);
+        let node = sent.from.node;
+        let group = sent.from.group;
         match (sent.from.role, message) {
             // Asking its own replica is how a ballot becomes durable; no other replica knows it before.
             (RoleKind::Leader, PaxosMessage::Prepare(_)) if sent.to.node == node => Ok(()),

@@ -108,7 +108,8 @@ impl Bounds {
         };
         self.seen.add_request(0, false, bytes);
         let (since, messages, total) = self.copies.entry(id).or_insert((self.now, 0, 0));
-        (*messages, *total) = (*messages + 1, *total + bytes);
+        *messages = *messages + 1;
+        *total = *total + bytes;
         let took = self.now - *since;
         if *messages > MOVE_MESSAGES + *total / MOVE_BYTES + took / MOVE_AGAIN {
             return Err(format!("{id} has sent {messages} messages with {total} bytes in {took} us"));
@@ -118,9 +119,11 @@ impl Bounds {
 
     /// Checks the limits, which depend on the operations and the elapsed time.
     fn judge(&self) -> Verdict {
-        let (n, seen) = (self.replicas.max(1), &self.seen);
+        let n = self.replicas.max(1);
+        let seen = &self.seen;
         let base = BASE + self.moves.map_or(0, |gap| self.now / gap.max(1));
-        let (work, volume) = (seen.work + base, seen.volume + base);
+        let work = seen.work + base;
+        let volume = seen.volume + base;
         let members = self.groups * n;
         let beats = self.now / self.heartbeat.max(1) + BASE;
         let again = if self.calm { 0 } else { self.now / AGAIN + BASE };
@@ -290,7 +293,8 @@ impl Checker for Bounds {
     fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
         let Some(State { totals, .. }) = applied.state else { return Ok(()) };
         // What each group prepares here, and the bundles from and to each other one.
-        let (waiting, in_doubt) = (self.limits.0, self.limits.1.saturating_mul((3 * self.groups).saturating_sub(2)));
+        let waiting = self.limits.0;
+        let in_doubt = self.limits.1.saturating_mul((3 * self.groups).saturating_sub(2));
         let asked = self.seen.volume;
         if totals.waiting > waiting.min(asked) || totals.in_doubt > in_doubt.min(asked) {
             return Err(format!("{} on {} holds more than was asked for: {totals:?}", applied.group, applied.node));

@@ -63,7 +63,8 @@ fn is_before(at: Moment, mark: Moment) -> bool {
 }
 
 fn accounts(ledger: &Ledger) -> Vec<(AccountId, Account)> {
-    let (mut accounts, mut next) = (Vec::new(), Some(0));
+    let mut accounts = Vec::new();
+    let mut next = Some(0);
     while let Some(from) = next {
         let page = ledger.view().accounts_page(&AccountsCall { from, limit: 1000, changed: false, reserved: true });
         accounts.extend(page.accounts.into_iter().map(|account| (account.id, account)));
@@ -73,12 +74,14 @@ fn accounts(ledger: &Ledger) -> Vec<(AccountId, Account)> {
 }
 
 fn keys(ledger: &Ledger) -> Vec<(Key, Value)> {
-    let (mut keys, mut call) = (Vec::new(), KeysCall { shard: ShardId(0), from: None, limit: 1000 });
+    let mut keys = Vec::new();
+    let mut call = KeysCall { shard: ShardId(0), from: None, limit: 1000 };
     loop {
         let page = ledger.view().keys_page(&call);
         keys.extend(page.rows);
         let Some((shard, key)) = page.next else { return keys };
-        (call.shard, call.from) = (shard, Some(key));
+        call.shard = shard;
+        call.from = Some(key);
     }
 }
 
@@ -94,7 +97,9 @@ fn has_fences(group: GroupId, ledger: &Ledger, closed: &BTreeMap<u32, Date>) -> 
 impl Cut {
     /// Applies an entry; returns the changes and the outputs.
     fn apply(&mut self, ledger: &mut Ledger, chosen: &Chosen<'_>) -> Result<(Vec<Change>, Vec<Output>), String> {
-        let (from, mut changes, mut outputs) = (ledger.timeline().end(), Vec::new(), Vec::new());
+        let from = ledger.timeline().end();
+        let mut changes = Vec::new();
+        let mut outputs = Vec::new();
         ledger.begin(chosen.slot, to_vec(chosen.entry));
         loop {
             let before = ledger.view().used().key_change_bytes;
@@ -130,7 +135,8 @@ impl Cut {
             let Some(mut queues) = ledger.timeline().key_queues(*shard) else { continue };
             let queue = queues.find(|queue| queue.user == user.as_ref());
             let queue = queue.ok_or_else(|| format!("{shard} in {group} lacks the changes of keys of {user:?}"))?;
-            let (numbers, (dropped, lost)) = (queue.numbers(), queue.dropped());
+            let numbers = queue.numbers();
+            let (dropped, lost) = queue.dropped();
             let (gone, kept) = seen.split_at((numbers.start as usize).min(seen.len()));
             let greatest = gone.iter().map(|change| change.at.timestamp).max().unwrap_or_default();
             let is_told = gone.iter().all(|change| matches!(&change.what, Changed::Key((key, _)) if lost.has(key)));
@@ -197,7 +203,8 @@ impl Cut {
     }
 
     fn follow(&mut self, ledger: &mut Ledger, chosen: &Chosen<'_>) -> Verdict {
-        let (mark, epoch) = (ledger.timeline().mark(), ledger.view().map().epoch);
+        let mark = ledger.timeline().mark();
+        let epoch = ledger.view().map().epoch;
         let (changes, outputs) = self.apply(ledger, chosen)?;
         if is_before(ledger.timeline().mark(), mark) {
             return Err(format!("its mark goes back from {mark:?} to {:?}", ledger.timeline().mark()));
@@ -235,7 +242,8 @@ impl Checker for Cut {
     }
 
     fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
-        let (group, slot) = (chosen.group, chosen.slot);
+        let group = chosen.group;
+        let slot = chosen.slot;
         // The tests of other checkers make up logs that no leader has begun.
         let is_first = slot == Slot(0) && matches!(chosen.entry.content, Content::LeaderStart(_));
         if let Some(shape) = self.shape.as_ref().filter(|_| is_first) {
@@ -258,7 +266,8 @@ impl Checker for Cut {
 
     fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
         let Response::Cut(answer) = reply.response else { return Ok(()) };
-        let (group, question) = (reply.from.group, self.questions.get(&reply.to.correlation));
+        let group = reply.from.group;
+        let question = self.questions.get(&reply.to.correlation);
         match (question, answer, self.ledgers.get(&group).map(|ledger| ledger.timeline().mark())) {
             (_, CutAnswer::Sums(sums), Some(mark)) if mark.timestamp < sums.cut => {
                 return Err(format!("{group} has sums at {:?}, but only the mark {mark:?}", sums.cut));
@@ -278,7 +287,8 @@ impl Checker for Cut {
     }
 
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
-        let (mut last, mut kept) = (State::default(), Order::default());
+        let mut last = State::default();
+        let mut kept = Order::default();
         for (group, ledger) in &self.ledgers {
             self.check_key_changes(*group, ledger)?;
             last.accounts.extend(accounts(ledger));

@@ -51,7 +51,8 @@ impl Checker for Dates {
         let Message::Paxos(PaxosMessage::Accept(accept)) = sent.message else { return Ok(()) };
         match Entry::date(&accept.entry) {
             Some(date) if self.is_ahead(date, Date(EPOCH + sent.at)) => {
-                let (group, ahead) = (sent.from.group, date.since(Date(EPOCH + sent.at)));
+                let group = sent.from.group;
+                let ahead = date.since(Date(EPOCH + sent.at));
                 Err(format!("{group} dates entry {} {} us ahead", accept.slot, ahead.0))
             }
             _ => Ok(()),

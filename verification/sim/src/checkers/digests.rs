@@ -64,7 +64,8 @@ impl Checker for Digests {
                     continue; // It lags; that is not this property.
                 }
                 if other.totals != first.totals || other.posted != first.posted || other.accounts != first.accounts {
-                    let (one, two) = (&first.totals, &other.totals);
+                    let one = &first.totals;
+                    let two = &other.totals;
                     return Err(format!("{group} ends unequal: {one:?} on {}, {two:?} on {}", first.node, other.node));
                 }
             }

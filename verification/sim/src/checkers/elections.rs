@@ -59,7 +59,8 @@ impl Checker for Elections {
 
     fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
         let Message::Paxos(message) = sent.message else { return Ok(()) };
-        let (node, group) = (sent.from.node, sent.from.group);
+        let node = sent.from.node;
+        let group = sent.from.group;
         match (sent.from.role, message) {
             (RoleKind::Replica, PaxosMessage::Promise(promise)) if promise.get().last => {
                 let Promise { ballot, incarnation, maybe_truncated, lost_tail, .. } = *promise.get();

@@ -34,7 +34,8 @@ impl Checker for ExactlyOnce {
 
     fn on_answer(&mut self, answered: &Answered<'_>) -> Verdict {
         let record = answered.record;
-        let (first, last) = (record.outcome(), record.answers.last().map(|(_, outcome)| *outcome));
+        let first = record.outcome();
+        let last = record.answers.last().map(|(_, outcome)| *outcome);
         if first == last {
             return Ok(());
         }

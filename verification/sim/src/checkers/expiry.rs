@@ -131,8 +131,11 @@ mod tests {
 
     fn row(timeout: u64) -> PendingTransfer {
         let transfer = Transfer { id: TransferId(7), debit: AccountId(1), credit: AccountId(2), ..Transfer::default() };
-        let (sides, made_at, ended_at) = (Sides::Both, Date(100), Some(Date(200)));
-        let (expires_at, timeout) = (Some(made_at + Span(timeout)), Some(Span(timeout)));
+        let sides = Sides::Both;
+        let made_at = Date(100);
+        let ended_at = Some(Date(200));
+        let expires_at = Some(made_at + Span(timeout));
+        let timeout = Some(Span(timeout));
         let state = PendingState::Posted;
         PendingTransfer {
             transfer,
@@ -150,7 +153,8 @@ mod tests {
 
     #[test]
     fn what_ends_it_is_seen_before_its_time_is_over() {
-        let (row, ender) = (row(30), TxnId { id: TransferId(8), first: AccountId(1) });
+        let row = row(30);
+        let ender = TxnId { id: TransferId(8), first: AccountId(1) };
         let attempt = |number| Attempt { number, ..Attempt::default() };
         let judged = |tries: &[(Option<Attempt>, u64)], committed: &[Attempt]| {
             let tries = tries.iter().map(|(attempt, time)| ((ender, *attempt), Date(*time))).collect();

@@ -41,7 +41,8 @@ impl Checker for Freshness {
         let served = reply.applied.min(read.slot);
         let Some(least) = self.sent.get(&(reply.to.connection, reply.to.correlation)) else { return Ok(()) };
         if served < *least {
-            let (node, group) = (reply.from.node, reply.from.group);
+            let node = reply.from.node;
+            let group = reply.from.group;
             return Err(format!(
                 "{group} on {node} serves a read at {served}, and {least} entries were applied before it was sent: {:?}",
                 reply.to

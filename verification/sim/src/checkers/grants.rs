@@ -203,7 +203,8 @@ impl Arrival {
 
     /// Items of a batch that are not listed have committed.
     fn explains_batch(&self, listed: impl Iterator<Item = (u32, TransactionDone)>) -> bool {
-        let (listed, committed): (BTreeMap<_, _>, _) = (listed.collect(), COMMITTED.into());
+        let listed: BTreeMap<_, _> = listed.collect();
+        let committed = COMMITTED.into();
         (0..self.items.len()).all(|index| self.explains_done(index, listed.get(&(index as u32)).unwrap_or(&committed)))
     }
 
@@ -367,7 +368,8 @@ mod tests {
 
     #[test]
     fn an_update_without_a_user_or_with_another_one_is_found() {
-        let (transaction, updated) = (TxnId::default(), Update::of(AccountId(1), 1).applied_to(Terms::default()));
+        let transaction = TxnId::default();
+        let updated = Update::of(AccountId(1), 1).applied_to(Terms::default());
         let grants = Grants { asked: BTreeSet::from([(transaction, Rights::all(1).user)]), ..Grants::default() };
         let passes = |client: Option<u32>| {
             let by = client.map(|client| Rights::all(client).user);

@@ -141,8 +141,12 @@ impl Graph {
     fn components(&self) -> Vec<usize> {
         const NEW: usize = usize::MAX;
         let count = self.names.len();
-        let (mut order, mut low, mut component) = (vec![NEW; count], vec![0; count], vec![NEW; count]);
-        let (mut open, mut next, mut found) = (Vec::new(), 0, 0);
+        let mut order = vec![NEW; count];
+        let mut low = vec![0; count];
+        let mut component = vec![NEW; count];
+        let mut open = Vec::new();
+        let mut next = 0;
+        let mut found = 0;
         for root in 0..count {
             if order[root] != NEW {
                 continue;
@@ -151,7 +155,8 @@ impl Graph {
             while let Some((node, edge)) = path.last_mut() {
                 let node = *node;
                 if *edge == 0 {
-                    (order[node], low[node]) = (next, next);
+                    order[node] = next;
+                    low[node] = next;
                     next += 1;
                     open.push(node);
                 }

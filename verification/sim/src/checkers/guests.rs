@@ -71,10 +71,12 @@ impl Guests {
     fn judge_cut(&self, (other, old): (GroupId, &State), accounts: impl Iterator<Item = AccountId>) -> Verdict {
         let newest = self.states.iter().filter_map(|(group, states)| Some((*group, states.back()?)));
         let cut: Vec<_> = newest.map(|(group, state)| (group, if group == other { old } else { state })).collect();
-        let (mut map, mut owners) = (old.map.clone(), vec![0; old.map.owners.len()]);
+        let mut map = old.map.clone();
+        let mut owners = vec![0; old.map.owners.len()];
         for (group, state) in &cut {
             for shard in state.map.shards_of(*group).into_iter().map(|shard| usize::from(shard.0)) {
-                (map.guests[shard], owners[shard]) = (state.map.guests[shard], owners[shard] + 1);
+                map.guests[shard] = state.map.guests[shard];
+                owners[shard] = owners[shard] + 1;
             }
         }
         if owners.iter().any(|count| *count != 1) || !map.has_each_account_once() {

@@ -98,7 +98,8 @@ impl Checker for Hostile {
     }
 
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
-        let (mut posted, mut holds) = (BTreeMap::<TxnId, Vec<_>>::new(), BTreeMap::new());
+        let mut posted = BTreeMap::<TxnId, Vec<_>>::new();
+        let mut holds = BTreeMap::new();
         for (_, replica) in end.furthest() {
             holds.extend(replica.pending.iter().map(|hold| (TxnId::from(&hold.transfer), hold.transfer)));
             for row in replica.posted.iter().filter(|row| row.transfer.ledger == hostile::LEDGER) {
@@ -123,7 +124,8 @@ mod tests {
 
     #[test]
     fn a_lost_twin_an_accepted_one_and_a_rejected_honest_payment_are_found() {
-        let (txn, holds) = (TxnId { id: TransferId(7), first: AccountId(1) }, BTreeMap::new());
+        let txn = TxnId { id: TransferId(7), first: AccountId(1) };
+        let holds = BTreeMap::new();
         let leg = Transfer { debit: AccountId(1), credit: AccountId(2), amount: 3, ..Transfer::default() };
         let twin = Transfer { id: txn.posting(0), ..leg };
         let passes = |has_test_level, legs: &[Transfer], answer, postings: usize| {
@@ -132,7 +134,8 @@ mod tests {
             let posted = sorted([(twin, true), (twin, false)].repeat(postings));
             Hostile { has_test_level }.judge((txn, &[record]), &posted, &holds).is_ok()
         };
-        let (committed, conflict) = (Outcome::Committed, Outcome::Rejected(Reason::IdConflict));
+        let committed = Outcome::Committed;
+        let conflict = Outcome::Rejected(Reason::IdConflict);
         assert!(passes(true, &[leg, twin], committed, 2) && passes(false, &[leg, twin], conflict, 0));
         assert!(!passes(true, &[leg, twin], committed, 1) && !passes(false, &[leg, twin], committed, 2));
         assert!(passes(false, &[leg], committed, 1) && !passes(false, &[leg], committed, 2));

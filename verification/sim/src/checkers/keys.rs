@@ -151,9 +151,12 @@ impl<'a> State<'a> {
     fn of(end: &'a End<'a>) -> State<'a> {
         let key_ranges = KeyRanges::of(end.shape);
         let last = end.furthest().flat_map(|(_, replica)| &replica.keys).collect();
-        let (graph, spans, nodes) = (Graph::default(), Vec::new(), BTreeMap::new());
+        let graph = Graph::default();
+        let spans = Vec::new();
+        let nodes = BTreeMap::new();
         let chain_key = key_ranges.everywhere(KeyRange::Chain).into_iter().next();
-        let (versions, chain) = (BTreeMap::new(), BTreeMap::new());
+        let versions = BTreeMap::new();
+        let chain = BTreeMap::new();
         State { end, key_ranges, graph, spans, nodes, last, versions, chain, chain_key }
     }
 
@@ -205,8 +208,8 @@ impl<'a> State<'a> {
         for (txn, record) in self.records() {
             let committed = matches!(record.outcome(), Some((_, Outcome::Committed)));
             let is_there = |put: &&Put| found.contains(&(&put.key, put.value.as_bytes()));
-            let (there, all) =
-                (appends(&record.transaction).filter(is_there).count(), appends(&record.transaction).count());
+            let there = appends(&record.transaction).filter(is_there).count();
+            let all = appends(&record.transaction).count();
             if (committed || there > 0) && there < all {
                 return Err(format!("of {all} tokens of {txn} {there} are there: {record:?}"));
             }
@@ -274,8 +277,10 @@ impl<'a> State<'a> {
             }
         }
         for query in &self.end.history.queries {
-            let (begin, end) = (query.invoked, query.completed);
-            let (conditions, operations) = (Vec::new(), query.operations.clone());
+            let begin = query.invoked;
+            let end = query.completed;
+            let conditions = Vec::new();
+            let operations = query.operations.clone();
             let read = Transaction { operations, conditions, ..Transaction::default() };
             let node = self.graph.operation(format!("query {} [{begin}, {end}]", told(&read)));
             self.spans.push((node, (begin, Some(end))));
@@ -409,9 +414,11 @@ impl<'a> State<'a> {
             keys.iter().map(|key| seen.get(key).map(|value| value.as_ref().and_then(Value::number))).collect()
         };
         if let Some(ring) = numbers(&self.key_ranges.spread(KeyRange::Ring, RING)) {
-            let (mut at, mut steps) = (0, 0);
+            let mut at = 0;
+            let mut steps = 0;
             while let Some(Some(next)) = ring.get(at).copied() {
-                (at, steps) = (next as usize, steps + 1);
+                at = next as usize;
+                steps = steps + 1;
                 if at == 0 || steps > RING {
                     break;
                 }

@@ -49,7 +49,8 @@ impl Checker for Levels {
         if record.answers.len() > 1 {
             return Ok(()); // Reported before.
         }
-        let (transfer, amount) = (&record.transfer, record.transfer.amount);
+        let transfer = &record.transfer;
+        let amount = record.transfer.amount;
         for (account, debit, credit) in [(transfer.debit, amount, 0), (transfer.credit, 0, amount)] {
             let own = &mut self.known.entry((answered.client, account)).or_default().own;
             let (debits, credits) = Knowledge::last(own);
@@ -61,7 +62,8 @@ impl Checker for Levels {
     fn on_read(&mut self, client: u32, read: &ReadRecord) -> Verdict {
         let Some(found) = &read.found else { return Ok(()) };
         let known = self.known.entry((client, read.account)).or_default();
-        let (debits, credits) = (found.debits_posted, found.credits_posted);
+        let debits = found.debits_posted;
+        let credits = found.credits_posted;
         let earlier = Knowledge::before(&known.read, read.invoked);
         if debits < earlier.0 || credits < earlier.1 {
             return Err(format!("client {client} read {earlier:?} before, and now {read:?}"));

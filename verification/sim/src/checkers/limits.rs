@@ -57,7 +57,8 @@ impl Checker for Limits {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        (self.genesis, self.initial_balance) = (swarm.shape.accounts, swarm.shape.initial_balance);
+        self.genesis = swarm.shape.accounts;
+        self.initial_balance = swarm.shape.initial_balance;
     }
 
     fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {

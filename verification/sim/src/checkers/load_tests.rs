@@ -83,7 +83,8 @@ impl Story {
 }
 
 fn transfer(id: u128, amount: u128) -> Transfer {
-    let (debit, credit) = (AccountId(1), AccountId(2));
+    let debit = AccountId(1);
+    let credit = AccountId(2);
     Transfer { id: TransferId(id), debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() }
 }
 

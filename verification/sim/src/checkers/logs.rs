@@ -190,7 +190,8 @@ impl Logs {
             return Err(format!("restarts with {chosen} chosen entries, more than it ever had"));
         }
         log.entries.extend(recovered.tail.iter().map(|entry| xxh3_64(entry)));
-        (log.accepted, log.chosen) = (recovered.accepted, chosen);
+        log.accepted = recovered.accepted;
+        log.chosen = chosen;
         let sequence = self.sequences.entry(recovered.accepted).or_default();
         log.matched = sequence.matches(&log.entries);
         if log.accepted > Ballot::default() {
@@ -247,7 +248,8 @@ impl Logs {
     }
 
     fn synchronise(&mut self, node: NodeId, record: &SynchroniseRecord) -> Verdict {
-        let (ballot, from) = (record.ballot, record.from.0);
+        let ballot = record.ballot;
+        let from = record.from.0;
         self.claim(node, record.from)?;
         let end = from + record.entries.len() as u64;
         if self.chosen.get(end as usize).is_some_and(|(_, chosen)| *chosen < ballot) {

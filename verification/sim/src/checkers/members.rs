@@ -58,7 +58,8 @@ impl Log {
                 return;
             }
         };
-        (self.length, self.chosen) = (length.max(chosen), self.chosen.max(chosen));
+        self.length = length.max(chosen);
+        self.chosen = self.chosen.max(chosen);
     }
 }
 
@@ -146,7 +147,8 @@ impl Checker for Members {
 
     fn on_restart(&mut self, restarted: &Restarted<'_>) -> Verdict {
         let Restarted { node, group, recovered, .. } = *restarted;
-        let (incarnation, chosen) = (recovered.incarnation, recovered.chosen);
+        let incarnation = recovered.incarnation;
+        let chosen = recovered.chosen;
         let length = chosen.plus(recovered.tail.len());
         self.logs.insert((group, node), Log { incarnation, length, chosen, pending: VecDeque::new() });
         self.store(group, incarnation, chosen, length);
@@ -187,7 +189,8 @@ impl Checker for Members {
 
     fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
         let Message::Paxos(message) = sent.message else { return Ok(()) };
-        let (node, group) = (sent.from.node, sent.from.group);
+        let node = sent.from.node;
+        let group = sent.from.group;
         let first = match message {
             PaxosMessage::HeartbeatAck(ack) => return self.judge_report(group, node, ack.members),
             PaxosMessage::Heartbeat(it) if !self.is_kept(group, it.kept) => {
@@ -240,7 +243,10 @@ mod tests {
             node: NodeId(number),
             incarnation: Incarnation::new(number.into(), is_witness),
         };
-        let (ahead, behind, old, new) = (member(1, false), member(2, false), member(3, true), member(4, true));
+        let ahead = member(1, false);
+        let behind = member(2, false);
+        let old = member(3, true);
+        let new = member(4, true);
         let mut checker = Members::default();
         checker.sets.insert(group, vec![(Slot(0), vec![ahead, behind, old]), (Slot(20), vec![ahead, behind, new])]);
         checker.store(group, ahead.incarnation, Slot(30), Slot(30));

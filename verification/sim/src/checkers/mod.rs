@@ -381,7 +381,8 @@ impl<'a> End<'a> {
         groups: &'a BTreeMap<GroupId, Vec<ReplicaView>>,
         stuck: Option<&'a str>,
     ) -> End<'a> {
-        let (posted, versions) = (OnceCell::new(), OnceCell::new());
+        let posted = OnceCell::new();
+        let versions = OnceCell::new();
         let facts = shape.cluster().groups;
         End {
             shape,

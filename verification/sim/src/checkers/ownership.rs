@@ -28,7 +28,8 @@ impl Ownership {
             let elsewhere = self.sides.get(&(txn, is_debit)).filter(|other| **other != group);
             let is_due = owners.has(group, account) && elsewhere.is_none();
             if is_due != sides_of(row).any(|side| side.1 == is_debit) {
-                let (owns, before) = (owners.has(group, account), elsewhere.map(GroupId::to_string));
+                let owns = owners.has(group, account);
+                let before = elsewhere.map(GroupId::to_string);
                 return Err(format!("{group} posts {row:?}; owns {account}: {owns}; posted there before: {before:?}"));
             }
         }

@@ -213,7 +213,8 @@ impl<'a> Books<'a> {
 
     /// Checks the cap of each transfer (hazard H8), that a full reversal leaves nothing, and that rejections are true.
     fn reversals(&self, name: &Name<'_>) -> Verdict {
-        let (of, mut left) = (&name.receipt.name, Vec::new());
+        let of = &name.receipt.name;
+        let mut left = Vec::new();
         for (index, line) in name.reversible().into_iter().enumerate() {
             let reversed = self.reversed(of, index, u64::MAX);
             left.push(units(line).checked_sub(reversed).ok_or_else(|| format!("{reversed} of {line:?} are reversed"))?);
@@ -239,7 +240,8 @@ impl<'a> Books<'a> {
     /// Checks the result of a call.
     fn call(&self, name: &Name<'_>, call: &CallRecord, history: &History) -> Verdict {
         let Some((end, ended)) = &call.ended else { return Err("it has not ended".to_owned()) };
-        let (has_users, during) = (history.has_users, call.invoked..=*end);
+        let has_users = history.has_users;
+        let during = call.invoked..=*end;
         let is_same = |it: &Receipt| Receipt { replayed: name.receipt.replayed, ..it.clone() } == *name.receipt;
         require(ended.receipt().is_none_or(is_same), || "it has another receipt".to_owned())?;
         require(has_users || !call.misses_account, || "an account that exists was missing".to_owned())?;
@@ -283,7 +285,8 @@ impl<'a> Books<'a> {
 
     /// Whether the receipt of a name can be that of a request.
     fn fits(&self, name: &Name<'_>, payment: &Payment) -> bool {
-        let (receipt, original) = (name.receipt, payment.action.of().and_then(|of| self.0.get(&of.id())));
+        let receipt = name.receipt;
+        let original = payment.action.of().and_then(|of| self.0.get(&of.id()));
         let (holds, reversible) = original.map(|it| (it.holds(), it.reversible())).unwrap_or_default();
         let (kind, effect, earlier, amounts) = match &payment.action {
             Action::Pay => (Kind::Payment, Effect::Posted, Vec::new(), &Amounts::Full),
@@ -319,7 +322,9 @@ impl<'a> Books<'a> {
 
     /// Whether a lookup shows all that was known when it began, and nothing that never happened. It is no snapshot.
     fn are_true(&self, name: &Name<'_>, details: &Details, during: &RangeInclusive<u64>, history: &History) -> bool {
-        let (of, invoked, lines) = (&name.receipt.name, *during.start(), name.reversible());
+        let of = &name.receipt.name;
+        let invoked = *during.start();
+        let lines = name.reversible();
         let reversed = Vec::from_iter(details.reversed.iter().flatten().map(|amount| amount.digits()));
         let is_between = |(index, it): (usize, &u128)| {
             let is_hidden = lines.get(index).is_some_and(|line| hides_reversals(history, line, during));
@@ -352,7 +357,8 @@ impl<'a> Books<'a> {
 /// Whether the reversals of a transfer were read without the right to its ledger. A user may lose that right after its lookup has got
 /// the record, and a node must then answer as if they did not exist. That cannot pay back twice, because their ids are taken.
 fn hides_reversals(history: &History, line: &Line, during: &RangeInclusive<u64>) -> bool {
-    let (own, payer) = (line.ledger.number, line.to.id(line.ledger.number));
+    let own = line.ledger.number;
+    let payer = line.to.id(line.ledger.number);
     history.bounded_reads.iter().any(|(at, account, ledger)| during.contains(at) && *account == payer && *ledger != own)
 }
 

@@ -58,7 +58,8 @@ impl Checker for Pending {
     }
 
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
-        let (rows, posted) = (BTreeMap::new(), BTreeMap::new());
+        let rows = BTreeMap::new();
+        let posted = BTreeMap::new();
         let mut found = Found { end, rows, posted, makers: BTreeMap::new(), enders: BTreeMap::new() };
         for record in end.history.pending_accounts.values().filter(|record| is_committed(record)) {
             for operation in &record.transaction.operations {

@@ -22,7 +22,8 @@ pub(crate) fn broken_promise(seed: u64) -> Option<Violation> {
     });
     let present = Present::new(ShardMap::new(Layout::hash(3), (1..=3).map(GroupId).collect()));
     let proposal = from_history(&history, &present, PLAN_LIMIT);
-    let (promised, kept) = (proposal.effect.share_after(), Effect::of(&proposal.moves, &fresh, &present).share_after());
+    let promised = proposal.effect.share_after();
+    let kept = Effect::of(&proposal.moves, &fresh, &present).share_after();
     let text = format!("a plan promises {:.0} % across groups, and gives {:.0} %", promised * 100.0, kept * 100.0);
     (!proposal.moves.is_empty() && kept > promised + TOLERANCE).then_some(Violation {
         checker: "plans",

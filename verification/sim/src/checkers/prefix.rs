@@ -24,7 +24,8 @@ impl Checker for Prefix {
     fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
         let Applied { node, group, from, begun, entries, .. } = *applied;
         let known = self.groups.entry(group).or_default();
-        let (wanted, has) = (begun.distance_from(from), entries.len());
+        let wanted = begun.distance_from(from);
+        let has = entries.len();
         if has != wanted {
             return Err(format!("{group} on {node} applied {wanted} entries from {from}, but its log has {has}"));
         }

@@ -65,7 +65,8 @@ impl Checker for Rejections {
 
 /// Whether a reason that concerns contents and rules is true, as far as these cannot change.
 fn is_true(end: &End<'_>, accounts: &BTreeMap<AccountId, Account>, transfer: &Transfer, reason: Reason) -> bool {
-    let (debit, credit) = (accounts.get(&transfer.debit), accounts.get(&transfer.credit));
+    let debit = accounts.get(&transfer.debit);
+    let credit = accounts.get(&transfer.credit);
     let both = || debit.into_iter().chain(credit);
     let genesis = |account: AccountId| (1..=u128::from(end.shape.accounts)).contains(&account.0);
     match reason {
@@ -205,18 +206,26 @@ impl Index {
             .filter_map(|(place, it)| Some((it.committed?, (it.gives, it.takes), after(place, it))))
             .collect();
         known.sort_unstable();
-        let (mut gave, mut took, mut after) = (0, 0, 0);
+        let mut gave = 0;
+        let mut took = 0;
+        let mut after = 0;
         for row in &mut known {
-            (gave, took, after) = (gave + row.1.0, took + row.1.1, after.max(row.2));
-            (row.1, row.2) = ((gave, took), after);
+            gave = gave + row.1.0;
+            took = took + row.1.1;
+            after = after.max(row.2);
+            row.1 = (gave, took);
+            row.2 = after;
         }
         let mut asked: Vec<(u64, usize, u128, u64)> =
             numbered().map(|(place, it)| (it.invoked, place, it.takes, it.committed.unwrap_or(0))).collect();
         asked.sort_unstable();
-        let (mut took, mut latest) = (0, 0);
+        let mut took = 0;
+        let mut latest = 0;
         for row in &mut asked {
-            (took, latest) = (took + row.2, latest.max(row.3));
-            (row.2, row.3) = (took, latest);
+            took = took + row.2;
+            latest = latest.max(row.3);
+            row.2 = took;
+            row.3 = latest;
         }
         let unanswered = numbered().filter(|(_, it)| it.committed.is_none()).map(|(place, _)| place).collect();
         Index { changes, sums, known, asked, unanswered }
@@ -272,7 +281,8 @@ impl Index {
     fn forced(&self, demand: &Demand, gave: u128, beside: &[usize], versions: &Versions) -> Vec<(TxnId, Side)> {
         let until = self.asked.partition_point(|(at, ..)| *at <= demand.answered).checked_sub(1);
         let took = until.map_or(0, |last| self.asked[last].2);
-        let (room, used) = (self.sums[0].0 + gave, self.sums[0].1 + took);
+        let room = self.sums[0].0 + gave;
+        let used = self.sums[0].1 + took;
         let Some(missing) = used.saturating_add(demand.amount).checked_sub(room).filter(|missing| *missing > 0) else {
             return Vec::new();
         };
@@ -315,8 +325,10 @@ mod tests {
         for version in 0..=versions.most(demand.answered) {
             refused |= version >= least && used + taking + demand.amount > room + in_doubt;
             let Some(step) = versions.steps.get(version) else { break };
-            (room, used) = (room + gives(step), used + takes(step));
-            (in_doubt, taking) = (in_doubt - late(step), taking - late_takes(step));
+            room = room + gives(step);
+            used = used + takes(step);
+            in_doubt = in_doubt - late(step);
+            taking = taking - late_takes(step);
         }
         let possible = || versions.steps.iter().filter(|step| step.invoked <= demand.answered);
         let (room, used) = sides(versions.opening);
@@ -339,7 +351,8 @@ mod tests {
             let mut time = 0;
             let step = |id: u64, rng: &mut Rng| {
                 time += rng.below(5);
-                let (out, amount) = (rng.below(2) == 0, u128::from(rng.below(9)) + 1);
+                let out = rng.below(2) == 0;
+                let amount = u128::from(rng.below(9)) + 1;
                 Step {
                     txn: TxnId { id: TransferId(u128::from(id)), first: AccountId(1) },
                     debit: if out { amount } else { 0 },

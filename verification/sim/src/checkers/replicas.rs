@@ -49,7 +49,8 @@ impl Replicas {
 
     fn judge_age(&self, reply: &Reply<'_>, done: &ReplicaReadDone) -> Verdict {
         let Some(age) = done.age else { return Ok(()) };
-        let (node, group) = (reply.from.node, reply.from.group);
+        let node = reply.from.node;
+        let group = reply.from.group;
         let since = Time(reply.clock.0.saturating_sub(age.0));
         let asked = self.questions.get(&(node, group)).and_then(|questions| questions.get(&since));
         match asked {
@@ -102,7 +103,8 @@ impl Checker for Replicas {
     }
 
     fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
-        let (node, group) = (sent.from.node, sent.from.group);
+        let node = sent.from.node;
+        let group = sent.from.group;
         match sent.message {
             Message::Paxos(PaxosMessage::ReadIndex(question)) => {
                 let applied = self.applied.get(&group).copied().unwrap_or_default();
@@ -131,7 +133,8 @@ impl Checker for Replicas {
     }
 
     fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
-        let (node, group) = (reply.from.node, reply.from.group);
+        let node = reply.from.node;
+        let group = reply.from.group;
         let Some(asked) = self.asked.get(&(reply.to.connection, reply.to.correlation)) else { return Ok(()) };
         match (reply.response, asked) {
             (Response::ReplicaRead(done), Asked::Read(operations, after)) => {

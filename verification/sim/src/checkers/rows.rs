@@ -97,7 +97,8 @@ impl Stored {
             return None;
         }
         let list = |of, limit| List { of, newest: false, since: None, until: None, from: None, limit };
-        let (transitions, names) = (ledger.view().transitions().collect(), ledger.view().names());
+        let transitions = ledger.view().transitions().collect();
+        let names = ledger.view().names();
         let mut stored = Stored { transitions, names, ..Stored::default() };
         for number in accounts.iter().map(|account| account.ledger).collect::<BTreeSet<_>>() {
             let all = list(ListOf::Accounts((number, None)), 1 + accounts.len() as u32 / 5);
@@ -190,8 +191,8 @@ fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BT
     }
     let mut expected = Vec::new();
     for account in replica.accounts.iter().filter(|account| !end.map.layout.is_reserved(account.id)) {
-        let (created, is_opening) =
-            (replayed.remove(&account.id), (1..=end.shape.accounts.into()).contains(&account.id.0));
+        let created = replayed.remove(&account.id);
+        let is_opening = (1..=end.shape.accounts.into()).contains(&account.id.0);
         let is_closed = closed.get(&account.id).copied().unwrap_or(false);
         if created.as_ref().map_or(!is_opening, |(new, _)| !new.is(account))
             || is_closed != account.flags.has(Flags::CLOSED)
@@ -258,7 +259,8 @@ fn holds(replica: &ReplicaView, stored: &Stored) -> Verdict {
 
 /// Checks that a statement has the postings of its periods, and that its balances add up to the account's.
 pub(crate) fn statement(it: &Statement, posted: &[Posted]) -> Verdict {
-    let (Statement { account, balance, entries, .. }, (date, dated)) = (it, it.date);
+    let Statement { account, balance, entries, .. } = it;
+    let (date, dated) = it.date;
     let wrong = |what: &str| Err(format!("a statement has {what}: {it:?}"));
     // Backwards from the present totals.
     let mut totals = (account.debits_posted, account.credits_posted);
@@ -332,7 +334,8 @@ mod tests {
         let passes = |is_restored: bool, ids: &[u128]| {
             let ancestors = Vec::from_iter(is_restored.then_some((ClusterId(1), Timestamp(1))));
             let shape = Shape { ancestors, ..Shape::draw(&mut Rng::new(1), 1) };
-            let (history, groups) = (History::default(), BTreeMap::new());
+            let history = History::default();
+            let groups = BTreeMap::new();
             let posted = ids.iter().map(|id| TxnId { id: TransferId(*id), first: AccountId(1) }).collect();
             let decided = (record.name.txn(&shape.map), Outcome::Committed);
             named(&End::new(&shape, &history, &groups, None), decided, &record, posted).is_ok()
@@ -359,8 +362,12 @@ mod tests {
     fn a_statement_with_a_missing_entry_or_a_wrong_balance_is_found() {
         let posted = [Posted { transfer: transfer(), sides: Sides::Both, posted_at: Date(5), transaction: None }];
         let judge = |entries: usize, after: u128, opening: u128| {
-            let (account, transfer, at) = (AccountId(1), TransferId(7), Date(5));
-            let (debits_pending, credits_pending, credits_posted) = (0, 0, 0);
+            let account = AccountId(1);
+            let transfer = TransferId(7);
+            let at = Date(5);
+            let debits_pending = 0;
+            let credits_pending = 0;
+            let credits_posted = 0;
             let balance = BalancesAt {
                 account,
                 transfer,
@@ -370,8 +377,13 @@ mod tests {
                 credits_pending,
                 credits_posted,
             };
-            let (effective_at, other, debits_posted) = (Date(0), AccountId(2), after);
-            let (transaction, is_debit, amount, code) = (None, true, 3, 0);
+            let effective_at = Date(0);
+            let other = AccountId(2);
+            let debits_posted = after;
+            let transaction = None;
+            let is_debit = true;
+            let amount = 3;
+            let code = 0;
             let entry = Entry {
                 at,
                 effective_at,

@@ -144,10 +144,13 @@ impl Builder<'_> {
             return Some(*node);
         }
         let record = self.end.history.transfers.get(&txn)?;
-        let (transfer, ended) = (&record.transfer, record.answers.first().map(|(at, _)| *at));
+        let transfer = &record.transfer;
+        let ended = record.answers.first().map(|(at, _)| *at);
         let end = ended.map_or_else(|| "unanswered".to_owned(), |at| at.to_string());
         let outcome = if record.is_rejected() { " rejected" } else { "" };
-        let (debit, credit, amount) = (transfer.debit, transfer.credit, transfer.amount);
+        let debit = transfer.debit;
+        let credit = transfer.credit;
+        let amount = transfer.amount;
         let name = format!("transfer {debit} to {credit} of {amount}{outcome} [{}, {end}]", record.invoked);
         let node = self.graph.operation(name);
         self.spans.push((node, (record.invoked, ended)));
@@ -169,7 +172,8 @@ impl Builder<'_> {
     fn account(&mut self, versions: &Versions, reads: &BTreeMap<usize, Vec<Node>>) {
         let mut before: Option<(usize, Node, Node)> = None;
         for (version, nodes) in reads {
-            let (seen, not_seen) = (self.graph.helper(), self.graph.helper());
+            let seen = self.graph.helper();
+            let not_seen = self.graph.helper();
             if let Some((_, seen_before, not_seen_before)) = before {
                 self.graph.order(seen_before, seen, Why::Seen);
                 self.graph.order(not_seen_before, not_seen, Why::NotSeen);

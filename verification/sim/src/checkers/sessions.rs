@@ -19,7 +19,9 @@ impl Checker for Sessions {
             for command in &lost.later {
                 let is_refused = |response: &Response| matches!(response, Response::Refused(refused) if refused.why == Why::UnknownSession);
                 if let Some((at, wrong)) = command.answers.iter().find(|(_, response)| !is_refused(response)) {
-                    let (session, group, since) = (lost.session, lost.group, lost.since);
+                    let session = lost.session;
+                    let group = lost.group;
+                    let since = lost.since;
                     return Err(format!(
                         "at {at} {group} answered {wrong:?} under {session:?}, unknown since {since}: {command:?}"
                     ));

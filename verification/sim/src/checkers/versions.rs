@@ -99,7 +99,8 @@ pub(super) fn versions(end: &End<'_>) -> BTreeMap<AccountId, Versions> {
     let openings = openings(end.shape);
     let mut steps: BTreeMap<AccountId, Vec<Step>> = openings.keys().map(|account| (*account, Vec::new())).collect();
     for row in end.furthest().flat_map(|(_, replica)| &replica.posted) {
-        let (txn, amount) = (TxnId::from(&row.transfer), row.transfer.amount);
+        let txn = TxnId::from(&row.transfer);
+        let amount = row.transfer.amount;
         let (invoked, committed) = known(end.history, txn);
         let across = row.sides != Sides::Both && !end.whole.is_some_and(|whole| whole.contains(&txn));
         for (account, is_debit) in sides_of(row) {

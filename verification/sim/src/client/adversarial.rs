@@ -143,7 +143,8 @@ impl Client {
         let drawn = self.draw_transfers()[0];
         let transfer = Transfer { id: TransferId(self.rng.next_u128()), ..drawn };
         let specials = self.client_accounts.special.clone();
-        let (here, there) = (pick(&mut self.rng, &specials), pick(&mut self.rng, &specials));
+        let here = pick(&mut self.rng, &specials);
+        let there = pick(&mut self.rng, &specials);
         match self.rng.below(14) {
             0 => Transfer { credit: transfer.debit, ..transfer },
             1 => Transfer { amount: 0, ..transfer },
@@ -181,7 +182,8 @@ impl Client {
             self.start_job(now, None, Operation::CreateAccounts(all), history);
         }
         let amount = u128::from(self.rng.below(self.shape.initial_balance as u64)) + 1;
-        let (mut transfers, mut rivals) = (Vec::new(), Vec::new());
+        let mut transfers = Vec::new();
+        let mut rivals = Vec::new();
         for _ in 0..between(&mut self.rng, 1, 2) {
             let other = pick(&mut self.rng, &elsewhere);
             let third = elsewhere.iter().copied().find(|third| third.group != other.group).unwrap_or(other);
@@ -231,7 +233,8 @@ impl Client {
         if self.rng.chance(50) {
             // A single command, regardless of the owners.
             self.open += 1;
-            let (identity, group) = (self.sessions.pick(&mut self.rng), special.group);
+            let identity = self.sessions.pick(&mut self.rng);
+            let group = special.group;
             self.create(now, Pending { identity, group, accounts, part: None }, history);
         } else {
             self.start_job(now, None, Operation::CreateAccounts(accounts), history);
@@ -282,7 +285,8 @@ impl Client {
     }
 
     pub(super) fn command(&mut self, kind: CommandKind, session: Option<Session>, count: u32, body: Vec<u8>) -> Call {
-        let (deadline, epoch) = (Span(self.options.deadline), self.shape.map.epoch);
+        let deadline = Span(self.options.deadline);
+        let epoch = self.shape.map.epoch;
         Call::Command(ClientCommand { kind, session, sequence: 1, deadline, epoch, count, body: Bytes::from(body) })
     }
 
@@ -302,7 +306,8 @@ impl Client {
         let kind = if across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
         let transfers: Vec<Transfer> =
             (0..between(&mut self.rng, 1, 4)).map(|_| self.never_transfer(group, across)).collect();
-        let (mut count, mut body) = (transfers.len() as u32, to_vec(&transfers));
+        let mut count = transfers.len() as u32;
+        let mut body = to_vec(&transfers);
         let what = match self.rng.below(9) {
             0 => {
                 body.truncate(self.rng.below(body.len() as u64) as usize);
@@ -368,7 +373,8 @@ impl Client {
         // There may be no such accounts.
         let found = self.shape.map.owner_of(transfer.debit) == Some(owner)
             && (self.shape.map.owner_of(transfer.credit) != Some(owner)) == across;
-        let (deadline, epoch) = (Span(self.options.deadline), self.shape.map.epoch);
+        let deadline = Span(self.options.deadline);
+        let epoch = self.shape.map.epoch;
         match self.rng.below(5) {
             0 if found && owner == other => {
                 let read = Call::Read(ReadCall { account: transfer.debit, deadline, epoch });

@@ -187,7 +187,8 @@ impl Exchange {
     }
 
     pub(super) fn request(&self) -> Request {
-        let (deadline, epoch) = (self.deadline, self.epoch);
+        let deadline = self.deadline;
+        let epoch = self.epoch;
         let command = |kind, session, sequence, count, body| {
             let body = Bytes::from(body);
             Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body })
@@ -218,7 +219,8 @@ impl Exchange {
                 command(kind, *session, *sequence, batch.len() as u32, to_vec(&batch))
             }
             Ask::Query { operations, confirmed } => {
-                let (operations, confirmed) = (operations.clone(), *confirmed);
+                let operations = operations.clone();
+                let confirmed = *confirmed;
                 Call::Query(QueryCall { operations, confirmed, deadline, epoch })
             }
             Ask::Page { list, .. } => Call::Query(QueryCall {
@@ -228,7 +230,9 @@ impl Exchange {
                 epoch,
             }),
             Ask::Look { look: Look { account, level, .. }, after } => {
-                let (operations, after, settled) = (vec![Operation::Read(*account)], *after, *level != Level::Any);
+                let operations = vec![Operation::Read(*account)];
+                let after = *after;
+                let settled = *level != Level::Any;
                 Call::ReplicaRead(ReplicaReadCall { operations, after, settled, deadline, epoch })
             }
             Ask::Position { everywhere, .. } => {

@@ -97,7 +97,8 @@ impl Client {
     /// Appends to lists and reads them, as Elle does, and combines this with counters, accounts, conditions and scans.
     fn list_transaction(&mut self, now: u64, history: &mut History) {
         let places = self.places();
-        let (mut conditions, mut operations) = (Vec::new(), Vec::new());
+        let mut conditions = Vec::new();
+        let mut operations = Vec::new();
         for _ in 0..between(&mut self.rng, 1, 4) {
             let key = self.list(now, &places);
             operations.push(match self.rng.below(20) {
@@ -137,7 +138,8 @@ impl Client {
     }
 
     fn count(&mut self, places: &[usize]) -> Operation {
-        let (place, number) = (self.place(places), self.rng.below(COUNTERS));
+        let place = self.place(places);
+        let number = self.rng.below(COUNTERS);
         Operation::Add(Add { key: self.key_ranges.key(place, KeyRange::Counter, number), delta: 1 })
     }
 
@@ -149,7 +151,8 @@ impl Client {
         let keys = [list(place), list(place + 1)];
         let Some(seen) = self.seen(&keys) else { return self.query(now, get(keys.to_vec()), history) };
         for (unchanged, changed) in [(0, 1), (1, 0)] {
-            let (key, value) = (keys[unchanged].clone(), seen[unchanged].clone());
+            let key = keys[unchanged].clone();
+            let value = seen[unchanged].clone();
             let append = Put { key: keys[changed].clone(), value: self.token() };
             self.transact(now, vec![Condition::Is(KeyIs { key, value })], vec![Operation::Append(append)], history);
         }
@@ -272,7 +275,8 @@ impl Client {
     /// Writes and deletes keys without any order, and sends operations that must fail.
     fn odd_keys(&mut self, now: u64, history: &mut History) {
         let places = self.places();
-        let (place, number) = (self.place(&places), self.rng.below(ODDS));
+        let place = self.place(&places);
+        let number = self.rng.below(ODDS);
         let key = self.key_ranges.key(place, KeyRange::Odd, number);
         let put = Operation::Put(Put { key: key.clone(), value: self.token() });
         let other = self.list(now, &places);
@@ -343,7 +347,8 @@ impl Client {
         done: &TransactionsDone,
         history: &mut History,
     ) -> Vec<(TxnId, Outcome)> {
-        let (exchange, mut settled) = (&self.exchanges[number], Vec::new());
+        let exchange = &self.exchanges[number];
+        let mut settled = Vec::new();
         let (&Ask::Transactions { across, ref asked, .. }, over) = (&exchange.ask, exchange.over) else {
             return settled;
         };
@@ -484,9 +489,11 @@ impl Client {
         let parts = self.key_ranges.parts.len();
         let place = self.rng.below(parts as u64) as usize;
         let group = self.key_ranges.parts[place].0;
-        let (here, there) = (self.list(now, &[place]), self.list(now, &[place + 1]));
+        let here = self.list(now, &[place]);
+        let there = self.list(now, &[place + 1]);
         let mut append = |key| Operation::Append(Put { key, value: self.token() });
-        let (here, there) = (append(here), append(there));
+        let here = append(here);
+        let there = append(there);
         let id = TransferId(self.rng.next_u128());
         let made = |operations| Transaction::new(id, Vec::new(), operations);
         let one = to_vec(&made(vec![here.clone()]));
@@ -500,21 +507,26 @@ impl Client {
             2 => ("noise", kind, (0..self.rng.below(64)).map(|_| self.rng.next_u64() as u8).collect()),
             3 => ("an empty transaction", kind, to_vec(&made(Vec::new()))),
             4 if self.rng.chance(50) => {
-                let (kind, batch) = (CommandKind::TransactionsAtOnce, vec![made(vec![here]), made(Vec::new())]);
+                let kind = CommandKind::TransactionsAtOnce;
+                let batch = vec![made(vec![here]), made(Vec::new())];
                 let call = self.command(kind, None, 2, to_vec(&batch));
                 return self.send_bad_call(now, group, "a transaction beside an empty one", call, history);
             }
             4 if is_fixed => ("a transaction elsewhere", kind, to_vec(&made(vec![there]))),
             5 if is_fixed => ("a transaction over groups, not told so", single, to_vec(&made(vec![here, there]))),
             6 if is_fixed => {
-                let (operations, confirmed) = (vec![Operation::Get(self.list(now, &[place + 1]))], true);
-                let (deadline, epoch) = (Span(self.options.deadline), self.shape.map.epoch);
+                let operations = vec![Operation::Get(self.list(now, &[place + 1]))];
+                let confirmed = true;
+                let deadline = Span(self.options.deadline);
+                let epoch = self.shape.map.epoch;
                 let call = Call::Query(QueryCall { operations, confirmed, deadline, epoch });
                 return self.send_bad_call(now, group, "a query elsewhere", call, history);
             }
             _ => {
-                let (operations, confirmed) = (vec![here], self.rng.chance(50));
-                let (deadline, epoch) = (Span(self.options.deadline), self.shape.map.epoch);
+                let operations = vec![here];
+                let confirmed = self.rng.chance(50);
+                let deadline = Span(self.options.deadline);
+                let epoch = self.shape.map.epoch;
                 let call = Call::Query(QueryCall { operations, confirmed, deadline, epoch });
                 return self.send_bad_call(now, group, "a query that writes", call, history);
             }
@@ -552,10 +564,14 @@ impl Client {
     fn ask_round(&mut self, now: u64, job: u64) {
         let Some(mut gather) = self.gathers.remove(&job) else { return };
         let shares = by_key(&gather.operations, |operation| self.group_for(operation));
-        (gather.left, gather.alone) = (shares.len(), shares.len() == 1);
-        (gather.in_doubt, gather.failed, gather.moved) = (false, false, false);
+        gather.left = shares.len();
+        gather.alone = shares.len() == 1;
+        gather.in_doubt = false;
+        gather.failed = false;
+        gather.moved = false;
         gather.round = gather.round.max(u32::from(gather.alone));
-        let (confirmed, all) = (gather.round > 0, gather.operations.clone());
+        let confirmed = gather.round > 0;
+        let all = gather.operations.clone();
         self.gathers.insert(job, gather);
         for (group, places) in shares {
             let operations = places.iter().map(|place| all[*place].clone()).collect();

@@ -64,7 +64,8 @@ impl Client {
             11..15 => self.write_at(now, false, history),
             15..18 => self.write_at(now, true, history),
             18 => {
-                let (group, everywhere) = (pick(&mut self.rng, &self.groups), self.rng.chance(50));
+                let group = pick(&mut self.rng, &self.groups);
+                let everywhere = self.rng.chance(50);
                 self.lone(now, group, Ask::Position { everywhere, covers: Vec::new(), then: None });
             }
             _ => self.write_over_at_any(now, history),
@@ -79,7 +80,8 @@ impl Client {
 
     /// Reads an account. A session that has used its shard in another group first gets the position of this one (hazard G13).
     pub(super) fn look_at(&mut self, now: u64, account: AccountId, level: Level) {
-        let (group, token) = (self.group_of(account), &self.known_slots.token);
+        let group = self.group_of(account);
+        let token = &self.known_slots.token;
         let has_moved = self.map.in_token(account).is_some_and(|shard| token.needs_position(shard, group));
         let before = (level == Level::Session && has_moved).then(|| token.clone());
         let look = Look { account, level, invoked: now, before };
@@ -134,7 +136,9 @@ impl Client {
             return;
         };
         let call = Call::Write(WriteCall { level: Level::Any, command });
-        let (record, accounts, answers) = (history.bad.len(), Vec::new(), Vec::new());
+        let record = history.bad.len();
+        let accounts = Vec::new();
+        let answers = Vec::new();
         history.bad.push(BadRecord { what: "several groups at level any", transfers, accounts, answers });
         self.lone(now, group, Ask::Bad { call, record });
     }
@@ -150,7 +154,9 @@ impl Client {
         let number = (correlation / super::COPIES) as usize;
         let exchange = &self.exchanges[number];
         let Ask::Transfers { transfers, .. } = &exchange.ask else { return Vec::new() };
-        let (group, transfers, over) = (exchange.group, transfers.clone(), exchange.over);
+        let group = exchange.group;
+        let transfers = transfers.clone();
+        let over = exchange.over;
         match &done.result {
             WriteResult::Accepted(_) if over => Vec::new(),
             WriteResult::Accepted(_) => {
@@ -201,7 +207,8 @@ impl Client {
     pub(super) fn on_position(&mut self, now: u64, number: usize, done: &PositionDone, history: &mut History) {
         let exchange = &self.exchanges[number];
         let Ask::Position { covers, then, .. } = exchange.ask.clone() else { return };
-        let (group, over) = (exchange.group, exchange.over);
+        let group = exchange.group;
+        let over = exchange.over;
         self.known_slots.token.see(group, done.slot);
         if !over {
             self.learn_own(now, group, &covers, history);
@@ -223,7 +230,8 @@ impl Client {
     pub(super) fn on_look(&mut self, now: u64, number: usize, done: &ReplicaReadDone, history: &mut History) {
         let exchange = &self.exchanges[number];
         let (Ask::Look { look, .. }, false) = (&exchange.ask, exchange.over) else { return };
-        let (Look { account, level, invoked, before }, group) = (look.clone(), exchange.group);
+        let Look { account, level, invoked, before } = look.clone();
+        let group = exchange.group;
         let found = match done.found.as_deref() {
             Some([found]) => match &found.reply {
                 Reply::Account(found) if found.id == account => Some(*found),

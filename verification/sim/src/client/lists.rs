@@ -21,13 +21,15 @@ impl Client {
             pages.len() < PAGES && pages.last().is_none_or(|page| page.next.is_some())
         };
         let record = self.list.filter(goes_on).unwrap_or_else(|| {
-            let (account, newest) = (self.transfers.account(), self.rng.chance(50));
+            let account = self.transfers.account();
+            let newest = self.rng.chance(50);
             history.lists.push(ListRecord { account, newest, pages: Vec::new() });
             history.lists.len() - 1
         });
         self.list = Some(record);
         let ListRecord { account, newest, ref pages } = history.lists[record];
-        let (from, limit) = (pages.last().and_then(|page| page.next.clone()), pick(&mut self.rng, &[1, 1, 3, 20]));
+        let from = pages.last().and_then(|page| page.next.clone());
+        let limit = pick(&mut self.rng, &[1, 1, 3, 20]);
         let list = List { of: ListOf::Account(account), newest, since: None, until: None, from, limit };
         self.lone(now, self.group_of(account), Ask::Page { account, list, record, page: pages.len() });
     }

@@ -228,7 +228,8 @@ impl Client {
     /// A description of what is unfinished.
     pub fn describe_open(&self) -> String {
         let open: Vec<&Exchange> = self.exchanges.iter().filter(|exchange| !exchange.over).collect();
-        let (operations, orphans) = (self.open, self.orphans.len());
+        let operations = self.open;
+        let orphans = self.orphans.len();
         format!("{operations} operations, {orphans} orphans, {} requests, the first {:?}", open.len(), open.first())
     }
 
@@ -296,7 +297,8 @@ impl Client {
     /// The next operation. If a generator is waiting, plain transfers replace it.
     fn draw(&mut self) -> (Option<usize>, Operation) {
         let choice = self.rng.below(100);
-        let (bank, ledger) = (self.options.bank, self.options.ledger);
+        let bank = self.options.bank;
+        let ledger = self.options.ledger;
         let generator = match choice {
             _ if choice < bank => Some(BANK),
             _ if choice < bank + ledger => Some(LEDGER),
@@ -391,7 +393,11 @@ impl Client {
         let deadline = if hurried { between(&mut self.rng, 50, 5_000) } else { self.options.deadline };
         // The version of the shard map does not matter as long as the group owns the data.
         let epoch = if self.rng.chance(2) { Epoch(self.rng.below(9)) } else { self.map.epoch };
-        let (deadline, copies, over, known, asked) = (Span(deadline), Vec::new(), false, Vec::new(), None);
+        let deadline = Span(deadline);
+        let copies = Vec::new();
+        let over = false;
+        let known = Vec::new();
+        let asked = None;
         let number = self.exchanges.len();
         self.exchanges.push(Exchange { group, ask, part, deadline, epoch, hurried, copies, asked, over, known });
         self.send(now, number);
@@ -410,7 +416,8 @@ impl Client {
         if self.exchanges[number].copies.len() as u64 == COPIES {
             return;
         }
-        let (group, looks) = (self.exchanges[number].group, matches!(self.exchanges[number].ask, Ask::Look { .. }));
+        let group = self.exchanges[number].group;
+        let looks = matches!(self.exchanges[number].ask, Ask::Look { .. });
         let node = if looks { self.any_node(group) } else { self.routes.target(group) };
         // Any node can say that it has no such group, which makes the client ask for the map.
         let node = node.unwrap_or_else(|| pick(&mut self.rng, &self.shape.nodes()));
@@ -460,7 +467,8 @@ impl Client {
             }
             // Only follow the node that was asked, because several waiting requests would otherwise redirect each other
             // past the leader.
-            let (group, asked) = (self.exchanges[number].group, self.exchanges[number].asked);
+            let group = self.exchanges[number].group;
+            let asked = self.exchanges[number].asked;
             if self.routes.target(group) == asked {
                 self.routes.unanswered(group);
             }
@@ -483,9 +491,12 @@ impl Client {
         if exchange.known.iter().all(Option::is_none) {
             return false;
         }
-        let (mut open, mut settled) = (part.clone(), part.clone());
-        (open.places, settled.places) = (Vec::new(), Vec::new());
-        let (mut rest, mut outcomes) = (Vec::new(), Vec::new());
+        let mut open = part.clone();
+        let mut settled = part.clone();
+        open.places = Vec::new();
+        settled.places = Vec::new();
+        let mut rest = Vec::new();
+        let mut outcomes = Vec::new();
         for ((transfer, place), outcome) in transfers.iter().zip(&part.places).zip(&exchange.known) {
             if outcome.is_some() {
                 settled.places.push(*place);
@@ -540,7 +551,8 @@ impl Client {
             return;
         }
         exchange.over = true;
-        let (part, registers) = (exchange.part.clone(), matches!(exchange.ask, Ask::Register { .. }));
+        let part = exchange.part.clone();
+        let registers = matches!(exchange.ask, Ask::Register { .. });
         if !registers {
             self.end(now, part.as_ref(), end, history);
         }
@@ -655,7 +667,8 @@ impl Client {
             }
             (Ask::Transaction { txn, transaction, .. }, Response::Transaction(done)) => {
                 history.tell_transaction(request, *txn, done);
-                let (txn, operations) = (*txn, transaction.operations.clone());
+                let txn = *txn;
+                let operations = transaction.operations.clone();
                 let Some(outcome) = self.on_transaction(now, txn, &operations, done, history) else {
                     self.retry_soon(now, correlation, Span(0), 30_000);
                     return Vec::new();
@@ -669,7 +682,8 @@ impl Client {
             (Ask::Transfers { transfers, .. }, Response::Late(TransactionItem { index, done }))
                 if (*index as usize) < transfers.len() =>
             {
-                let (transfers, index) = (transfers.clone(), *index as usize);
+                let transfers = transfers.clone();
+                let index = *index as usize;
                 let item = ItemResult { index: 0, result: done.result, replayed: done.replayed };
                 history.tell_transfers(request, &transfers[index..=index], &TransfersDone { items: vec![item] });
                 let mut outcomes = vec![None; transfers.len()];
@@ -694,11 +708,13 @@ impl Client {
                 Vec::new()
             }
             (Ask::Cancel { txn, .. }, Response::Outcome(done)) => {
-                let (txn, outcome) = (*txn, done.outcome);
+                let txn = *txn;
+                let outcome = done.outcome;
                 outcome.map_or_else(Vec::new, |outcome| self.on_settled(now, number, txn, outcome, history))
             }
             (Ask::Lookup { txn, .. }, Response::Outcome(done)) => {
-                let (txn, outcome) = (*txn, done.outcome);
+                let txn = *txn;
+                let outcome = done.outcome;
                 history.lookups.push(LookupRecord { txn, invoked: sent, completed: now, outcome });
                 match outcome {
                     Some(outcome) => self.on_settled(now, number, txn, outcome, history),
@@ -806,7 +822,8 @@ impl Client {
         *history.refusals.entry(refused.why).or_default() += 1;
         let number = (correlation / COPIES) as usize;
         let exchange = &self.exchanges[number];
-        let (group, session) = (exchange.group, exchange.session());
+        let group = exchange.group;
+        let session = exchange.session();
         let pause = if matches!(exchange.ask, Ask::Register { .. }) { SESSION_PAUSE } else { 10_000 };
         match refused.why {
             Why::NotLeader | Why::Deposed | Why::NoQuorum | Why::WrongNode => {

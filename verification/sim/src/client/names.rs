@@ -172,11 +172,13 @@ fn covers(magnitude: u128) -> Condition {
 /// Up to three legs between any accounts, some of which it creates.
 fn payment(rng: &mut Rng, name: &TxnName) -> Transaction {
     let mut transaction = Transaction::default();
-    let (mut used, mut guarded) = (Vec::new(), 0);
+    let mut used = Vec::new();
+    let mut guarded = 0;
     for _ in 0..pick(rng, &[0, 1, 1, 1, 2, 2, 3]) {
         let debit = if rng.chance(25) { BANK } else { rng.below(ACCOUNTS.len() as u64) as usize };
         let credit = (debit + between(rng, 1, ACCOUNTS.len() as u64 - 1) as usize) % ACCOUNTS.len();
-        let (amount, effective_at) = (u128::from(between(rng, 1, 20)), Date(pick(rng, &[0, 0, 0, 0, 1, 1 << 50])));
+        let amount = u128::from(between(rng, 1, 20));
+        let effective_at = Date(pick(rng, &[0, 0, 0, 0, 1, 1 << 50]));
         transaction
             .operations
             .push(Operation::Transfer(Transfer { effective_at, ..transfer(0, debit, credit, amount) }));
@@ -232,8 +234,8 @@ fn trespass(client: &mut Client, now: u64, name: &TxnName, history: &mut History
     let mut transfers = Vec::new();
     let (what, owner, call) = match client.rng.below(4) {
         0 => {
-            let (deadline, name) =
-                (Span(client.options.deadline), client.rng.chance(50).then(|| fresh(&mut client.rng)));
+            let deadline = Span(client.options.deadline);
+            let name = client.rng.chance(50).then(|| fresh(&mut client.rng));
             ("a cancel without its name", txn.first, Call::Cancel(CancelCall { txn, deadline, name }))
         }
         1 => {

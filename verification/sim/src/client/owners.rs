@@ -122,7 +122,8 @@ impl Client {
     pub(super) fn mistake_owner(&mut self) {
         let Some(shard) = self.map.shard_of(self.transfers.account()) else { return };
         let shard = usize::from(shard.0);
-        (self.map.shards.owners[shard], self.map.shards.terms[shard]) = (pick(&mut self.rng, &self.groups), Term(0));
+        self.map.shards.owners[shard] = pick(&mut self.rng, &self.groups);
+        self.map.shards.terms[shard] = Term(0);
     }
 
     /// Uses a shard while it moves. Its last rounds are so short that other operations rarely meet them.
@@ -183,7 +184,8 @@ impl Client {
     /// Replaces a request that is about to be retried, if the map now says something else. Returns whether it did.
     pub(super) fn reroute(&mut self, now: u64, number: usize, history: &mut History) -> bool {
         let exchange = &self.exchanges[number];
-        let (group, ask) = (exchange.group, exchange.ask.clone());
+        let group = exchange.group;
+        let ask = exchange.ask.clone();
         let elsewhere = |account: AccountId| Some(self.group_of(account)).filter(|owner| *owner != group);
         match ask {
             Ask::Transfers { kind, transfers, level, .. } => {
@@ -245,7 +247,8 @@ impl Client {
         let Some(group) = group else { return false };
         let exchange = &mut self.exchanges[number];
         exchange.over = true;
-        let (ask, part) = (exchange.ask.clone(), exchange.part.clone());
+        let ask = exchange.ask.clone();
+        let part = exchange.part.clone();
         self.exchange(now, group, ask, part);
         true
     }
@@ -277,7 +280,8 @@ impl Client {
         if self.stopped {
             return self.close(now, number, PartEnd::Unknown, history);
         }
-        let (part, identity) = (self.exchanges[number].part.clone(), self.sessions.pick(&mut self.rng));
+        let part = self.exchanges[number].part.clone();
+        let identity = self.sessions.pick(&mut self.rng);
         for (group, places) in by_key(accounts, |account| self.group_of(account.id)) {
             let accounts = places.iter().map(|place| accounts[*place]).collect();
             let part = self.share(part.as_ref(), &places);

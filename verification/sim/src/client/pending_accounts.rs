@@ -222,7 +222,8 @@ impl Client {
         };
         let id = TransferId(self.rng.next_u128());
         // Any subset of the fields works.
-        let (code, user_data_64) = (id.0.is_multiple_of(2).then_some(CHAINED), (id.0 % 4 < 2).then_some(3));
+        let code = id.0.is_multiple_of(2).then_some(CHAINED);
+        let user_data_64 = (id.0 % 4 < 2).then_some(3);
         PostPending { id, pending, debit, credit, amount, code, user_data_64, ..PostPending::default() }
     }
 

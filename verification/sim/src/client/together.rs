@@ -71,7 +71,8 @@ fn malformed(client: &mut Client, now: u64, history: &mut History) {
         _ => ("fewer small transactions than announced", vec![valid], 1),
     };
     let call = client.command(CommandKind::TransactionsAcrossAtOnce, None, all.len() as u32 + missing, to_vec(&all));
-    let (group, record) = (client.group_of(account), history.bad.len());
+    let group = client.group_of(account);
+    let record = history.bad.len();
     history.bad.push(BadRecord { what, transfers: Vec::new(), accounts: Vec::new(), answers: Vec::new() });
     client.lone(now, group, Ask::Bad { call, record });
 }

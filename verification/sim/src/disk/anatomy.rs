@@ -19,7 +19,8 @@ impl Disk {
     /// Notes what the log has up to its present end.
     pub(super) fn mark(&mut self) {
         let State::Up(store) = &self.state else { return };
-        let (end, states) = (store.position(), self.acknowledged.iter());
+        let end = store.position();
+        let states = self.acknowledged.iter();
         let open = states.map(|(group, state)| (*group, state.chosen..state.chosen.plus(state.tail.len())));
         self.marks.truncate(self.marks.partition_point(|(before, _)| *before < end));
         self.marks.push((end, open.collect()));
@@ -145,7 +146,8 @@ impl Disk {
 
     /// The wounds of the files that exist, or should. Some files of the history may be in no use any more.
     pub fn wounds(&self) -> Vec<(Spot, Wound)> {
-        let (mut found, history) = (Vec::new(), self.history());
+        let mut found = Vec::new();
+        let history = self.history();
         for (id, spot) in &self.wounded {
             let own = |wounds: &Wounds| {
                 Vec::from_iter(wounds.0.iter().filter(|it| it.id == *id).map(|it| (*spot, it.clone())))

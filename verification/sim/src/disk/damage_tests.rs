@@ -127,7 +127,8 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
     let mut run = Run { rng: Rng::new(seed), chosen: BTreeMap::new(), count: 0 };
     let mut log = Log::new(OWNER, true);
     for round in 0..4 {
-        let (mut floor, mut acknowledged) = ([G1, G2].map(|group| log.state(group)), Vec::new());
+        let mut floor = [G1, G2].map(|group| log.state(group));
+        let mut acknowledged = Vec::new();
         for step in 0..2 + run.rng.below(120) {
             log.0.device_mut().settle();
             acknowledged = [G1, G2].map(|group| log.state(group)).into();
@@ -138,7 +139,8 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
             let group = if step < 2 { [G1, G2][step as usize] } else { pick(&mut run.rng, &[G1, G1, G2]) };
             run.write(&mut log, group, step < 2);
         }
-        let (written, is_graceful) = ([G1, G2].map(|group| log.state(group)), run.rng.chance(40));
+        let written = [G1, G2].map(|group| log.state(group));
+        let is_graceful = run.rng.chance(40);
         let crash = pick(&mut run.rng, &[TORN, Crash::Kill]);
         let mut device = if is_graceful { log.stop() } else { log.crash(crash, seed) };
         let summary = Summary::decode(OWNER, device.bytes(File::Summary)).unwrap();
@@ -166,7 +168,8 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
                 log.summarise();
                 continue;
             }
-            let (state, foreseen) = (log.state(group), read.groups()[&group].recovered());
+            let state = log.state(group);
+            let foreseen = read.groups()[&group].recovered();
             let is_known = [&acknowledged[index], &written[index]].map(vote).contains(&vote(&state));
             assert!(is_known || state.maybe_truncated, "{what}: {group} votes with {:?}", progress(&state));
             assert!(state.promise >= acknowledged[index].promise || harm.summary && harm.promises, "{what}");
@@ -294,7 +297,8 @@ fn an_interrupted_start_keeps_the_segment_that_the_log_announces() {
         let last = log.fill(0..3)[2];
         assert!(log.0.report(DamagedFile::Segment(Position { offset: 30_000, ..last })).unwrap());
         log.0.device_mut().settle();
-        let (mut device, next) = (log.kill(), File::Segment(last.segment + 1));
+        let mut device = log.kill();
+        let next = File::Segment(last.segment + 1);
         // A power failure has torn the header of the next segment.
         let zeros = vec![0; device.bytes(next).len() - 20];
         device.damage(next, 20, &zeros);

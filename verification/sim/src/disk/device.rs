@@ -151,7 +151,8 @@ impl Content {
 
     /// A write makes its pages dirty, with everything that the cache has of them.
     fn remember(&mut self, offset: usize, length: usize) {
-        let (first, last) = (offset / PAGE, (offset + length) / PAGE);
+        let first = offset / PAGE;
+        let last = (offset + length) / PAGE;
         for dirty in &mut self.dirty {
             dirty.forgotten &= !(first..=last).contains(&(dirty.offset / PAGE));
         }
@@ -270,7 +271,8 @@ impl Device {
     pub fn unharmed(&self) -> Device {
         let mut copy = Device { history: rows::Files::default(), ..self.clone() };
         for content in copy.files.values_mut() {
-            (content.wounds, content.linked) = (Wounds::default(), content.linked.as_ref().map(rows::File::unharmed));
+            content.wounds = Wounds::default();
+            content.linked = content.linked.as_ref().map(rows::File::unharmed);
         }
         copy
     }
@@ -295,7 +297,10 @@ impl Device {
         let content = Content { durable: bytes.clone(), cache: bytes, made: true, ..Content::default() };
         self.files.insert(File::Replacement, content);
         self.carry_out(Op::Rename(File::Replacement, file), None);
-        self.files.entry(file).and_modify(|content| (content.named, content.replaced) = (true, None));
+        self.files.entry(file).and_modify(|content| {
+            content.named = true;
+            content.replaced = None;
+        });
     }
 
     /// Reads a small file; `None` if it is missing or unreadable.
@@ -431,7 +436,9 @@ impl Device {
             Op::Replace(file, bytes) => {
                 let content = self.files.entry(file).or_default();
                 let previous = std::mem::replace(&mut content.durable, bytes);
-                (content.previous, content.made, content.named) = (content.made.then_some(previous), true, true);
+                content.previous = content.made.then_some(previous);
+                content.made = true;
+                content.named = true;
             }
             Op::Sync(file) => {
                 let Some(content) = self.files.get_mut(&file) else { return };
@@ -465,7 +472,10 @@ impl Device {
             }
             Op::SyncNames => {
                 self.removed.clear();
-                self.files.values_mut().for_each(|content| (content.named, content.replaced) = (true, None));
+                self.files.values_mut().for_each(|content| {
+                    content.named = true;
+                    content.replaced = None;
+                });
             }
         }
     }
@@ -487,7 +497,9 @@ impl Device {
         match op {
             Op::Create { file, size } => {
                 let content = self.files.entry(*file).or_default();
-                (content.cache, content.wounds, content.names) = (vec![0; *size], Wounds::default(), Vec::new());
+                content.cache = vec![0; *size];
+                content.wounds = Wounds::default();
+                content.names = Vec::new();
             }
             Op::Write { file, offset, bytes } => {
                 let content = self.files.entry(*file).or_default();
@@ -496,7 +508,8 @@ impl Device {
             }
             Op::Replace(file, bytes) => {
                 let content = self.files.entry(*file).or_default();
-                (content.cache, content.wounds) = (bytes.clone(), Wounds::default());
+                content.cache = bytes.clone();
+                content.wounds = Wounds::default();
             }
             Op::Sync(_) | Op::FailedSync(_) | Op::Remove(_) | Op::Rename(..) | Op::SyncNames => {}
         }
@@ -609,7 +622,8 @@ impl device::Device for Device {
     }
 
     fn create(&mut self, segment: u32, size: u32, least: u32) -> Result<u32, DeviceError> {
-        let (file, size) = (File::Segment(segment), size.max(least));
+        let file = File::Segment(segment);
+        let size = size.max(least);
         // A prepared segment can be used like a new one.
         let prepared = self.seen(file).is_ok_and(|it| it.cache.len() >= size as usize && it.wounds.0.is_empty());
         if prepared && self.bytes(file).iter().all(|byte| *byte == 0) {
@@ -789,11 +803,13 @@ fn write_sectors(image: &mut Vec<u8>, offset: usize, bytes: &[u8], rng: &mut Rng
 /// Splits a write at sector boundaries.
 fn pieces(offset: usize, bytes: &[u8], sector: usize) -> Vec<(usize, &[u8])> {
     let mut pieces = Vec::new();
-    let (mut at, mut rest) = (offset, bytes);
+    let mut at = offset;
+    let mut rest = bytes;
     while !rest.is_empty() {
         let (piece, behind) = rest.split_at((sector - at % sector).min(rest.len()));
         pieces.push((at, piece));
-        (at, rest) = (at + piece.len(), behind);
+        at = at + piece.len();
+        rest = behind;
     }
     pieces
 }

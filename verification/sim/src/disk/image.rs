@@ -57,8 +57,8 @@ impl Image {
     pub(super) fn fill(&mut self, slot: Slot, chosen: &[Bytes]) -> Result<(), String> {
         // A witness may delete entries that it has, and that are chosen, before any replica has applied them.
         let is_own = self.log.len() >= slot.0 as usize;
-        let (from, until) =
-            (self.chosen.0 as usize, (slot.0 as usize).min(if is_own { chosen.len() } else { usize::MAX }));
+        let from = self.chosen.0 as usize;
+        let until = (slot.0 as usize).min(if is_own { chosen.len() } else { usize::MAX });
         if until <= from {
             return Ok(());
         }
@@ -74,7 +74,8 @@ impl Image {
 
     fn synchronise(&mut self, record: &SynchroniseRecord) -> Result<(), String> {
         if record.from < self.chosen || record.from > self.length() {
-            let (chosen, length) = (self.chosen, self.length());
+            let chosen = self.chosen;
+            let length = self.length();
             return Err(format!("is synchronised from {} with {chosen} chosen of {length}", record.from));
         }
         if record.ballot < self.accepted || record.ballot < self.promise {
@@ -90,7 +91,8 @@ impl Image {
     fn learn(&mut self, record: &LearnRecord) -> Result<(), String> {
         // A replica may know of more chosen entries than it has written.
         if record.start < self.chosen || record.start > self.length() {
-            let (chosen, length) = (self.chosen, self.length());
+            let chosen = self.chosen;
+            let length = self.length();
             return Err(format!("learns from {} with {chosen} chosen of {length}", record.start));
         }
         let start = record.start.0 as usize;
@@ -145,8 +147,10 @@ impl Image {
         }
         self.log.truncate(found.chosen.0 as usize);
         self.log.extend(found.tail.iter().cloned());
-        (self.promise, self.accepted) = (found.promise, found.accepted);
-        (self.start, self.chosen) = (found.start, found.chosen);
+        self.promise = found.promise;
+        self.accepted = found.accepted;
+        self.start = found.start;
+        self.chosen = found.chosen;
         Ok(())
     }
 }

@@ -364,8 +364,8 @@ impl Disk {
 
     /// Whether the files of a snapshot are not both intact and equal.
     pub fn is_snapshot_damaged(&mut self, group: GroupId, slot: Slot) -> bool {
-        let (checker, device) =
-            (Checker::new(SnapshotName { cluster: self.owner.cluster, group, slot }), self.device_mut());
+        let checker = Checker::new(SnapshotName { cluster: self.owner.cluster, group, slot });
+        let device = self.device_mut();
         let verdict = checker.finish(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into));
         verdict.is_ok_and(|verdict| verdict.is_damaged())
     }
@@ -391,7 +391,8 @@ impl Disk {
     /// Like [`load`](Self::load), but from a copy, so that the node notices nothing; `None` if the snapshot is gone or unusable.
     pub fn peek(&self, slot: Slot, genesis: &Genesis, parts: usize) -> Option<Ledger> {
         let name = SnapshotName { cluster: self.owner.cluster, group: genesis.group, slot };
-        let (mut device, mut history) = (self.device().unharmed(), MemoryDevice::default());
+        let mut device = self.device().unharmed();
+        let mut history = MemoryDevice::default();
         file::load(&mut device, &mut history, name, (0, genesis, parts), NEXT).ok()
     }
 
@@ -528,7 +529,8 @@ impl Disk {
         self.acknowledged.clear();
         self.hosted.clear();
         self.marks.clear();
-        (self.formatted, self.maybe_truncated) = (false, false);
+        self.formatted = false;
+        self.maybe_truncated = false;
     }
 
     /// Formats the empty disk of a node that is down, with a new directory id and these replicas.
@@ -542,7 +544,8 @@ impl Disk {
         let formatted = store::format(self.take(), self.owner, replicas, SEGMENT);
         let mut device = formatted.expect("a new device does not fail");
         device.settle();
-        (self.state, self.formatted) = (State::Down(device), true);
+        self.state = State::Down(device);
+        self.formatted = true;
         self.map_counter = 0;
         self.rewrite_own_files();
     }

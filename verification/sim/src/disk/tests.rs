@@ -74,7 +74,8 @@ fn a_power_loss_keeps_what_was_synced_and_perhaps_the_rest() {
 
 #[test]
 fn a_torn_write_keeps_any_sectors_and_the_tail_is_possibly_truncated_until_a_synchronisation() {
-    let (mut doubts, mut kept) = (0, BTreeSet::new());
+    let mut doubts = 0;
+    let mut kept = BTreeSet::new();
     for seed in 0..200 {
         let mut disk = disk();
         commit(&mut disk, &[Record::Promise(ballot(1)), large(0)]);

@@ -77,7 +77,8 @@ impl Log {
 
     /// Begins a commit, which a crash may interrupt. Returns the position of the next record before it.
     pub(super) fn begin(&mut self, group: GroupId, records: &[Record]) -> Position {
-        let (at, store) = (self.0.position(), &mut self.0);
+        let at = self.0.position();
+        let store = &mut self.0;
         records.iter().try_for_each(|record| store.push(group, record)).expect(WORKS);
         store.write().and_then(|_| store.sync()).and_then(|()| store.keep_promises(true)).expect(WORKS);
         at
@@ -160,7 +161,8 @@ pub(super) fn wound(device: &mut Device, file: File, change: Change) {
 
 /// Flips a bit, some bytes into a record.
 pub(super) fn flip(device: &mut Device, record: Position, bytes: usize) {
-    let (file, at) = (File::Segment(record.segment), record.offset as usize + bytes);
+    let file = File::Segment(record.segment);
+    let at = record.offset as usize + bytes;
     device.damage(file, at, &[device.bytes(file)[at] ^ 3]);
 }
 
@@ -346,7 +348,11 @@ fn d28_a_replica_keeps_only_the_entries_before_its_hole() {
         seed: 1,
     };
     let mut replica = Replica::new(config, Log::open(device).0.state(G1));
-    let (length, chosen, kept, succession, acknowledged) = (Slot(9), Slot(9), Slot(0), Vec::new(), Vec::new());
+    let length = Slot(9);
+    let chosen = Slot(9);
+    let kept = Slot(0);
+    let succession = Vec::new();
+    let acknowledged = Vec::new();
     let heartbeat = Heartbeat {
         ballot: ballot(1),
         round: 1,

@@ -61,7 +61,8 @@ impl Change {
         match self {
             Change::Bytes(at, bytes) => {
                 let differing = || (0..bytes.len()).filter(|n| bytes[*n] != written[at + n]);
-                let (first, last) = (differing().next()?, differing().next_back()?);
+                let first = differing().next()?;
+                let last = differing().next_back()?;
                 Some(Change::Bytes(at + first, bytes[first..=last].to_vec()))
             }
             Change::Stale(bytes) if bytes == written => None,
@@ -174,7 +175,8 @@ impl Wounds {
         into[..read.count].copy_from_slice(&rest[..read.count]);
         for wound in &mut self.0 {
             let range = wound.change.range(written.len());
-            let (from, until) = (range.start.max(offset), range.end.min(offset + read.count));
+            let from = range.start.max(offset);
+            let until = range.end.min(offset + read.count);
             let part = if from < until { &mut into[from - offset..until - offset] } else { &mut [] };
             wound.is_read |= match &wound.change {
                 Change::Bytes(at, bytes) if from < until => {
@@ -236,7 +238,8 @@ mod tests {
     #[test]
     fn a_read_sees_the_wounds_in_its_bytes_and_no_others() {
         let mut wounds = wounds([Change::Bytes(1, vec![7, 7]), Change::Unreadable(4..5), Change::Cut(6)]);
-        let (written, mut into) = ([1; 8], [0; 2]);
+        let written = [1; 8];
+        let mut into = [0; 2];
         assert_eq!((wounds.read(&written, 2, &mut into), into), (Read { count: 2, has_failed: false }, [7, 1]));
         assert!(wounds.0[0].is_read && !wounds.0[1].is_read);
         let mut all = Vec::new();
@@ -246,7 +249,9 @@ mod tests {
 
     #[test]
     fn a_wound_ends_where_its_bytes_are_written_again() {
-        let (mut wounds, written, mut all) = (wounds([Change::Missing]), [1, 1, 0, 0, 2, 2], Vec::new());
+        let mut wounds = wounds([Change::Missing]);
+        let written = [1, 1, 0, 0, 2, 2];
+        let mut all = Vec::new();
         wounds.overwrite(&written, &(4..6));
         wounds.read_all(&written, &mut all);
         assert!(wounds.look_up() && all == [0, 0, 0, 0, 2, 2]);

@@ -109,6 +109,7 @@ impl DecayOptions {
 }
 
 fn some<T: Copy + Ord>(rng: &mut Rng, all: &[(T, &str)]) -> BTreeSet<T> {
-    let (share, (sure, _)) = (pick(rng, &[50, 100]), pick(rng, all));
+    let share = pick(rng, &[50, 100]);
+    let (sure, _) = pick(rng, all);
     all.iter().map(|(it, _)| *it).filter(|it| rng.chance(share) || *it == sure).collect()
 }

@@ -197,7 +197,8 @@ impl Injector {
             FaultKind::Kill => self.victim(seen).map(|node| Act::Crash(node, Crash::Kill, length)),
             FaultKind::PowerLoss => self.victim(seen).map(|node| Act::Crash(node, self.power_loss(), length)),
             FaultKind::CrashPoint => self.victim(seen).map(|node| {
-                let (crash, skip) = (self.crash(), self.rng.below(4) as u32);
+                let crash = self.crash();
+                let skip = self.rng.below(4) as u32;
                 let node = self.rng.chance(30).then_some(node);
                 Act::CrashAt(node, self.point(), skip, crash, length)
             }),
@@ -206,7 +207,8 @@ impl Injector {
             }
             FaultKind::Pause => self.victim(seen).map(|node| Act::Pause(node, self.nap(length))),
             FaultKind::PausePoint => self.victim(seen).map(|node| {
-                let (skip, node) = (self.rng.below(4) as u32, self.rng.chance(30).then_some(node));
+                let skip = self.rng.below(4) as u32;
+                let node = self.rng.chance(30).then_some(node);
                 // A leader has most to lose between a round and its responses.
                 let point = match self.rng.below(4) {
                     0 | 1 => Point::After(FaultPoint::Leaves(FailpointStep::Heartbeat)),
@@ -261,7 +263,8 @@ impl Injector {
     /// The duration of a pause: often just long enough for the other nodes to elect a new leader, and sometimes until
     /// nodes that wait for the group begin to ask all of its members.
     fn nap(&mut self, length: u64) -> u64 {
-        let (timeout, inquiries) = (self.leader_timeout, 8 * self.inquire_after);
+        let timeout = self.leader_timeout;
+        let inquiries = 8 * self.inquire_after;
         match self.rng.below(4) {
             0 | 1 => between(&mut self.rng, timeout, 5 * timeout),
             2 => 2 * timeout + between(&mut self.rng, 0, inquiries),
@@ -271,7 +274,8 @@ impl Injector {
 
     /// Kills, each soon after the previous start, while recovered data may not have been synced; then a power loss.
     fn falls(&mut self, length: u64) -> Vec<Fall> {
-        let (kills, last) = (self.rng.below(3), self.power_loss());
+        let kills = self.rng.below(3);
+        let last = self.power_loss();
         let mean_up = 2 * self.mean_sync;
         let mut fall = |crash, down| Fall { up: 1 + exponential(&mut self.rng, mean_up), crash, down };
         let mut falls: Vec<Fall> = (0..kills).map(|_| fall(Crash::Kill, length / 4 + 1)).collect();
@@ -374,7 +378,8 @@ pub(crate) fn bridge(rng: &mut Rng, members: &[NodeId], nodes: &[NodeId]) -> BTr
     shuffle(rng, &mut sides);
     sides.pop(); // The node that reaches both sides.
     let (left, right) = sides.split_at(sides.len() / 2);
-    let (mut left, mut right) = (left.to_vec(), right.to_vec());
+    let mut left = left.to_vec();
+    let mut right = right.to_vec();
     for node in nodes.iter().filter(|node| !members.contains(node)) {
         if rng.chance(50) { left.push(*node) } else { right.push(*node) }
     }
@@ -462,7 +467,8 @@ mod tests {
         for seed in 0..50 {
             let mut rng = Rng::new(seed);
             let mut swarm = Swarm::draw(&mut rng);
-            (swarm.kinds, swarm.most_down) = (vec![FaultKind::Kill, FaultKind::Pause], 1);
+            swarm.kinds = vec![FaultKind::Kill, FaultKind::Pause];
+            swarm.most_down = 1;
             let nodes = swarm.shape.nodes();
             let mut injector = Injector::new(&swarm, rng);
             assert_eq!(injector.act(&Seen { running: &nodes, down: 1, leaders: &[] }), None);

@@ -405,10 +405,14 @@ const SAFETY: u64 = 60_000_000;
 impl Swarm {
     /// Draws a run.
     pub fn draw(rng: &mut Rng) -> Swarm {
-        let (moves, repairs, wrong_majority) = (moves(rng), repairs(rng), wrong_majority(rng));
-        let (rights, shard_moves) = (rights(rng), shard_moves(rng));
+        let moves = moves(rng);
+        let repairs = repairs(rng);
+        let wrong_majority = wrong_majority(rng);
+        let rights = rights(rng);
+        let shard_moves = shard_moves(rng);
         let mut own = Rng::new(rng.clone().next_u64() ^ 0x006d_656d_6265_7273);
-        let (broken_links, account_moves) = (broken_links(rng), account_moves(rng));
+        let broken_links = broken_links(rng);
+        let account_moves = account_moves(rng);
         let groups = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 3]);
         let shape = Shape::draw(rng, groups);
         let mut mean_gaps = [300_000, 1_000_000, 3_000_000];
@@ -480,7 +484,8 @@ impl Swarm {
             &[None, Some(10_000_000), Some(5_000_000), Some(2_000_000), Some(1_000_000), Some(300_000)],
         ));
         if swarm.members.is_some() && own.chance(40) {
-            (swarm.witnesses, swarm.shape.witnesses) = (true, pick(&mut own, &[0, 1, 1]));
+            swarm.witnesses = true;
+            swarm.shape.witnesses = pick(&mut own, &[0, 1, 1]);
         }
         swarm.shape.has_placement = own.chance(85);
         let mut own = Rng::new(own.next_u64() ^ 0x6261_6c61_6e63);
@@ -495,7 +500,8 @@ impl Swarm {
 
     /// Sets the mean time between two turns of the operator who changes members, and gives it spare nodes.
     pub fn change_members(&mut self, mean: Option<u64>) {
-        (self.members, self.clients.changing) = (mean, mean.is_some());
+        self.members = mean;
+        self.clients.changing = mean.is_some();
         self.shape.spares.clear();
         // Enough to relocate a group of three after one node is removed.
         let nodes = self.shape.nodes();
@@ -516,7 +522,8 @@ impl Swarm {
     /// Sets the mean time between two turns of the operator who moves shards, and prepares the clients for it.
     pub fn move_shards(&mut self, mean: Option<u64>) {
         self.shard_moves = mean;
-        (self.clients.moving, self.clients.pages) = (mean.is_some(), if mean.is_some() { 8 } else { 0 });
+        self.clients.moving = mean.is_some();
+        self.clients.pages = if mean.is_some() { 8 } else { 0 };
     }
 
     /// The same run on this cluster without random faults: a network with this mean delay in microseconds, good disks
@@ -524,19 +531,43 @@ impl Swarm {
     pub(crate) fn calm(mut self, shape: Shape, mean_delay: u64) -> Swarm {
         self.shape = shape;
         self.kinds.clear();
-        (self.rights, self.audits, self.stream, self.disasters) = (None, None, None, 0);
-        (self.books, self.controls) = (None, None);
+        self.rights = None;
+        self.audits = None;
+        self.stream = None;
+        self.disasters = 0;
+        self.books = None;
+        self.controls = None;
         self.move_shards(None);
-        (self.members, self.policies, self.clients.changing) = (None, None, false);
-        (self.drift, self.malformed_client, self.moves, self.repairs) = (Drift::None, false, None, None);
-        (self.echoes, self.late, self.asked_around) = (0, 0, 0);
+        self.members = None;
+        self.policies = None;
+        self.clients.changing = false;
+        self.drift = Drift::None;
+        self.malformed_client = false;
+        self.moves = None;
+        self.repairs = None;
+        self.echoes = 0;
+        self.late = 0;
+        self.asked_around = 0;
         self.network = NetworkOptions::calm(mean_delay);
-        (self.disk.mean_sync, self.disk.slow, self.disk.torn) = (500, 0, 0);
+        self.disk.mean_sync = 500;
+        self.disk.slow = 0;
+        self.disk.torn = 0;
         let clients = &mut self.clients;
         clients.beat = 1;
-        (clients.second_copy, clients.give_up, clients.shared_ids, clients.names) = (0, 0, 0, 0);
-        (clients.bank, clients.ledger, clients.snapshots, clients.adversarial, clients.sessions) = (0, 0, 0, 0, 0);
-        (clients.late_copies, clients.hurried, clients.bursts, clients.restarts, clients.doubles) = (0, 0, 0, 0, 0);
+        clients.second_copy = 0;
+        clients.give_up = 0;
+        clients.shared_ids = 0;
+        clients.names = 0;
+        clients.bank = 0;
+        clients.ledger = 0;
+        clients.snapshots = 0;
+        clients.adversarial = 0;
+        clients.sessions = 0;
+        clients.late_copies = 0;
+        clients.hurried = 0;
+        clients.bursts = 0;
+        clients.restarts = 0;
+        clients.doubles = 0;
         self
     }
 

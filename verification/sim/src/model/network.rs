@@ -106,7 +106,8 @@ mod tests {
     fn copies_are_counted_and_the_order_of_sending_does_not_matter() {
         let at = |node| Address { node: NodeId(node), group: GroupId(1), role: RoleKind::Leader };
         let envelope = |text| Shared::new(Envelope { from: at(1), to: at(2), message: text });
-        let (mut one, mut other) = (Network::new(), Network::new());
+        let mut one = Network::new();
+        let mut other = Network::new();
         for text in ["a", "b", "b"] {
             one.add(envelope(text));
         }

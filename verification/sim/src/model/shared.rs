@@ -116,7 +116,9 @@ mod tests {
 
     #[test]
     fn values_are_equal_by_what_they_show() {
-        let (a, b, c) = (Shared::new(vec![1, 2]), Shared::new(vec![1, 2]), Shared::new(vec![2, 1]));
+        let a = Shared::new(vec![1, 2]);
+        let b = Shared::new(vec![1, 2]);
+        let c = Shared::new(vec![2, 1]);
         assert!(a == b && a != c);
         assert_eq!(a.digest(), b.digest());
         assert_eq!(a.len(), 2);

@@ -92,7 +92,8 @@ fn change(verb: Verb, fact: &GroupFact, targets: &[NodeId], free: &[NodeId]) -> 
     };
     let mut voters = fact.voters.clone();
     voters.sort_by_key(|node| !targets.contains(node));
-    let (remove, add) = (voters[..remove].to_vec(), free.get(..add)?.to_vec());
+    let remove = voters[..remove].to_vec();
+    let add = free.get(..add)?.to_vec();
     let parts = [("out", &remove), ("in", &add)].into_iter().filter(|(_, nodes)| !nodes.is_empty());
     let parts: Vec<String> = parts.map(|(word, nodes)| format!("{} {word}", list(nodes))).collect();
     let call = MembersCall { after: fact.version, add, remove, even: size.is_multiple_of(2), ..MembersCall::default() };

@@ -25,15 +25,20 @@ pub fn swarm(script: &Script, shape: Shape, rng: &mut Rng) -> Swarm {
     let clients = &mut swarm.clients;
     let all = u64::from(script.clients.max(1));
     // Clients pause between operations and do not make up for delays.
-    (clients.mean_pause, clients.in_flight) = (all * 1_000_000 / script.rate.max(1), 1);
-    (clients.operations, clients.pace) = (u64::MAX, u64::MAX);
-    (clients.timeout, clients.deadline, clients.sessions) = (PATIENCE, 2_000_000, 1);
+    clients.mean_pause = all * 1_000_000 / script.rate.max(1);
+    clients.in_flight = 1;
+    clients.operations = u64::MAX;
+    clients.pace = u64::MAX;
+    clients.timeout = PATIENCE;
+    clients.deadline = 2_000_000;
+    clients.sessions = 1;
     clients.play = Some(Play::new(script.workload, accounts));
     clients.moving = script.verbs().any(|verb| matches!(verb, Verb::MoveShard | Verb::RemoveGroup));
     clients.changing = script.verbs().any(Verb::is_growth);
     swarm.client_count = script.clients;
     swarm.safety = script.length;
-    (swarm.drift, swarm.repairs) = (Drift::Usual, Some(REPAIRS));
+    swarm.drift = Drift::Usual;
+    swarm.repairs = Some(REPAIRS);
     swarm
 }
 

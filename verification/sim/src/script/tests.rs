@@ -21,12 +21,17 @@ fn facts() -> Vec<GroupFact> {
 }
 
 fn step(verb: Verb, whom: Whom) -> Step {
-    let (at, on, every, length) = (0, None, None, 100);
+    let at = 0;
+    let on = None;
+    let every = None;
+    let length = 100;
     Step { at, on, every, verbs: vec![verb], whom, length, share: 10, by: 20, factor: 2 }
 }
 
 fn director(steps: Vec<Step>) -> Director {
-    let (proves, simulator_only, workload) = (String::new(), None, Workload::Transfer);
+    let proves = String::new();
+    let simulator_only = None;
+    let workload = Workload::Transfer;
     let script = Script {
         proves,
         simulator_only,
@@ -110,16 +115,20 @@ fn a_change_waits_for_the_last_one_and_a_removal_is_a_moment() {
     let replace = Step { every: Some(1), ..step(Verb::Replace, Whom::Leader(Some(GroupId(1)))) };
     let kill = Step { on: Some(Moment::Removed), every: Some(1), ..step(Verb::Kill, Whom::All) };
     let mut director = director(vec![replace, kill]);
-    let (mut groups, leaders) = (facts(), BTreeMap::from([(GroupId(1), NodeId(2))]));
+    let mut groups = facts();
+    let leaders = BTreeMap::from([(GroupId(1), NodeId(2))]);
     let mut due = |now, groups: &[GroupFact]| -> Vec<String> {
         let seen = Seen { groups, leaders: &leaders, running: &[NodeId(5)], paused: &[], committed: 0 };
         director.due(now, &seen).into_iter().map(|cue| cue.text).collect()
     };
     assert_eq!(due(0, &groups), ["replace g1: n2 out; n5 in"]);
     assert_eq!(due(5, &groups), [""; 0], "the order is on its way");
-    (groups[0].version, groups[0].joining) = (ReplicaId(4), vec![NodeId(5)]);
+    groups[0].version = ReplicaId(4);
+    groups[0].joining = vec![NodeId(5)];
     assert_eq!(due(10, &groups), [""; 0]);
-    (groups[0].voters[1], groups[0].joining, groups[0].retired) = (NodeId(5), Vec::new(), vec![NodeId(2)]);
+    groups[0].voters[1] = NodeId(5);
+    groups[0].joining = Vec::new();
+    groups[0].retired = vec![NodeId(2)];
     assert_eq!(due(20, &groups), ["kill all"]);
     assert_eq!(due(30, &groups), [""; 0]);
 }

@@ -31,7 +31,8 @@ pub struct Accounts {
 
 impl Accounts {
     pub(super) fn new(swarm: &Swarm) -> Accounts {
-        let (shape, created) = (&swarm.shape, ClientAccounts::of(&swarm.shape));
+        let shape = &swarm.shape;
+        let created = ClientAccounts::of(&swarm.shape);
         let mut busy: Vec<AccountId> = (1..=shape.accounts.min(12)).map(|id| AccountId(id.into())).collect();
         busy.extend(created.special.iter().take(2).flat_map(|it| [it.source.id, it.closed.id, it.debtor.id]));
         if swarm.clients.pending_accounts > 0 {
@@ -108,7 +109,8 @@ impl ShardMover {
         let source = map.owner(self.accounts.shard_of(map, first));
         let birth = map.owner_of(first).filter(|birth| *birth != source && self.rng.chance(50));
         let target = birth.unwrap_or_else(|| self.other(source));
-        let (hosts, count) = (map.shards_of(target), pick(&mut self.rng, &[0, 0, 3, 12]));
+        let hosts = map.shards_of(target);
+        let count = pick(&mut self.rng, &[0, 0, 3, 12]);
         let mut all: Vec<AccountId> =
             (0..count).map(|_| pick(&mut self.rng, &self.accounts.busy)).chain([first]).collect();
         all.sort_unstable();

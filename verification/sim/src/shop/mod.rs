@@ -213,13 +213,15 @@ impl Shop {
     pub fn on_alarm(&mut self, now: u64, alarm: ShopAlarm, history: &mut History) {
         match (alarm, self.mean) {
             (ShopAlarm::Customer, Some(mean)) => {
-                let (at, orders) = (now + 1 + exponential(&mut self.rng, mean), self.orders.draw());
+                let at = now + 1 + exponential(&mut self.rng, mean);
+                let orders = self.orders.draw();
                 self.wake(at, ShopAlarm::Customer);
                 self.schedule(now, orders);
             }
             (ShopAlarm::Case, Some(_)) => {
                 let Some(mean) = self.cases else { return };
-                let (at, orders) = (now + 1 + exponential(&mut self.rng, mean), self.orders.draw_case());
+                let at = now + 1 + exponential(&mut self.rng, mean);
+                let orders = self.orders.draw_case();
                 self.wake(at, ShopAlarm::Case);
                 self.schedule(now, orders);
             }
@@ -291,7 +293,8 @@ impl Shop {
             let at = now + exponential(&mut self.rng, 2_000_000);
             self.wake(at, ShopAlarm::Raw(action.clone()));
         }
-        let (txn, client) = (action.txn(&self.founding), self.rng.below(self.clients.into()) as u32);
+        let txn = action.txn(&self.founding);
+        let client = self.rng.below(self.clients.into()) as u32;
         let wanted = match action {
             Action::Transfer(transfer) => Wanted::Transfer(*transfer),
             other => Wanted::Transact(txn, other.transaction().expect("the shop sends no expiry").clone()),
@@ -308,7 +311,8 @@ impl Shop {
             Asked::Lookup => Machine::Lookup(Box::new(Lookup::new(&name))),
             Asked::Cancel => Machine::Cancel,
         };
-        let (call, client) = (history.calls.len(), self.rng.below(self.clients.into()) as u32);
+        let call = history.calls.len();
+        let client = self.rng.below(self.clients.into()) as u32;
         self.names.entry(name.clone()).or_default();
         self.calls.insert(call, Running { client, machine, parts: Vec::new() });
         history.calls.push(CallRecord {
@@ -329,7 +333,9 @@ impl Shop {
     /// Sends the requests for the question of a call.
     fn ask(&mut self, now: u64, call: usize, history: &mut History) {
         let Some(Running { client, machine, parts }) = self.calls.get_mut(&call) else { return };
-        let (name, mut coveted, mut forged) = (&history.calls[call].name, None, None);
+        let name = &history.calls[call].name;
+        let mut coveted = None;
+        let mut forged = None;
         let each = |ids: &[TxnId], read: fn(TxnId) -> Operation| {
             let reads = |ids: &[TxnId]| Wanted::Query(ids.iter().copied().map(read).collect());
             Vec::from_iter(ids.chunk_by(|one, other| one.first == other.first).map(reads))

@@ -52,7 +52,8 @@ fn cents(cents: u64) -> Amount {
 }
 
 fn leg(from: &str, to: &str, amount: impl Into<Quantity>) -> Leg {
-    let (from, to) = (account(from), account(to));
+    let from = account(from);
+    let to = account(to);
     Leg { ledger: (&ledger()).into(), from, to, amount: amount.into(), code: CODE, force: false }
 }
 
@@ -113,7 +114,8 @@ impl Orders {
             let lines = receipt.transfers.iter().filter(|line| effects.contains(&line.effect));
             Vec::from_iter(lines.map(|line| line.amount.digits() as u64))
         };
-        let (held, posted) = (amounts(&[Effect::Held]), amounts(&[Effect::Posted, Effect::Captured]));
+        let held = amounts(&[Effect::Held]);
+        let posted = amounts(&[Effect::Posted, Effect::Captured]);
         let of = || receipt.name.clone();
         if receipt.outcome == Outcome::Committed && !matches!(receipt.kind, Kind::Reversal(_)) {
             self.is_open = true;
@@ -153,7 +155,8 @@ impl Orders {
                 self.soon(500_000, &name, Asked::Pay(Box::new(payment)));
             }
         }
-        let (after, amount) = (exponential(&mut self.rng, 300_000), cents(between(&mut self.rng, 50, 200)));
+        let after = exponential(&mut self.rng, 300_000);
+        let amount = cents(between(&mut self.rng, 50, 200));
         self.issue(after, Payment::of([leg(BANK, wallet, amount)]));
     }
 

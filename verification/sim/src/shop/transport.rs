@@ -103,7 +103,8 @@ impl Transport {
             let listed = Listed::new(&swarm.shape);
             Router { map: Whereabouts::new(&swarm.shape.map), routes: listed.routes(), listed }
         };
-        let (routers, nodes) = ((0..swarm.client_count).map(router).collect(), swarm.shape.nodes());
+        let routers = (0..swarm.client_count).map(router).collect();
+        let nodes = swarm.shape.nodes();
         let options = swarm.clients.clone();
         Transport { options, nodes, rng, routers, exchanges: Vec::new(), actions: Vec::new() }
     }
@@ -129,7 +130,8 @@ impl Transport {
         let group = map.owner_of(wanted.first()).expect("named accounts and names have owners");
         // Any node can say that it has no such group.
         let node = routes.target(group).unwrap_or_else(|| pick(&mut self.rng, &self.nodes));
-        let (deadline, epoch) = (Span(self.options.deadline), map.epoch);
+        let deadline = Span(self.options.deadline);
+        let epoch = map.epoch;
         let command = |kind, body: Vec<u8>| {
             Call::Command(ClientCommand {
                 kind,
@@ -143,7 +145,8 @@ impl Transport {
         };
         let call = match &*wanted {
             Wanted::Transact(_, transaction) => {
-                let (across, at_once) = (map.participants(transaction).are_several(), self.rng.chance(60));
+                let across = map.participants(transaction).are_several();
+                let at_once = self.rng.chance(60);
                 let batch = || to_vec(&vec![transaction.clone()]);
                 let (kind, body) = match (across, at_once && transaction.is_small()) {
                     (false, false) => (CommandKind::Transaction, to_vec(transaction)),
@@ -178,8 +181,8 @@ impl Transport {
         if exchange.part.is_none() || exchange.copies.len() != copy + 1 {
             return;
         }
-        let (Router { routes, listed, .. }, (group, node)) =
-            (&mut self.routers[exchange.client as usize], exchange.copies[copy]);
+        let Router { routes, listed, .. } = &mut self.routers[exchange.client as usize];
+        let (group, node) = exchange.copies[copy];
         // Otherwise several waiting requests would redirect each other past the leader.
         if is_silent && routes.target(group) == Some(node) {
             routes.unanswered(group);

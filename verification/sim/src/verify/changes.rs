@@ -50,7 +50,8 @@ pub(super) fn steps(transaction: &Transaction, replies: &[Reply], keys: &BTreeSe
             }
             (Operation::Add(add), _) => changes.entry(&add.key).or_default().left = Some(Left::Something),
             (Operation::Swap(swap), Some(Reply::Swapped(had))) => {
-                let (left, right) = (held(had.left.as_ref()), held(had.right.as_ref()));
+                let left = held(had.left.as_ref());
+                let right = held(had.right.as_ref());
                 *changes.entry(&swap.left).or_default() = Change::from(left.clone(), right.clone());
                 *changes.entry(&swap.right).or_default() = Change::from(right, left);
             }

@@ -159,7 +159,8 @@ struct Reader {
 
 impl Reader {
     fn begin(&mut self, line: usize, recorded: HistoryLine) -> Result<Begun, String> {
-        let (client, start) = (recorded.client, recorded.start);
+        let client = recorded.client;
+        let start = recorded.start;
         let (function, transaction) = match begun(recorded)? {
             (_, true) => {
                 *self.left_out.entry("reads at weaker consistency levels").or_default() += 1;
@@ -226,7 +227,8 @@ impl Reader {
 
     /// The first named transactions that cannot all have committed, with what they are about.
     fn clash(&self) -> Option<(String, Vec<&Asked>)> {
-        let (mut names, mut ids) = (BTreeMap::new(), BTreeMap::new());
+        let mut names = BTreeMap::new();
+        let mut ids = BTreeMap::new();
         for asked in &self.asked {
             let (Some(name), End::Done(..)) = (asked.transaction.name(), &asked.end) else { continue };
             let other = names.insert(name, asked);
@@ -594,7 +596,8 @@ mod tests {
     #[test]
     fn every_operation_on_keys_is_understood() {
         let mut story = Story::default();
-        let (a, b) = (key("p/a"), key("p/b"));
+        let a = key("p/a");
+        let b = key("p/b");
         story.query(10, vec![(Operation::Get(a.clone()), Reply::Value(None))]);
         story.did(20, 1, vec![], vec![done(put("p/a", "x")), done(put("p/b", "7"))]);
         let swap = Operation::Swap(Swap { left: a.clone(), right: b.clone() });
@@ -686,7 +689,8 @@ mod tests {
             ..Transfer::default()
         };
         for number in 0..2_500u64 {
-            let (at, value) = (number * 100, number.to_string());
+            let at = number * 100;
+            let value = number.to_string();
             story.did(at, u128::from(number) + 1, vec![], vec![done(put("x", &value)), done(put("y", &value))]);
             story.query(
                 at + 10,

@@ -177,7 +177,8 @@ fn field_of(name: &str) -> Option<&'static str> {
 
 /// The objects of a text with their lines: one after the other, or in one array.
 fn json(text: &str, first: usize) -> Result<Vec<(usize, Json)>, BadEdn> {
-    let (mut cursor, mut values) = (Cursor { rest: text, line: first }, Vec::new());
+    let mut cursor = Cursor { rest: text, line: first };
+    let mut values = Vec::new();
     let is_array = cursor.takes('[');
     loop {
         if is_array && cursor.takes(']') {
@@ -333,7 +334,10 @@ fn columns(row: &str) -> Result<Vec<Edn>, String> {
 
 /// Splits at separators outside strings and brackets.
 fn split(row: &str, separator: char) -> Vec<&str> {
-    let (mut parts, mut from, mut depth, mut in_text) = (Vec::new(), 0, 0u32, false);
+    let mut parts = Vec::new();
+    let mut from = 0;
+    let mut depth = 0u32;
+    let mut in_text = false;
     for (at, c) in row.char_indices() {
         match c {
             '"' => in_text = !in_text,

@@ -224,8 +224,8 @@ fn is_keyed(events: &[Event]) -> Result<bool, BadEdn> {
         return Ok(true);
     }
     // If all reads are called without a key and all writes with a pair, both readings are possible.
-    let (mut writes, mut plain_reads) =
-        (calls().filter(|event| !is_read(event)).peekable(), calls().filter(|event| is_read(event)));
+    let mut writes = calls().filter(|event| !is_read(event)).peekable();
+    let mut plain_reads = calls().filter(|event| is_read(event));
     let first = writes.peek().copied();
     if let Some(first) = first
         && writes.all(|event| is_pair(&event))
@@ -271,7 +271,8 @@ impl<'a> Reader<'a> {
             return Err(format!("process {process} returns from what it has not called"));
         };
         if called.0.function != *function {
-            let (before, line) = (&called.0.function, called.0.line);
+            let before = &called.0.function;
+            let line = called.0.line;
             return Err(format!("process {process} returns from :{function}, and has called :{before} on line {line}"));
         }
         match event.kind {
@@ -318,7 +319,8 @@ impl<'a> Reader<'a> {
         };
         let key = called.key.as_ref().map_or(String::new(), |key| format!("{key} "));
         let what = format!(":{} {key}{value}", called.function);
-        let (process, line) = (called.process.clone(), returned.map(|(event, _)| event.line));
+        let process = called.process.clone();
+        let line = returned.map(|(event, _)| event.line);
         self.sources.push(SourceOperation { call: called.line, returned: line, process, what });
         let steps: Vec<(u32, Step)> = steps.into_iter().filter_map(|(key, step)| Some((key, step?))).collect();
         if !steps.is_empty() {

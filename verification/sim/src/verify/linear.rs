@@ -328,7 +328,8 @@ mod tests {
         let read = |(name, line): (usize, &&str)| {
             let (text, times) = line.split_once(": ").expect("a colon");
             let mut times = times.split(' ').map(|time| time.parse().expect("a time"));
-            let (call, returned) = (times.next().expect("a call"), times.next());
+            let call = times.next().expect("a call");
+            let returned = times.next();
             Operation::one(name, call, returned, step(text))
         };
         lines.iter().enumerate().map(read).collect()
@@ -339,7 +340,8 @@ mod tests {
     }
 
     fn core(lines: &[&str]) -> Vec<usize> {
-        let (operations, initial) = (operations(lines), State::known("0"));
+        let operations = operations(lines);
+        let initial = State::known("0");
         let judged = judge(&operations, &initial, &mut Budget::new(u64::MAX, &|| false));
         let Judgement::Bad(at) = judged else { panic!("{judged:?}") };
         smallest(&operations, &initial, at, &|| false)
@@ -394,7 +396,8 @@ mod tests {
         }
         let first_return = left.iter().filter_map(|operation| operation.returned).min().unwrap_or(u64::MAX);
         left.iter().enumerate().filter(|(_, operation)| operation.call < first_return).any(|(index, operation)| {
-            let (mut rest, mut held) = (left.to_vec(), held.clone());
+            let mut rest = left.to_vec();
+            let mut held = held.clone();
             rest.remove(index);
             let mut fits = |(key, step): &(u32, Step)| {
                 let after = held[key].after(step);
@@ -407,7 +410,9 @@ mod tests {
     /// A random step of one kind: on registers, on strings with appends, or on numbers with additions.
     fn drawn(rng: &mut Rng, kind: u64) -> Step {
         let mut one = |values: &[&'static str]| values[rng.below(values.len() as u64) as usize];
-        let (numbers, texts, longer) = (["0", "1", "2"], ["a", "b", "ab"], ["0", "0a", "0ab", "b", "ba", "aba", "0ba"]);
+        let numbers = ["0", "1", "2"];
+        let texts = ["a", "b", "ab"];
+        let longer = ["0", "0a", "0ab", "b", "ba", "aba", "0ba"];
         match (kind, one(&["read", "read", "write", "change"])) {
             (0, "read") => Step::Read(one(&numbers).into()),
             (0, "write") => Step::Write(one(&numbers).into()),
@@ -425,7 +430,8 @@ mod tests {
         let mut verdicts = [[0; 2]; 6];
         for seed in 0..4_000 {
             let mut rng = Rng::new(seed);
-            let (kind, keys) = (seed % 3, 1 + seed / 3 % 2);
+            let kind = seed % 3;
+            let keys = 1 + seed / 3 % 2;
             let initial = if rng.chance(90) { State::known("0") } else { State::any() };
             let operations: Vec<Operation> = (0..between(&mut rng, 2, 7))
                 .map(|name| {

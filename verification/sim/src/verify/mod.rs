@@ -129,7 +129,8 @@ fn sources(operations: &[Operation], readers: &[usize]) -> Vec<usize> {
 /// first round that finds any, with the time of the return that has no explanation. So the result does not depend on
 /// the number of threads.
 fn rounds(parts: &[Part<'_>], initial: &State, is_over: IsOver<'_>) -> Result<Vec<usize>, (usize, u64)> {
-    let (mut open, mut given_up): (Vec<usize>, Vec<usize>) = ((0..parts.len()).collect(), Vec::new());
+    let mut open: Vec<usize> = (0..parts.len()).collect();
+    let mut given_up: Vec<usize> = Vec::new();
     let mut steps = FIRST_ROUND;
     while !open.is_empty() && !is_over() {
         let judged = side_by_side(&open, |index| {
@@ -160,7 +161,8 @@ fn rounds(parts: &[Part<'_>], initial: &State, is_over: IsOver<'_>) -> Result<Ve
 /// Runs a function for each index, on all processors.
 fn side_by_side<T: Send>(indexes: &[usize], each: impl Fn(usize) -> T + Sync) -> Vec<(usize, T)> {
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(indexes.len());
-    let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let results = Mutex::new(Vec::new());
     let work = || {
         while let Some(index) = indexes.get(next.fetch_add(1, Ordering::Relaxed)) {
             let result = each(*index);
@@ -224,7 +226,8 @@ fn other_initial(registers: &Registers, part: &Part<'_>, usual: &State, is_over:
         linear::judge(part.operations, &initial, &mut Budget::new(FIRST_ROUND, is_over)) == Judgement::Good
     })?;
     let State::Known(usual) = usual else { return None };
-    let (value, usual) = (shown(value), shown(usual));
+    let value = shown(value);
+    let usual = shown(usual);
     let about = if part.about.is_empty() { "the register" } else { &part.about };
     Some(format!(
         "bad if {about} held `{usual}` before the first operation, and good if it held `{value}`: say which, with \

@@ -134,7 +134,8 @@ impl<'a> Elements<'a> {
         if *initial != State::known("") || !texts.iter().all(|text| text.ends_with(end)) {
             return None;
         }
-        let (mut written, mut found) = (BTreeMap::new(), BTreeMap::new());
+        let mut written = BTreeMap::new();
+        let mut found = BTreeMap::new();
         for element in texts.into_iter().flat_map(|text| text.split_terminator(end)) {
             *written.entry(element).or_default() += 1;
         }
@@ -389,14 +390,16 @@ impl<'a> Plan<'a> {
         let from = traffic.writers.partition_point(|(_, latest)| *latest < now);
         let hopeless = readers.take(NEXT_READS).find_map(|reader| {
             let place = self.asked[reader].place.expect("readers have returned");
-            let (found, end) = (self.asked[reader].uses[&key].finds.as_ref()?, self.returns[place].at);
+            let found = self.asked[reader].uses[&key].finds.as_ref()?;
+            let end = self.returns[place].at;
             let writers = traffic.writers[from..].iter().map(|(index, _)| *index);
             let writers = writers.take_while(|index| self.asked[*index].operation.call <= end);
             let changes = writers
                 .chain(traffic.lost_writers.iter().copied())
                 .filter(|index| *index != reader && self.asked[*index].operation.call <= end && !is_taken(*index))
                 .map(|index| &self.asked[index].uses[&key].change);
-            let (mut appends, mut writes) = (false, false);
+            let mut appends = false;
+            let mut writes = false;
             let mut sums = (0i64, 0i64);
             for change in changes {
                 match change {
@@ -452,7 +455,8 @@ fn returns(asked: &mut [Asked<'_>]) -> Option<Vec<Return>> {
     }
     events.sort_unstable();
     let mut slots: [Option<usize>; OPEN] = [None; OPEN];
-    let (mut returns, mut unknown) = (Vec::new(), 0);
+    let mut returns = Vec::new();
+    let mut unknown = 0;
     for (at, is_return, index) in events {
         if !is_return {
             let slot = slots.iter().position(Option::is_none)?;

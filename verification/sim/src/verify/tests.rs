@@ -14,7 +14,8 @@ fn registers(seed: u64, count: usize, clients: u64, keys: u64) -> Story {
     let mut rng = Rng::new(seed);
     let mut values: Vec<Option<u64>> = vec![None; keys as usize];
     let mut open: Vec<Option<(u64, u64, u64, u64)>> = vec![None; clients as usize];
-    let (mut lines, mut called) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut called = 0;
     let show = |value: Option<u64>| value.map_or("nil".to_owned(), |value| value.to_string());
     while called < count || open.iter().any(Option::is_some) {
         let client = rng.below(clients) as usize;
@@ -23,7 +24,10 @@ fn registers(seed: u64, count: usize, clients: u64, keys: u64) -> Story {
         };
         match open[client].take() {
             None if called < count => {
-                let (function, key, new, old) = (rng.below(3), rng.below(keys), rng.below(5), rng.below(5));
+                let function = rng.below(3);
+                let key = rng.below(keys);
+                let new = rng.below(5);
+                let old = rng.below(5);
                 open[client] = Some((function, key, new, old));
                 called += 1;
                 match function {
@@ -204,10 +208,12 @@ fn store(seed: u64, count: usize, clients: u64, keys: u64, lost: usize) -> Story
         value: String,
         has_taken_effect: bool,
     }
-    let (mut rng, mut lost) = (Rng::new(seed), Some(lost));
+    let mut rng = Rng::new(seed);
+    let mut lost = Some(lost);
     let mut values: Vec<String> = vec![String::new(); keys as usize];
     let mut open: Vec<Option<Open>> = (0..clients).map(|_| None).collect();
-    let (mut lines, mut called) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut called = 0;
     while called < count || open.iter().any(Option::is_some) {
         let client = rng.below(clients) as usize;
         let mut tell = |kind: &str, it: &Open, value: &str| {
@@ -217,7 +223,8 @@ fn store(seed: u64, count: usize, clients: u64, keys: u64, lost: usize) -> Story
         match &mut open[client] {
             None if called < count => {
                 let function = ["append", "append", "append", "append", "append", "put", "get", "get", "get", "get"];
-                let (function, key) = (function[rng.below(10) as usize], rng.below(keys) as usize);
+                let function = function[rng.below(10) as usize];
+                let key = rng.below(keys) as usize;
                 let is_lost = function == "append" && lost.take_if(|lost| called >= *lost).is_some();
                 let value = format!("x {client} {called} y");
                 let it = Open { function, key, value, has_taken_effect: is_lost };
@@ -282,7 +289,10 @@ fn one_by_one(lines: &[&str]) -> String {
     let mut text = String::new();
     for (process, line) in lines.iter().enumerate() {
         let columns: Vec<&str> = line.split('|').map(str::trim).collect();
-        let (function, asked, kind, told) = (columns[0], columns[1], columns[2], columns[3]);
+        let function = columns[0];
+        let asked = columns[1];
+        let kind = columns[2];
+        let told = columns[3];
         text += &format!("{process}\t:invoke\t:{function}\t{asked}\n{process}\t:{kind}\t:{function}\t{told}\n");
     }
     text
@@ -312,7 +322,8 @@ fn a_write_is_what_was_called_whatever_it_returned() {
 fn the_value_of_an_operation_that_failed_may_be_its_error() {
     let before = "write | 1 | ok | 1";
     for told in [":timed-out", "3", "nil", "[:error 17]"] {
-        let (fails, unknown) = (format!("write | 3 | fail | {told}"), format!("write | 3 | info | {told}"));
+        let fails = format!("write | 3 | fail | {told}");
+        let unknown = format!("write | 3 | info | {told}");
         expect(&[before, &fails, "read | nil | fail | :timed-out", "read | nil | ok | 1"], "good");
         expect(&[before, &fails, "read | nil | ok | 3"], "bad: 1 5");
         expect(&[before, &unknown, "read | nil | ok | 1", "read | nil | ok | 3"], "good");

@@ -178,10 +178,12 @@ fn torn(accounts: &BTreeSet<AccountId>, reads: &[&Together], moves: &MovesBySide
     };
     let certain = |side| Sums::new(crossing(side).filter_map(|moved| Some((moved.returned?, moved.amount.0))));
     let possible = |side| Sums::new(crossing(side).map(|moved| (moved.call, moved.amount.1)));
-    let (out, income) = ((certain(0), possible(0)), (certain(1), possible(1)));
+    let out = (certain(0), possible(0));
+    let income = (certain(1), possible(1));
     // Minimum and maximum of the initial sum, if this read is correct.
     let before = |read: &&&Together| {
-        let (call, end) = (read.call, read.returned.saturating_add(1));
+        let call = read.call;
+        let end = read.returned.saturating_add(1);
         let most = income.1.before(end).saturating_sub(out.0.before(call));
         let least = income.0.before(call).saturating_sub(out.1.before(end));
         (read.total.saturating_sub(most), read.total.saturating_sub(least), read.name)
@@ -236,7 +238,9 @@ mod tests {
 
     #[test]
     fn reads_that_saw_two_transfers_in_opposite_orders_have_no_order() {
-        let (a, b, c) = (AccountId(1), AccountId(2), AccountId(3));
+        let a = AccountId(1);
+        let b = AccountId(2);
+        let c = AccountId(3);
         let read = |name, call, found: &[(AccountId, i128)]| Joint {
             turnover: found.iter().copied().collect(),
             ..joint(name, call, &[])
@@ -253,7 +257,9 @@ mod tests {
 
     #[test]
     fn several_accounts_change_only_by_what_crosses_their_border() {
-        let (a, b, outside) = (AccountId(1), AccountId(2), AccountId(3));
+        let a = AccountId(1);
+        let b = AccountId(2);
+        let outside = AccountId(3);
         let moved = |call, sides, amount| Moved { call, returned: Some(call + 5), sides, amount: (amount, amount) };
         let moves = [moved(10, [a, b], 7), moved(20, [b, outside], 3)];
         let read = |name, call, total| Together { name, call, returned: call + 2, accounts: vec![a, b], total };

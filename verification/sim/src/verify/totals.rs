@@ -64,7 +64,8 @@ pub fn judge(posted: &[Posted], reads: &[Read]) -> Option<Vec<usize>> {
         .map(|read| (read.total.saturating_sub(possible.before(read.returned.saturating_add(1))), read.name))
         .max();
     let most = reads.iter().map(|read| (read.total.saturating_sub(certain.before(read.call)), read.name)).min();
-    let ((least, much), (most, little)) = (least?, most?);
+    let (least, much) = least?;
+    let (most, little) = most?;
     if least > most {
         return Some(vec![much, little]);
     }
@@ -76,7 +77,8 @@ pub fn judge(posted: &[Posted], reads: &[Read]) -> Option<Vec<usize>> {
 
 /// A read that found less than another one that had ended before it began.
 fn went_back(reads: &[Read]) -> Option<Vec<usize>> {
-    let (mut begun, mut ended) = (reads.to_vec(), reads.to_vec());
+    let mut begun = reads.to_vec();
+    let mut ended = reads.to_vec();
     begun.sort_by_key(|read| read.call);
     ended.sort_by_key(|read| read.returned);
     let mut ended = ended.into_iter().peekable();

@@ -51,7 +51,8 @@ pub(super) fn turn(world: &mut World<'_>, rng: &mut Rng) -> Option<OperatorCall>
 /// A node that is no voter of the placement group sends another one a list of its own.
 fn forge(world: &mut World<'_>, group: GroupId, rng: &mut Rng) {
     let node = rng.below(world.nodes.len() as u64) as usize;
-    let (own, voters) = (world.nodes[node].id, world.nodes[node].keeper.draft().access_sources());
+    let own = world.nodes[node].id;
+    let voters = world.nodes[node].keeper.draft().access_sources();
     let others = world.nodes.iter().map(|it| it.id).filter(|it| *it != own && !voters.contains(it));
     let from = pick(rng, &Vec::from_iter(others.chain([super::hearsay::LIAR])));
     let list = AccessList { version: AccessVersion { group, number: 1_000 }, text: "forged".to_owned() };

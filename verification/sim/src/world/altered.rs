@@ -67,7 +67,8 @@ impl World<'_> {
     /// Whether a leader reports the corrupted node, or none has for too long.
     fn is_named(&mut self) -> bool {
         let Some(Altered { group, node, rested, attempts }) = &mut self.altered else { return true };
-        let (group, node) = (*group, *node);
+        let group = *group;
+        let node = *node;
         let mut role_slots =
             self.nodes.iter().flat_map(|host| &host.role_slots).filter(|role_slot| role_slot.address.group == group);
         // An order that was left in some log may have been chosen only now.

@@ -76,7 +76,8 @@ impl Audit {
 /// Its turn.
 pub(super) fn on_turn(world: &mut World<'_>) {
     let Some(mean) = world.swarm.audits.filter(|_| !world.healed) else { return };
-    let (mut rng, now) = (world.newest.auditor.rng.fork(), world.now);
+    let mut rng = world.newest.auditor.rng.fork();
+    let now = world.now;
     world.at(now + 1 + exponential(&mut rng, mean), Event::Audit);
     if rng.chance(30) {
         ask_about_period(world, &mut rng);
@@ -115,7 +116,8 @@ fn ask_about_period(world: &mut World<'_>, rng: &mut Rng) {
 /// Returns the correlation id.
 fn ask(world: &mut World<'_>, rng: &mut Rng, group: GroupId, question: CutQuestion) -> u64 {
     world.newest.auditor.asked += 1;
-    let (correlation, leaders) = (world.newest.auditor.asked, &world.leaders);
+    let correlation = world.newest.auditor.asked;
+    let leaders = &world.leaders;
     let deposed = world.deposed.get(&group).map(|(node, _)| node).filter(|_| rng.chance(10));
     if let Some(node) = deposed.or(leaders.get(&group)).copied() {
         let request = Request { group, call: Call::Cut(CutCall { question, deadline: DEADLINE }) };

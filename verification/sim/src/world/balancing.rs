@@ -41,7 +41,8 @@ pub(super) fn report(world: &mut World<'_>, node: usize) -> NodeReport {
     let disk = Some(DiskUse { free: (100 - used_percent(world, node)) << 30, total: 100 << 30 });
     let host = &mut world.nodes[node];
     let known_level = host.known_level;
-    let (now, Node { role_slots, .. }) = (host.told.max(host.clock(world.now)), host);
+    let now = host.told.max(host.clock(world.now));
+    let Node { role_slots, .. } = host;
     let leaders: Vec<_> = role_slots.iter().filter_map(|it| Some((it.address.group, it.role.status()?))).collect();
     let of_group = |(group, status)| {
         let replica =

@@ -83,7 +83,9 @@ impl Census {
 
 impl Group {
     pub(super) fn new(founding: GroupFact) -> Group {
-        let (earlier, proposed, ordered) = (Vec::new(), Vec::new(), Vec::new());
+        let earlier = Vec::new();
+        let proposed = Vec::new();
+        let ordered = Vec::new();
         Group {
             founding,
             is_first: false,
@@ -230,7 +232,8 @@ mod tests {
     #[test]
     fn a_budget_holds_for_the_old_and_the_new_voters_until_the_change_is_complete() {
         let member = |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(7) };
-        let (first, id) = (Members::first((1..=3).map(member).collect()), GroupId(1));
+        let first = Members::first((1..=3).map(member).collect());
+        let id = GroupId(1);
         let mut census = Census::new([GroupFact::founding(id, nodes(&first.voters), Vec::new())]);
         let group = census.get_mut(id).unwrap();
         let tolerates = |group: &Group, bad: &[u16]| group.tolerates(|node| bad.contains(&node.0));

@@ -114,7 +114,8 @@ impl World<'_> {
         }
         let id = self.nodes[node].id;
         self.groups_with(id).all(|group| {
-            let (involved, voters) = (group.involved(), group.voters());
+            let involved = group.involved();
+            let voters = group.voters();
             let is_whole = |other: &&Node| other.id != id && !other.is_unsure() && involved.contains(&other.id);
             let whole = || self.nodes.iter().filter(is_whole);
             let begun = whole().filter(|other| voters.contains(&other.id) && other.disk.has_begun(group.id())).count();
@@ -155,7 +156,8 @@ impl World<'_> {
         let at = host.rng.below(until as u64) as usize;
         let flipped = bytes[at] ^ (1 << host.rng.below(8));
         host.disk.device_mut().damage(file, at, &[flipped]);
-        (host.damaged, host.rotten) = (true, true);
+        host.damaged = true;
+        host.rotten = true;
         true
     }
 
@@ -183,7 +185,8 @@ impl World<'_> {
         let device = host.disk.device_mut();
         device.damage(file, from, &vec![0; length]);
         device.damage(file, to, &bytes[from..from + length]);
-        (host.damaged, host.rotten) = (true, true);
+        host.damaged = true;
+        host.rotten = true;
         true
     }
 
@@ -199,7 +202,8 @@ impl World<'_> {
         }
         let left = host.rng.below(size as u64) as usize;
         host.disk.device_mut().truncate(file, left);
-        (host.damaged, host.rotten) = (true, true);
+        host.damaged = true;
+        host.rotten = true;
         true
     }
 
@@ -211,7 +215,10 @@ impl World<'_> {
             return false;
         }
         host.disk.wipe();
-        (host.damaged, host.rotten, host.is_at_risk, host.copy) = (true, false, false, None);
+        host.damaged = true;
+        host.rotten = false;
+        host.is_at_risk = false;
+        host.copy = None;
         host.outdated.clear();
         if formatted {
             host.directory = DirectoryId(u128::from(host.rng.next_u64()) | 1 << 100);
@@ -271,7 +278,8 @@ impl World<'_> {
     /// A node has refused to start.
     pub(super) fn not_started(&mut self, node: usize, refusal: &Refusal) {
         let host = &mut self.nodes[node];
-        let (id, damaged) = (host.id, host.damaged);
+        let id = host.id;
+        let damaged = host.damaged;
         host.disk.crash(Crash::Kill, &mut host.rng);
         self.trace.event(self.now, b"refused", || TraceEvent::Node(id, "does not start", refusal.to_string()));
         match refusal {

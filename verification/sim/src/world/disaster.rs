@@ -90,17 +90,22 @@ pub(super) fn on_turn(world: &mut World<'_>) {
         return;
     }
     remember_deposed(world);
-    let (now, swarm) = (world.now, world.swarm);
+    let now = world.now;
+    let swarm = world.swarm;
     let is_due = world.newest.disasters.due.is_some_and(|due| due <= now);
     let is_ripe = is_due && is_ripe(world);
     let has_begun = swarm.shape.groups.iter().all(|(group, _)| !chosen(world, *group).is_empty());
-    let (rest, state) = ((world.since + swarm.safety).saturating_sub(now), &mut world.newest.disasters);
-    let (mut rng, left) = (state.rng.fork(), state.left);
+    let rest = (world.since + swarm.safety).saturating_sub(now);
+    let state = &mut world.newest.disasters;
+    let mut rng = state.rng.fork();
+    let left = state.left;
     state.due.get_or_insert(now + rng.below(1 + 2 * rest / (left + 1)));
     state.tries += u32::from(is_due);
     let mut pause = LOOK_EVERY;
     if is_due && has_begun && (is_ripe || state.tries >= TRIES) {
-        (state.left, state.due, state.tries) = (left - 1, None, 0);
+        state.left = left - 1;
+        state.due = None;
+        state.tries = 0;
         if let Err(error) = strike(world, &mut rng) {
             world.fail("cut", Class::Safety, format!("a recovery at {now} us: {error}"));
         }
@@ -166,11 +171,15 @@ impl Survivor {
 
     /// Finds a late chosen entry that writes rows, and a step in it after some of them.
     fn poison(&self, genesis: &Genesis, rng: &mut Rng) -> Option<(Ledger, Step, Stop)> {
-        let (known, mut outputs) = (self.recovered.chosen.0, Vec::new());
-        let (from, mut ledger) = (known.saturating_sub(1 + exponential(rng, 20)), Ledger::with_parts(0, genesis, 1));
+        let known = self.recovered.chosen.0;
+        let mut outputs = Vec::new();
+        let from = known.saturating_sub(1 + exponential(rng, 20));
+        let mut ledger = Ledger::with_parts(0, genesis, 1);
         for (slot, entry) in (0..known).map(Slot).zip(&self.log) {
             let before = (slot.0 >= from).then(|| ledger.clone());
-            let (mut end, mut done, mut steps) = (ledger.timeline().end(), 0, Vec::new());
+            let mut end = ledger.timeline().end();
+            let mut done = 0;
+            let mut steps = Vec::new();
             ledger.begin(slot, entry.clone());
             while !ledger.apply(1, &mut outputs) {
                 done += 1;
@@ -194,7 +203,8 @@ impl Survivor {
 
 impl Remains {
     fn draw(world: &World<'_>, rng: &mut Rng) -> Remains {
-        let (mut remains, mut groups) = (Remains::default(), Vec::from_iter(world.census.data()));
+        let mut remains = Remains::default();
+        let mut groups = Vec::from_iter(world.census.data());
         shuffle(rng, &mut groups);
         let lost = pick(rng, &[0, 1, 1, 1, 2]);
         for (number, group) in groups.into_iter().enumerate() {
@@ -207,7 +217,8 @@ impl Remains {
 
     /// Keeps a majority of the voters, as far as their disks are good, and sometimes another replica.
     fn keep(&mut self, group: &Group, all: Vec<Survivor>, rng: &mut Rng) {
-        let (voters, majority) = (group.voters(), group.voters().len() / 2 + 1);
+        let voters = group.voters();
+        let majority = group.voters().len() / 2 + 1;
         let (mut kept, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| voters.contains(&it.node.1));
         kept.truncate(majority);
         let is_plain = |it: &Survivor| {
@@ -249,11 +260,13 @@ impl Remains {
 
     /// Collects a survivor, from the real snapshot if its disk still has it with all rows.
     fn collect(&self, world: &World<'_>, survivor: &Survivor) -> Result<(Option<Contents>, Vec<Vec<u8>>), Failure> {
-        let (Survivor { group, node, recovered, log }, mut blocks) = (survivor, Vec::new());
+        let Survivor { group, node, recovered, log } = survivor;
+        let mut blocks = Vec::new();
         if recovered.incarnation.is_witness() {
             return Ok((None, blocks));
         }
-        let (genesis, parts) = (world.swarm.shape.genesis(*group), world.swarm.shape.parts);
+        let genesis = world.swarm.shape.genesis(*group);
+        let parts = world.swarm.shape.parts;
         let mut collector = match self.poisoned.as_ref().filter(|(.., stop)| stop.group == *group) {
             Some((ledger, step, _)) => Collector::new(ledger.clone(), recovered.chosen, Some(*step)),
             None => {
@@ -280,7 +293,8 @@ impl Remains {
     fn used<'a>(&'a self, world: &World<'_>, plan: &Plan) -> Result<Option<Vec<Used<'a>>>, Failure> {
         let mut used = Vec::new();
         for it in &plan.groups {
-            let (group, is_healthy) = (it.group, it.is_healthy);
+            let group = it.group;
+            let is_healthy = it.is_healthy;
             if is_healthy && self.outdated.contains(&group) {
                 return Ok(None);
             }
@@ -311,7 +325,8 @@ fn store(blocks: &mut Vec<Vec<u8>>) -> impl FnMut(&Block) -> Result<(), Failure>
 
 /// Collects the backup that the follower has written so far.
 fn collect_backup(world: &World<'_>) -> Result<(Option<Contents>, Vec<Vec<u8>>), Failure> {
-    let ((founding, parts), mut blocks) = (world.history.backup.read()?, Vec::new());
+    let (founding, parts) = world.history.backup.read()?;
+    let mut blocks = Vec::new();
     let mut collector = BackupCollector::new(&founding.origin);
     for (part, tip) in parts.iter().zip(backup::tips(&founding.origin, &parts)?) {
         collector.add(part, &tip, store(&mut blocks))?;
@@ -320,11 +335,15 @@ fn collect_backup(world: &World<'_>) -> Result<(Option<Contents>, Vec<Vec<u8>>),
 }
 
 fn strike(world: &mut World<'_>, rng: &mut Rng) -> Result<(), Failure> {
-    let (remains, shape) = (Remains::draw(world, rng), &world.swarm.shape);
-    let (layout, accounts, initial_balance) = (shape.map.layout.clone(), shape.accounts, shape.initial_balance);
+    let remains = Remains::draw(world, rng);
+    let shape = &world.swarm.shape;
+    let layout = shape.map.layout.clone();
+    let accounts = shape.accounts;
+    let initial_balance = shape.initial_balance;
     let origin = StreamOrigin { layout, accounts, initial_balance, ancestors: Vec::new() };
     let has_backup = !world.history.backup.is_empty() && rng.chance(50);
-    let (mut salvages, mut blocks) = (Vec::<Salvage>::new(), Vec::new());
+    let mut salvages = Vec::<Salvage>::new();
+    let mut blocks = Vec::new();
     for survivor in remains.survivors.iter().map(Some).chain(has_backup.then_some(None)) {
         let (contents, own) = survivor.map_or_else(|| collect_backup(world), |it| remains.collect(world, it))?;
         let replica = survivor.map(|it| ReplicaLog::new(it.group, it.node.1, &it.recovered));
@@ -345,9 +364,11 @@ fn strike(world: &mut World<'_>, rng: &mut Rng) -> Result<(), Failure> {
         return Ok(());
     }
     let merge = Merge::new(&salvages, &[])?;
-    let (plan, origin) = (merge.plan().clone(), merge.origin());
+    let plan = merge.plan().clone();
+    let origin = merge.origin();
     let Some(used) = remains.used(world, &plan)? else { return Ok(()) };
-    let (mut parts, mut findings) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut findings = Vec::new();
     let read =
         |salvage: usize, block: u64| -> Result<Block, Failure> { Ok(from_slice(&blocks[salvage][block as usize])?) };
     let merged = merge.run(read, |merged| {

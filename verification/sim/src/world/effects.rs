@@ -243,8 +243,9 @@ impl World<'_> {
 
     /// Starts writing a snapshot, which takes a while, sometimes long.
     fn snapshot(&mut self, node: usize, role_slot: usize, snapshot: Snapshot) {
-        let (from, boot, slot) =
-            (self.nodes[node].role_slots[role_slot].address, self.nodes[node].boot, snapshot.slot());
+        let from = self.nodes[node].role_slots[role_slot].address;
+        let boot = self.nodes[node].boot;
+        let slot = snapshot.slot();
         self.trace.event(self.now, b"snapshot", || {
             TraceEvent::Node(from.node, "writes a snapshot", format!("of {} at slot {slot}", from.group))
         });
@@ -390,7 +391,8 @@ impl World<'_> {
         let host = &mut self.nodes[node];
         host.syncing = false;
         host.syncs.1 = host.syncs.0;
-        let (boot, id) = (host.boot, host.id);
+        let boot = host.boot;
+        let id = host.id;
         let mut found = Ok(());
         for (role_slot, token) in std::mem::take(&mut host.in_sync) {
             let group = host.role_slots[role_slot].address.group;

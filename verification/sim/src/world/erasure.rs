@@ -46,7 +46,8 @@ fn period(world: &World<'_>) -> Span {
 pub(super) fn on_turn(world: &mut World<'_>) {
     world.at(world.now + STEP_EVERY, Event::Erase);
     for node in 0..world.nodes.len() {
-        let (period, host) = (period(world), &mut world.nodes[node]);
+        let period = period(world);
+        let host = &mut world.nodes[node];
         if !host.is_up() || host.paused || host.syncing {
             continue;
         }
@@ -132,7 +133,8 @@ fn must_erase(world: &World<'_>, node: &Node) -> bool {
 
 /// Describes the first thing on a node's disk that should be gone.
 fn remainder(world: &World<'_>, node: &Node, markers: &BTreeSet<Vec<u8>>) -> Option<String> {
-    let (device, shape) = (node.disk.device(), &world.swarm.shape);
+    let device = node.disk.device();
+    let shape = &world.swarm.shape;
     device.files().into_iter().find_map(|(file, _)| {
         let what = match file {
             // The simulated device keeps the bytes of a file that it has lost. On a real one, nothing would be left to erase.

@@ -110,7 +110,8 @@ impl World<'_> {
     /// Sets the wall clocks: some wrong, the others correct. In most runs only those of a minority of each group are
     /// wrong, including those whose old readings may still count.
     fn set_clocks(&mut self) {
-        let (now, mut order) = (self.now, (0..self.nodes.len()).collect::<Vec<usize>>());
+        let now = self.now;
+        let mut order = (0..self.nodes.len()).collect::<Vec<usize>>();
         shuffle(&mut self.rng, &mut order);
         for node in order {
             let id = self.nodes[node].id;
@@ -156,7 +157,8 @@ impl World<'_> {
         (crash, length): (Option<Crash>, u64),
     ) {
         let place = node.and_then(|node| self.index_of(node));
-        let (anyone, node) = (place.is_none(), place.unwrap_or(0));
+        let anyone = place.is_none();
+        let node = place.unwrap_or(0);
         self.falls.clear();
         self.trap = Some(Trap { node, anyone, point, skip, crash, length });
     }
@@ -233,7 +235,8 @@ impl World<'_> {
         let crash = self.bearable(node, crash);
         let host = &mut self.nodes[node];
         host.disk.crash(crash, &mut host.rng);
-        let (id, boot) = (host.id, host.boot);
+        let id = host.id;
+        let boot = host.boot;
         self.network.forget(Endpoint::Node(id));
         self.trace.event(self.now, b"crash", || TraceEvent::Node(id, "is down", format!("{crash:?}")));
         for peer in self.others(node) {
@@ -331,7 +334,8 @@ impl World<'_> {
 
     /// Whether a connection between two nodes can be made.
     pub(super) fn reaches(&self, node: NodeId, peer: NodeId) -> bool {
-        let (a, b) = (Endpoint::Node(node), Endpoint::Node(peer));
+        let a = Endpoint::Node(node);
+        let b = Endpoint::Node(peer);
         let is_up = self.index_of(peer).is_some_and(|peer| self.nodes[peer].is_up());
         is_up && !self.network.is_cut((a, b)) && !self.network.is_cut((b, a))
     }

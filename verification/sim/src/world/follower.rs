@@ -116,7 +116,9 @@ impl Life {
     }
 
     fn begin_step(&mut self, now: u64, purpose: Purpose, calls: Vec<(GroupId, Call)>) {
-        (self.begun, self.purpose, self.calls) = (now, purpose, calls);
+        self.begun = now;
+        self.purpose = purpose;
+        self.calls = calls;
     }
 }
 
@@ -146,9 +148,11 @@ fn draw_filter(rng: &mut Rng, accounts: u64) -> ChangeFilter {
 }
 
 fn start(world: &mut World<'_>, rng: &mut Rng) -> Result<Life, Flaw> {
-    let (swarm, is_last) = (world.swarm, world.healed);
-    let (layout, accounts, initial_balance) =
-        (swarm.shape.map.layout.clone(), swarm.shape.accounts, swarm.shape.initial_balance);
+    let swarm = world.swarm;
+    let is_last = world.healed;
+    let layout = swarm.shape.map.layout.clone();
+    let accounts = swarm.shape.accounts;
+    let initial_balance = swarm.shape.initial_balance;
     let origin = StreamOrigin { layout, accounts, initial_balance, ancestors: Vec::new() };
     let cluster = world.cluster();
     let tip = world.history.backup.resume(&BackupFounding { id: BACKUP, cluster, origin })?;
@@ -191,7 +195,9 @@ fn flawed(world: &mut World<'_>, flaw: &Flaw) {
 /// Its turn.
 pub(super) fn on_turn(world: &mut World<'_>) {
     let Some(mean) = world.swarm.stream.filter(|_| world.altered.is_none()) else { return };
-    let (mut rng, now, is_healed) = (world.newest.follower.rng.fork(), world.now, world.healed);
+    let mut rng = world.newest.follower.rng.fork();
+    let now = world.now;
+    let is_healed = world.healed;
     let pause = exponential(&mut rng, if is_healed { HEALED_TURN } else { mean }).min(PATIENCE);
     world.at(now + 1 + pause, Event::Stream);
     if is_healed && unrest(world).is_none() {
@@ -332,7 +338,9 @@ fn take_step(world: &mut World<'_>, rng: &mut Rng, life: &mut Life, step: Step) 
 }
 
 fn on_window(world: &mut World<'_>, rng: &mut Rng, life: &mut Life, window: Window) {
-    let (since, until, end) = (window.since, window.until, life.end());
+    let since = window.since;
+    let until = window.until;
+    let end = life.end();
     if since != life.since || until < since || end.is_some_and(|end| until > end) {
         let text = format!("a window from {since:?} to {until:?} follows {:?}, and the end is {end:?}", life.since);
         world.fail("cut", Class::Safety, text);

@@ -53,8 +53,8 @@ pub(super) struct Operator {
 impl Operator {
     pub(super) fn new(swarm: &Swarm, mut rng: Rng) -> Operator {
         let changer = MemberChanger::new(swarm.witnesses, rng.fork());
-        let (submitter, logged) =
-            (Submitter::new(Rng::new(rng.clone().next_u64() ^ 0x6576_656e_7473)), Logged::default());
+        let submitter = Submitter::new(Rng::new(rng.clone().next_u64() ^ 0x6576_656e_7473));
+        let logged = Logged::default();
         Operator {
             changer,
             terms: BTreeMap::new(),
@@ -106,7 +106,8 @@ impl World<'_> {
     fn lose_machine(&mut self, node: usize) {
         if self.swarm.has(FaultKind::Kill) && self.operator.rng.chance(5) && self.may_damage(node) {
             self.crash(node, Crash::Kill, 0);
-            (self.nodes[node].damaged, self.nodes[node].lost) = (true, true);
+            self.nodes[node].damaged = true;
+            self.nodes[node].lost = true;
             self.count(Kind::Damage, "machine lost");
         }
     }
@@ -357,7 +358,8 @@ impl World<'_> {
         let is_new = ledger.is_closed() && self.census.get(group).is_some_and(|group| !group.is_closed);
         is_new.then(|| {
             // A replica may report the end while it applies a later entry, whose transactions are not refused yet.
-            let (view, totals) = (ledger.view(), (!ledger.is_busy()).then(|| ledger.view().totals()));
+            let view = ledger.view();
+            let totals = (!ledger.is_busy()).then(|| ledger.view().totals());
             let has_transactions = totals.is_some_and(|totals| totals.in_doubt + totals.coordinated > 0);
             has_transactions || !view.departures().is_empty() || !view.arrivals().is_empty()
         })
@@ -395,7 +397,8 @@ impl World<'_> {
         }
         let healthy = || self.nodes.iter().filter(|node| self.healthy.contains(&node.id) && self.is_inside(node.id));
         for group in self.census.all() {
-            let (id, fact) = (group.id(), group.fact());
+            let id = group.id();
+            let fact = group.fact();
             if !group.is_closed && !group.members.as_ref().is_some_and(|members| self.is_complete(id, members)) {
                 return Some(format!("the members of {id} are not settled: {fact:?}"));
             }

@@ -80,7 +80,8 @@ impl World<'_> {
         if self.nodes[node].is_up() {
             self.resume(node);
         } else {
-            let (boot, at) = (self.nodes[node].boot, self.now + between(&mut self.rng, 1, 100_000));
+            let boot = self.nodes[node].boot;
+            let at = self.now + between(&mut self.rng, 1, 100_000);
             self.at(at, Event::Start { node, boot });
         }
     }
@@ -89,7 +90,8 @@ impl World<'_> {
     fn draw_healthy(&mut self, voters: &Voters) -> BTreeSet<NodeId> {
         let mut healthy = BTreeSet::new();
         for group in self.census.all().cloned().collect::<Vec<_>>() {
-            let (id, members) = (group.id(), group.voters());
+            let id = group.id();
+            let members = group.voters();
             let can_decide = |set: &[Member]| {
                 let is_there = |member: &Member| !self.is_lost(member.node) && self.holds(id, member);
                 self.is_enough(id, set, |node| voters.contains(&(node, id))) || set.iter().all(is_there)
@@ -152,7 +154,8 @@ impl World<'_> {
             if host.lost {
                 continue;
             }
-            let (id, was_up) = (host.id, host.is_up());
+            let id = host.id;
+            let was_up = host.is_up();
             if !was_up && let Err(refusal) = host.start(self.now, self.assembly) {
                 self.not_started(node, &refusal);
                 continue;
@@ -187,7 +190,8 @@ impl World<'_> {
                     self.healthy.insert(id);
                 }
                 1 if self.nodes[node].is_up() => {
-                    let (from_clients, deaf) = (self.rng.chance(50), self.rng.chance(50));
+                    let from_clients = self.rng.chance(50);
+                    let deaf = self.rng.chance(50);
                     let links = self.isolation(id, from_clients);
                     // With `deaf`, a node that can send but not receive: a former leader in this position must step
                     // down (hazard L7).

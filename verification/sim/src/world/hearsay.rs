@@ -32,12 +32,15 @@ impl World<'_> {
         if !host.is_up() || host.keeper.draft().groups.is_empty() {
             return;
         }
-        let (id, mut map) = (host.id, host.keeper.draft().clone());
+        let id = host.id;
+        let mut map = host.keeper.draft().clone();
         let place = rng.below(map.groups.len() as u64) as usize;
-        let (group, member) = (map.groups[place].group, pick(rng, &map.groups[place].voters));
+        let group = map.groups[place].group;
+        let member = pick(rng, &map.groups[place].voters);
         let is_hosted = host.disk.hosted().contains_key(&group)
             && !map.duties(id, host.disk.hosted().clone()).contains(&Duty::Leave(group));
-        let (fact, choice) = (&mut map.groups[place], rng.below(5));
+        let fact = &mut map.groups[place];
+        let choice = rng.below(5);
         self.trace.event(self.now, b"lie", || TraceEvent::Node(id, "hears a lie", format!("{choice} about {group}")));
         match choice {
             0 | 1 => fact.stage = GroupStage::Closed,
@@ -65,7 +68,8 @@ impl World<'_> {
         let start = Slot(self.chosen.get(&from.group).map_or(0, Vec::len) as u64);
         let entry = Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: Content::Commands(Vec::new()) };
         let entries = ChosenEntries { start, entries: vec![to_vec(&entry).into()], chosen: start.next() };
-        let (to, message) = (Address { node: self.nodes[node].id, ..from }, PaxosMessage::ChosenEntries(entries));
+        let to = Address { node: self.nodes[node].id, ..from };
+        let message = PaxosMessage::ChosenEntries(entries);
         self.count(Kind::Growth, "entry forged");
         self.nodes[node].receive(to, Input::Message { from, message: Message::Paxos(message) });
         self.run_node(node);

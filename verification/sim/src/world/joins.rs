@@ -83,7 +83,8 @@ impl World<'_> {
     pub(super) fn judge_nodes(&mut self, node: usize, next: &ClusterMap) {
         let host = &self.nodes[node];
         let removed = |map: &ClusterMap| Vec::from_iter(map.nodes.iter().filter(|it| it.is_removed).map(|it| it.node));
-        let (before, after) = (removed(&host.disk.map), removed(next));
+        let before = removed(&host.disk.map);
+        let after = removed(next);
         if after.iter().any(|it| Some(*it) != self.outsiders.removed) || after.len() < before.len() {
             self.fail(
                 "members",

@@ -48,7 +48,9 @@ impl World<'_> {
         if rng.chance(80) {
             nodes.sort_by_key(|node| !self.leaders.values().any(|leader| leader == node));
         }
-        let (kind, is_noticed, gap) = (pick(rng, &kinds), rng.chance(50), exponential(rng, mean));
+        let kind = pick(rng, &kinds);
+        let is_noticed = rng.chance(50);
+        let gap = exponential(rng, mean);
         self.at(self.now + 1 + gap, Event::BreakLink);
         let [a, b, ..] = nodes[..] else { return };
         let directions = [(a, b), (b, a)].map(|(from, to)| (Endpoint::Node(from), Endpoint::Node(to)));
@@ -93,7 +95,8 @@ impl World<'_> {
         // So may a raise, for which moves wait.
         let Some((a, b)) = self.broken.ends.filter(|_| !super::upgrade::is_unfinished(self)) else { return false };
         let can_do = |group: &Group| {
-            let (id, voters) = (group.id(), group.voters());
+            let id = group.id();
+            let voters = group.voters();
             let votes = |node: &NodeId| {
                 self.healthy.contains(node) && self.voters.contains(&(*node, id)) && self.admits(id, *node)
             };

@@ -41,7 +41,9 @@ impl World<'_> {
     /// Calls a node's keeper, and executes its outputs. Its roles may have inputs afterwards.
     pub(super) fn with_keeper<T>(&mut self, node: usize, call: impl FnOnce(&mut Keeper, &Hosted) -> T) -> T {
         let host = &mut self.nodes[node];
-        let (result, id, boot) = (call(&mut host.keeper, host.disk.hosted()), host.id, host.boot);
+        let result = call(&mut host.keeper, host.disk.hosted());
+        let id = host.id;
+        let boot = host.boot;
         while let Some(output) = self.nodes[node].keeper.pop() {
             match output {
                 Output::Send(peers, message) => peers.into_iter().for_each(|to| self.send_map(node, to, &message)),
@@ -63,7 +65,9 @@ impl World<'_> {
         }
         self.judge_nodes(node, map);
         let host = &mut self.nodes[node];
-        let (id, boot, has_new_groups) = (host.id, host.boot, host.disk.map.groups != map.groups);
+        let id = host.id;
+        let boot = host.boot;
+        let has_new_groups = host.disk.map.groups != map.groups;
         host.disk.map.clone_from(map);
         host.disk.save_map();
         self.maps.known.merge(map);
@@ -105,7 +109,8 @@ impl World<'_> {
         if !is_linked || is_cut || sender.paused || !self.nodes[peer].is_up() {
             return;
         }
-        let (rng, options) = (&mut self.maps.rng, &self.swarm.network);
+        let rng = &mut self.maps.rng;
+        let options = &self.swarm.network;
         if !self.healed && permille(rng, options.loss) {
             return;
         }
@@ -116,7 +121,8 @@ impl World<'_> {
     }
 
     pub(super) fn on_map(&mut self, node: usize, from: NodeId, message: &MapMessage) {
-        let (host, peer) = (&self.nodes[node], self.index_of(from));
+        let host = &self.nodes[node];
+        let peer = self.index_of(from);
         if !host.is_up() || host.paused {
             return;
         }

@@ -13,6 +13,7 @@ const PERIOD: u64 = 700_000;
 pub(super) fn of_node(world: &World<'_>, node: usize) -> MemoryState {
     let percent = if world.healed || world.scripted.is_some() { 0 } else { world.swarm.shape.lacks_memory };
     let drawn = Rng::new((world.now / PERIOD) << 16 | node as u64).below(100);
-    let (is_low, is_full) = (drawn < 2 * percent, drawn < percent);
+    let is_low = drawn < 2 * percent;
+    let is_full = drawn < percent;
     MemoryState { is_low, is_full, backlog: if is_full { 0 } else { u64::MAX } }
 }

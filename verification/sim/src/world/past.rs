@@ -48,7 +48,9 @@ impl<'a> World<'a> {
         (absent, damaged): (&BTreeSet<NodeId>, Option<NodeId>),
     ) -> World<'a> {
         let mut world = World::new(swarm, assembly, checkers, rng, 0);
-        (world.now, world.history, world.patient) = (past.now, past.history, true);
+        world.now = past.now;
+        world.history = past.history;
+        world.patient = true;
         let mut disks = past.disks;
         for node in &mut world.nodes {
             if let Some(disk) = disks.remove(&node.id) {

@@ -49,7 +49,9 @@ pub(super) fn look(world: &mut World<'_>, node: usize, role_slot: usize) {
     let group = place.address.group;
     let is_placement = world.census.get(group).is_some_and(|group| !group.founding.is_data());
     let Some(ledger) = place.role.ledger().filter(|_| is_placement) else { return };
-    let (applied, catalog, logged) = (ledger.applied().0, Catalog::clone(ledger.catalog()), &mut world.operator.logged);
+    let applied = ledger.applied().0;
+    let catalog = Catalog::clone(ledger.catalog());
+    let logged = &mut world.operator.logged;
     let steps = catalog.open().flat_map(|event| event.goals());
     logged.deeds.extend(steps.filter_map(|(goal, step)| Some((group, deed_of_stage(goal, &step.stage)?))));
     if logged.catalogs.get(&group).is_some_and(|(newest, _)| *newest > applied) {
@@ -60,7 +62,8 @@ pub(super) fn look(world: &mut World<'_>, node: usize, role_slot: usize) {
         world.count(Kind::Growth, &format!("event {}", event.state));
     }
     balancing::judge_applied(world, &before, &catalog);
-    let (old, new) = (before.configurations.newest().number, catalog.configurations.newest().number);
+    let old = before.configurations.newest().number;
+    let new = catalog.configurations.newest().number;
     let judge = |number| match catalog.configurations.get(number).filter(|it| it.number == number) {
         Some(configuration) => untrue(world, &configuration).map(|text| format!("configuration {number} {text}")),
         None => Some(format!("configuration {number} is missing")),
@@ -175,8 +178,10 @@ pub(super) fn divert(world: &mut World<'_>, node: usize, to: Address, input: Inp
 
 fn on_call(world: &mut World<'_>, node: usize, (from, group): (NodeId, GroupId), call: PlacerCall) {
     let Some(origin) = call.admit(world.nodes[node].keeper.draft(), from, group) else { return };
-    let (is_allowed, paused) = (is_allowed(world, group, &call), world.nodes[node].paused);
-    let (id, request) = (world.nodes[node].id, Request { group, call: Call::Operator(call.call) });
+    let is_allowed = is_allowed(world, group, &call);
+    let paused = world.nodes[node].paused;
+    let id = world.nodes[node].id;
+    let request = Request { group, call: Call::Operator(call.call) };
     let to = Address { node: id, group, role: world.assembly.takes(&request) };
     let response = match request.call {
         _ if paused && (!is_allowed || group == GroupId::NONE) => return,

@@ -76,8 +76,12 @@ impl World<'_> {
         let directory = DirectoryId(u128::from(host.rng.next_u64()) | 1 << 100);
         let disk = Disk::new(host.disk.cluster(), host.id, directory, &[], map);
         let old = (std::mem::replace(&mut host.directory, directory), std::mem::replace(&mut host.disk, disk));
-        (host.lost, host.rotten, host.old_disk, host.spare) = (false, false, false, None);
-        (host.copy, host.outdated) = (None, BTreeMap::new());
+        host.lost = false;
+        host.rotten = false;
+        host.old_disk = false;
+        host.spare = None;
+        host.copy = None;
+        host.outdated = BTreeMap::new();
         let id = host.id;
         self.count(Kind::Damage, "disk replaced");
         self.trace.event(self.now, b"replaced", || TraceEvent::Node(id, "gets a new disk", String::new()));
@@ -115,7 +119,9 @@ impl World<'_> {
         self.prevent_founding(id, &mut copy.map);
         let host = &mut self.nodes[node];
         copy.share_wounds(&host.disk);
-        (host.disk, host.damaged, host.outdated) = (copy, true, outdated);
+        host.disk = copy;
+        host.damaged = true;
+        host.outdated = outdated;
         host.outdated_in_doubt.clear();
         self.count(Kind::Damage, "old copy put back");
         self.trace.event(self.now, b"copy", || TraceEvent::Node(id, "gets an old copy of its disk", String::new()));
@@ -138,7 +144,8 @@ impl World<'_> {
         // The copy may have more than was acknowledged at its time. In an idle group, that may be all there is.
         let recovered = copy.copy().start().ok()?;
         for group in self.groups_with(host.id).map(Group::id) {
-            let (now, then) = (host.disk.acknowledged(group)?, recovered.get(&group)?);
+            let now = host.disk.acknowledged(group)?;
+            let then = recovered.get(&group)?;
             if (now.promise, reached(now)) == (then.promise, reached(then)) {
                 continue;
             }
@@ -194,8 +201,13 @@ impl World<'_> {
         let Some((directory, mut disk)) = host.spare.take() else { return };
         self.prevent_founding(self.nodes[node].id, &mut disk.map);
         let host = &mut self.nodes[node];
-        (host.directory, host.disk) = (directory, disk);
-        (host.damaged, host.rotten, host.lost, host.old_disk, host.copy) = (true, false, false, true, None);
+        host.directory = directory;
+        host.disk = disk;
+        host.damaged = true;
+        host.rotten = false;
+        host.lost = false;
+        host.old_disk = true;
+        host.copy = None;
         let id = host.id;
         self.count(Kind::Damage, "old disk put back");
         self.trace.event(self.now, b"put back", || TraceEvent::Node(id, "gets its old disk back", String::new()));
@@ -285,7 +297,8 @@ impl World<'_> {
                 && role_slots.all(|role_slot| role_slot.address.role != RoleKind::Replica || role_slot.role.may_vote())
         };
         if self.groups_with(id).all(|group| votes(group.id()) && group.knows_admission(id)) {
-            (self.nodes[node].damaged, self.nodes[node].outdated) = (false, BTreeMap::new());
+            self.nodes[node].damaged = false;
+            self.nodes[node].outdated = BTreeMap::new();
             self.count(Kind::Damage, "admitted again");
             self.trace
                 .event(self.now, b"admitted", || TraceEvent::Node(id, "belongs to its groups again", String::new()));

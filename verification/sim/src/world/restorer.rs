@@ -121,7 +121,8 @@ pub(super) fn after_run(
     match restored {
         Ok(second) => {
             outcome.coverage.merge(&second.coverage);
-            (outcome.hash, outcome.events) = (outcome.hash ^ second.hash, outcome.events + second.events);
+            outcome.hash = outcome.hash ^ second.hash;
+            outcome.events = outcome.events + second.events;
             outcome.ending = second.ending;
             if let Ending::Failed(violation) = &mut outcome.ending {
                 violation.text = format!("in the restored cluster: {}", violation.text);
@@ -158,7 +159,8 @@ pub(super) fn restore(
     world.now = latest.unwrap_or(0).saturating_sub(EPOCH + pick(rng, &[0, 0, 0, 2_000_000]));
     let mut later = retries(&swarm.shape.map, old, &expected, rng);
     later.push((About::Origin, Request { group: GroupId(1), call: Call::Changes(ChangesCall::Origin(Nothing {})) }));
-    let (run, kills) = (Run { copies: Copies::default(), next: Next::Offers(0) }, rng.below(3));
+    let run = Run { copies: Copies::default(), next: Next::Offers(0) };
+    let kills = rng.below(3);
     let (open, complete, answers) = Default::default();
     let restorer = Restorer { rng: rng.fork(), backup, cut, run, kills, open, asked: 0, complete, later, answers };
     world.newest.restorer = Some(Box::new(restorer));
@@ -209,10 +211,15 @@ fn draw_swarm(BackupFounding { cluster, origin, .. }: &BackupFounding, cut: Time
     let mut swarm = Swarm::draw(rng).calm(shape, pick(rng, &[100, 2_000]));
     let kinds = [FaultKind::Kill, FaultKind::PowerLoss, FaultKind::CrashPoint, FaultKind::Pause, FaultKind::Partition];
     swarm.kinds = kinds.into_iter().filter(|_| rng.chance(50)).collect();
-    (swarm.mean_gap, swarm.mean_length) = (400_000, 200_000);
-    (swarm.network.loss, swarm.network.duplicate) = (pick(rng, &[0, 10]), pick(rng, &[0, 50]));
-    (swarm.client_count, swarm.quorum_only, swarm.broken_links) = (0, false, None);
-    (swarm.safety, swarm.liveness) = (SAFETY, Some(LIVENESS));
+    swarm.mean_gap = 400_000;
+    swarm.mean_length = 200_000;
+    swarm.network.loss = pick(rng, &[0, 10]);
+    swarm.network.duplicate = pick(rng, &[0, 50]);
+    swarm.client_count = 0;
+    swarm.quorum_only = false;
+    swarm.broken_links = None;
+    swarm.safety = SAFETY;
+    swarm.liveness = Some(LIVENESS);
     swarm
 }
 
@@ -223,13 +230,15 @@ fn retries(map: &ShardMap, old: &History, expected: &Restored, rng: &mut Rng) ->
         told != Decided::Rejected(Reason::IdConflict) && expected.outcome(id).is_none_or(|outcome| outcome == told)
     };
     let mut transfers = Vec::from_iter(old.transfers.iter().filter_map(|(id, record)| {
-        let (it, told) = (&record.transfer, record.outcome()?);
+        let it = &record.transfer;
+        let told = record.outcome()?;
         let is_across = map.owner_of(it.debit)? != map.owner_of(it.credit)?;
         let kind = if is_across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
         is_own(*id, told).then(|| (*id, kind, to_vec(&vec![*it])))
     }));
     let mut transactions = Vec::from_iter(old.all_transactions().filter_map(|(id, record)| {
-        let (it, told) = (&record.transaction, record.answers.first()?.outcome);
+        let it = &record.transaction;
+        let told = record.answers.first()?.outcome;
         let only_pays = it.operations.iter().all(|operation| matches!(operation, Operation::Transfer(_)));
         let kind =
             if it.participants(map).are_several() { CommandKind::TransactionAcross } else { CommandKind::Transaction };
@@ -240,7 +249,9 @@ fn retries(map: &ShardMap, old: &History, expected: &Restored, rng: &mut Rng) ->
     shuffle(rng, &mut transactions);
     let chosen = transfers.into_iter().take(RETRIES).chain(transactions.into_iter().take(RETRIES));
     let requests = chosen.filter_map(|(id, kind, body)| {
-        let (deadline, epoch, body) = (Span(AGAIN), map.epoch, body.into());
+        let deadline = Span(AGAIN);
+        let epoch = map.epoch;
+        let body = body.into();
         let command = ClientCommand { kind, session: None, sequence: 1, deadline, epoch, count: 1, body };
         Some((About::Retry(id), Request { group: map.owner_of(id.first)?, call: Call::Command(command) }))
     });
@@ -308,7 +319,8 @@ impl Restorer {
 
     /// No shard serves before the cluster has called every copy complete.
     fn judge_serving(&self, world: &mut World<'_>) {
-        let (complete, shards) = (self.complete.len(), world.swarm.shape.map.owners.len());
+        let complete = self.complete.len();
+        let shards = world.swarm.shape.map.owners.len();
         if complete == shards {
             return;
         }
@@ -324,9 +336,11 @@ impl Restorer {
 
     /// The old cluster's cursors are valid up to the cut, and no further (hazard B15).
     fn judge_cursors(&self, world: &mut World<'_>, origin: &StreamOrigin) {
-        let (old, cut) = (self.backup.0.cluster, self.cut);
+        let old = self.backup.0.cluster;
+        let cut = self.cut;
         let new = world.cluster();
-        let (last, same) = (ChangeCursor::before(old, cut), ChangeCursor::before(new, cut));
+        let last = ChangeCursor::before(old, cut);
+        let same = ChangeCursor::before(new, cut);
         let beyond = [ChangeCursor { txn: Some(TxnId::default()), ..last }, ChangeCursor::before(old, cut.next())];
         let is_refused = |cursor: ChangeCursor| cursor.in_stream(new, origin) == Err(CursorError::Diverged(same));
         if last.in_stream(new, origin) != Ok(same) || !beyond.into_iter().all(is_refused) {
@@ -365,7 +379,8 @@ impl Restorer {
     /// A restore is so short that drawn faults would mostly miss it.
     fn disturb(&mut self, world: &mut World<'_>, shard: ShardId) {
         let map = &world.swarm.shape.map;
-        let (shards, leader) = (map.owners.len() as u64, world.leaders.get(&map.owner(shard)).copied());
+        let shards = map.owners.len() as u64;
+        let leader = world.leaders.get(&map.owner(shard)).copied();
         if self.kills > 0 && self.rng.below(2 * shards) == 0 {
             self.kills -= 1;
             world.count(Kind::Backup, "restore killed");
@@ -382,7 +397,8 @@ impl Restorer {
 /// Its turn.
 pub(super) fn on_turn(world: &mut World<'_>) {
     let Some(mut restorer) = world.newest.restorer.take() else { return };
-    let (now, swarm) = (world.now, world.swarm);
+    let now = world.now;
+    let swarm = world.swarm;
     let map = &swarm.shape.map;
     world.at(now + 1 + exponential(&mut restorer.rng, TURN), Event::Restore);
     restorer.judge_serving(world);
@@ -405,7 +421,8 @@ pub(super) fn on_turn(world: &mut World<'_>) {
         open.iter_mut().partition(|(_, open)| matches!(open.about, About::Copy(_)));
     let waves = copies.into_iter().take(wave).chain(others.into_iter().take(RETRIES));
     for (correlation, open) in waves.filter(|(_, open)| open.due <= now) {
-        let (group, client) = (open.request.group, world.swarm.client_count + CLIENT);
+        let group = open.request.group;
+        let client = world.swarm.client_count + CLIENT;
         let leader = world.leaders.get(&group).copied().filter(|_| rng.chance(95));
         let node = leader.unwrap_or_else(|| pick(rng, &world.census.voters(group)));
         open.due = now + AGAIN;

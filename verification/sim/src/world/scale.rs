@@ -79,7 +79,8 @@ pub fn measure(simulation: &Simulation<'_>, groups: u16, seed: u64) -> Result<Sc
         let spread = run(&mut world, WINDOW * SECOND, is_lost).spread;
         Spread { all: spread.all.saturating_sub(idle.all), ..spread }
     });
-    let (nodes, map) = (world.nodes.len() as u64, swarm.shape.cluster());
+    let nodes = world.nodes.len() as u64;
+    let map = swarm.shape.cluster();
     peers.iter_mut().for_each(|(node, peers)| peers.extend(kept_peers(&map, *node)));
     peers.retain(|node, _| world.leaders.get(&GroupId(0)) != Some(node));
     let links = peers.values().map(|peers| peers.len() as u64).max().unwrap_or(0);
@@ -93,17 +94,25 @@ fn swarm(groups: u16, rng: &mut Rng) -> Swarm {
     shape.groups =
         (1..=groups).map(|group| (GroupId(group), (3 * group - 2..=3 * group).map(NodeId).collect())).collect();
     shape.map = ShardMap::new(Layout::hash(8 * groups), (0..8 * groups).map(|shard| GroupId(shard / 8 + 1)).collect());
-    (shape.heartbeat, shape.leader_timeout) = (Span::from_millis(75), Span::from_millis(250));
-    (shape.has_placement, shape.snapshot_every) = (true, u64::MAX);
+    shape.heartbeat = Span::from_millis(75);
+    shape.leader_timeout = Span::from_millis(250);
+    shape.has_placement = true;
+    shape.snapshot_every = u64::MAX;
     let mut swarm = drawn.calm(shape, 200);
-    (swarm.client_count, swarm.safety, swarm.broken_links, swarm.asked_around) = (0, 3_600 * SECOND, None, 0);
+    swarm.client_count = 0;
+    swarm.safety = 3_600 * SECOND;
+    swarm.broken_links = None;
+    swarm.asked_around = 0;
     swarm
 }
 
 /// Runs for `length` microseconds, and counts the messages between nodes.
 fn run(world: &mut World<'_>, length: u64, loses_announcements: bool) -> Traffic {
-    let (end, epoch) = (world.now + length, world.newest.map.epoch);
-    let (mut traffic, mut committed, mut has_crashed) = (Traffic::default(), None, false);
+    let end = world.now + length;
+    let epoch = world.newest.map.epoch;
+    let mut traffic = Traffic::default();
+    let mut committed = None;
+    let mut has_crashed = false;
     while world.queue.next_at().is_some_and(|at| at < end) && !world.ending.has_failed() {
         let Some((at, event)) = world.queue.pop() else { break };
         world.now = at;

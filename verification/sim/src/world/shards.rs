@@ -112,13 +112,17 @@ impl Newest {
 
     /// Takes in the state of a replica that has begun the newest entry; returns its shards if they have changed.
     pub(super) fn see<'a>(&'a mut self, group: GroupId, ledger: &'a Ledger, at: u64) -> Option<Shards<'a>> {
-        let (known, map, departures) = (self.groups.get_mut(&group)?, ledger.view().map(), ledger.view().departures());
+        let known = self.groups.get_mut(&group)?;
+        let map = ledger.view().map();
+        let departures = ledger.view().departures();
         let frozen = frozen_accounts(ledger, &departures);
         let is_same = map.epoch == known.epoch && departures == known.departures && frozen == known.frozen;
         if map.epoch < known.epoch || is_same {
             return None;
         }
-        (known.epoch, known.departures, known.frozen) = (map.epoch, departures, frozen);
+        known.epoch = map.epoch;
+        known.departures = departures;
+        known.frozen = frozen;
         self.map.learn(map.moved());
         let named = &mut self.operator.accounts.named;
         known.named = named.keys().map(|account| (*account, ledger.tenancy().shard_of(*account))).collect();
@@ -233,13 +237,15 @@ impl World<'_> {
         let leader = self.leaders.get(&group).copied().filter(|_| self.scripted.is_some() || rng.chance(90));
         let node = leader.unwrap_or_else(|| pick(rng, &self.census.voters(group)));
         *asked += 1;
-        let (correlation, call) = (*asked, Call::Operator(call));
+        let correlation = *asked;
+        let call = Call::Operator(call);
         self.ask(self.swarm.client_count + 2, node, correlation, &Request { group, call });
     }
 
     /// May let a client use a shard whose move has just entered a phase.
     fn disturb(&mut self, record: &Departure) {
-        let (rng, swarm) = (&mut self.newest.rng, self.swarm);
+        let rng = &mut self.newest.rng;
+        let swarm = self.swarm;
         if swarm.client_count > 0 && rng.chance(40) {
             let client = rng.below(swarm.client_count.into()) as u32;
             let at = self.now + exponential(rng, swarm.network.mean_delay + swarm.disk.mean_sync);

@@ -60,7 +60,8 @@ pub(super) fn is_active(swarm: &Swarm) -> bool {
 /// Its turn.
 pub(super) fn on_turn(world: &mut World<'_>) {
     let Submitter { rng, mean, .. } = &mut world.operator.submitter;
-    let (mut rng, mean) = (rng.fork(), *mean);
+    let mut rng = rng.fork();
+    let mean = *mean;
     let pause = if world.healed { FINISH_EVERY } else { 1 + exponential(&mut rng, mean).min(4 * FINISH_EVERY) };
     world.at(world.now + pause, Event::Submit);
     go_on_replacing(world, &mut rng);
@@ -115,9 +116,10 @@ fn send(world: &mut World<'_>, rng: &mut Rng, group: GroupId, call: OperatorCall
 
 /// A new request, or the last one again.
 fn request(world: &mut World<'_>, rng: &mut Rng) -> Option<EventRequest> {
-    let (moves, changes) = (world.swarm.shard_moves.is_some(), world.swarm.members.is_some());
-    let (data, grows) =
-        (Vec::from_iter(world.census.data().map(Group::id)), moves && changes && world.swarm.new_groups > 0);
+    let moves = world.swarm.shard_moves.is_some();
+    let changes = world.swarm.members.is_some();
+    let data = Vec::from_iter(world.census.data().map(Group::id));
+    let grows = moves && changes && world.swarm.new_groups > 0;
     let group = pick(rng, &data);
     let (kind, goals) = match rng.below(100) {
         0..10 => return world.operator.submitter.last.clone(),
@@ -154,7 +156,8 @@ fn request(world: &mut World<'_>, rng: &mut Rng) -> Option<EventRequest> {
 }
 
 fn some_moves(world: &World<'_>, rng: &mut Rng, to: GroupId) -> Vec<Goal> {
-    let (owners, count) = (&world.newest.map.owners, between(rng, 1, 3));
+    let owners = &world.newest.map.owners;
+    let count = between(rng, 1, 3);
     let goal = |at: u64| Goal::Move(MoveGoal { shard: ShardId(at as u16), from: owners[at as usize], to });
     (0..count).map(|_| rng.below(owners.len() as u64)).map(goal).collect()
 }
@@ -169,7 +172,9 @@ fn scale_up(world: &mut World<'_>, rng: &mut Rng) -> Option<Vec<Goal>> {
 /// The goal of an order that the operator who changes members might give.
 fn change(world: &mut World<'_>, group: GroupId) -> Option<Goal> {
     let call = super::growth::draw_change(world, group).filter(|call| !call.cancel)?;
-    let (voter, witness, read_only) = (MemberRole::Voter, MemberRole::Witness, MemberRole::ReadOnly);
+    let voter = MemberRole::Voter;
+    let witness = MemberRole::Witness;
+    let read_only = MemberRole::ReadOnly;
     let lists = [
         (call.remove, None),
         (call.add, Some(voter)),

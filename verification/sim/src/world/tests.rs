@@ -84,7 +84,9 @@ impl Assembly for Fakes {
         let RoleInit { node, group, recovered, .. } = init;
         let role = RoleKind::Replica;
         let me = Address { node, group, role };
-        let (diary, script, may_vote) = (Rc::clone(&self.diary), Rc::clone(&self.script), self.abstains != Some(node));
+        let diary = Rc::clone(&self.diary);
+        let script = Rc::clone(&self.script);
+        let may_vote = self.abstains != Some(node);
         vec![(role, Box::new(Fake { me, recovered, alarm: self.alarm, last: 0, may_vote, diary, script }))]
     }
 
@@ -105,10 +107,17 @@ fn calm() -> Swarm {
     swarm.move_shards(None);
     swarm.change_members(None);
     swarm.client_count = 0;
-    (swarm.network, swarm.drift) = (NetworkOptions::calm(300), Drift::None);
-    (swarm.quorum_only, swarm.malformed_client, swarm.moves, swarm.audits) = (false, false, None, None);
-    (swarm.stream, swarm.disasters) = (None, 0);
-    (swarm.safety, swarm.disk.mean_sync, swarm.disk.slow) = (1_000_000, 300, 0);
+    swarm.network = NetworkOptions::calm(300);
+    swarm.drift = Drift::None;
+    swarm.quorum_only = false;
+    swarm.malformed_client = false;
+    swarm.moves = None;
+    swarm.audits = None;
+    swarm.stream = None;
+    swarm.disasters = 0;
+    swarm.safety = 1_000_000;
+    swarm.disk.mean_sync = 300;
+    swarm.disk.slow = 0;
     swarm
 }
 
@@ -196,7 +205,8 @@ fn one_node() -> Swarm {
 
 /// Runs `persister` on a node that goes down at this point of its first sync.
 fn crash_at(point: Point, crash: Crash, seed: u64) -> Vec<String> {
-    let (swarm, fakes) = (one_node(), persister());
+    let swarm = one_node();
+    let fakes = persister();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(seed), 0);
     world.trap = Some(Trap { node: 0, anyone: false, point, skip: 0, crash: Some(crash), length: 10_000 });
     world.run();
@@ -241,7 +251,8 @@ fn a_crash_before_a_deed_leaves_it_undone_and_one_after_it_does_not() {
 
 #[test]
 fn a_pause_at_a_point_leaves_nothing_undone_and_ends() {
-    let (swarm, fakes) = (one_node(), persister());
+    let swarm = one_node();
+    let fakes = persister();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
     let point = Point::Before(FaultPoint::Append);
     world.trap = Some(Trap { node: 0, anyone: false, point, skip: 0, crash: None, length: 1_000_000 });
@@ -274,7 +285,8 @@ fn clock() -> Fakes {
 
 #[test]
 fn a_restarted_node_begins_at_time_zero() {
-    let (swarm, fakes) = (one_node(), clock());
+    let swarm = one_node();
+    let fakes = clock();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
     world.start(0);
     until(&mut world, 2_500);
@@ -285,7 +297,8 @@ fn a_restarted_node_begins_at_time_zero() {
 
 #[test]
 fn a_crash_loop_ends_with_its_last_fall() {
-    let (swarm, fakes) = (one_node(), clock());
+    let swarm = one_node();
+    let fakes = clock();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
     world.start(0);
     until(&mut world, 2_500);
@@ -297,7 +310,8 @@ fn a_crash_loop_ends_with_its_last_fall() {
 
 #[test]
 fn a_paused_node_stands_still_and_its_clock_does_not() {
-    let (swarm, fakes) = (one_node(), clock());
+    let swarm = one_node();
+    let fakes = clock();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
     world.start(0);
     until(&mut world, 1_500);
@@ -308,7 +322,8 @@ fn a_paused_node_stands_still_and_its_clock_does_not() {
 
 #[test]
 fn a_clock_that_goes_twice_as_fast_or_jumps_brings_timers_sooner() {
-    let (swarm, fakes) = (one_node(), clock());
+    let swarm = one_node();
+    let fakes = clock();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
     world.start(0);
     until(&mut world, 500);
@@ -324,7 +339,8 @@ fn a_clock_that_goes_twice_as_fast_or_jumps_brings_timers_sooner() {
 
 #[test]
 fn a_slow_node_does_one_thing_after_the_other() {
-    let (swarm, fakes) = (one_node(), clock());
+    let swarm = one_node();
+    let fakes = clock();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
     world.nodes[0].slow = 3_000;
     world.start(0);
@@ -336,8 +352,10 @@ fn a_slow_node_does_one_thing_after_the_other() {
 #[test]
 fn damaged_frames_are_refused_and_connections_go_on() {
     let mut swarm = calm();
-    (swarm.network.corrupt, swarm.network.truncate) = (5_000, 5_000);
-    let (mut refused, mut cut) = (0, 0);
+    swarm.network.corrupt = 5_000;
+    swarm.network.truncate = 5_000;
+    let mut refused = 0;
+    let mut cut = 0;
     for seed in 0..20 {
         let fakes = Fakes::new(Some(Time(0)), |fake, now, input, effects| {
             if let Input::Timer = input {
@@ -357,7 +375,9 @@ fn damaged_frames_are_refused_and_connections_go_on() {
 fn faults_come_and_go_and_the_end_finds_every_node_up_whose_disk_can_be_used() {
     let mut swarm = calm();
     swarm.kinds = FaultKind::ALL.to_vec();
-    (swarm.mean_gap, swarm.mean_length, swarm.safety) = (50_000, 40_000, 5_000_000);
+    swarm.mean_gap = 50_000;
+    swarm.mean_length = 40_000;
+    swarm.safety = 5_000_000;
     for seed in 0..20 {
         let fakes = ping_pong();
         let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(seed), 0);

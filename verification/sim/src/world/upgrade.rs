@@ -155,7 +155,8 @@ fn order(world: &mut World<'_>, group: GroupId) {
     let upgrade = &mut world.newest.upgrade;
     upgrade.ordered.entry(group).or_insert(world.now);
     upgrade.asked += 1;
-    let (correlation, call) = (upgrade.asked, Call::Operator(OperatorCall::Raise(RaiseCall { level: NEXT })));
+    let correlation = upgrade.asked;
+    let call = Call::Operator(OperatorCall::Raise(RaiseCall { level: NEXT }));
     world.ask(world.swarm.client_count + CLIENT, node, correlation, &Request { group, call });
 }
 

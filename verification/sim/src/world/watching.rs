@@ -67,7 +67,8 @@ impl World<'_> {
         let host = &self.nodes[node];
         let place = &host.role_slots[role_slot];
         let Some(ledger) = place.role.ledger() else { return };
-        let (from, until) = (place.applied, ledger.applied());
+        let from = place.applied;
+        let until = ledger.applied();
         let begun = until.plus(usize::from(ledger.is_busy()));
         let group = place.address.group;
         let known = self.chosen.entry(group).or_default();
@@ -105,7 +106,8 @@ impl World<'_> {
         let found = found.and_then(|()| self.checkers.applied(&seen));
         let closed = self.newly_closed(group, ledger);
         let place = &mut self.nodes[node].role_slots[role_slot];
-        (place.applied, place.posted) = (until, total);
+        place.applied = until;
+        place.posted = total;
         members.into_iter().for_each(|members| self.on_members(node, group, members));
         closed.into_iter().for_each(|is_needed| self.on_closed(group, is_needed));
         placing::look(self, node, role_slot);
@@ -368,7 +370,9 @@ fn all_keys(ledger: &Ledger, group: GroupId, parts: &[(GroupId, Key)]) -> BTreeM
 
 /// Every posted transfer that counts, and the user of each.
 pub(super) fn all_posted(ledger: &Ledger) -> (Vec<Posted>, Vec<Option<UserName>>) {
-    let (mut posted, mut posted_by, mut from) = (Vec::new(), Vec::new(), 0);
+    let mut posted = Vec::new();
+    let mut posted_by = Vec::new();
+    let mut from = 0;
     while from < ledger.view().posted_page(&PageCall { from: 0, limit: 0 }).total {
         let page = ledger.view().posted_page(&PageCall { from, limit: 1000 });
         from = page.next;
@@ -379,8 +383,10 @@ pub(super) fn all_posted(ledger: &Ledger) -> (Vec<Posted>, Vec<Option<UserName>>
 }
 
 fn view(node: NodeId, ledger: &Ledger, keys: BTreeMap<Key, Value>) -> ReplicaView {
-    let (totals, (posted, posted_by)) = (ledger.view().totals(), all_posted(ledger));
-    let (accounts, pending) = (all_accounts(ledger), ledger.view().pending_transfers());
+    let totals = ledger.view().totals();
+    let (posted, posted_by) = all_posted(ledger);
+    let accounts = all_accounts(ledger);
+    let pending = ledger.view().pending_transfers();
     let stored = Stored::of(ledger, &accounts, &posted);
     ReplicaView { node, totals, posted, posted_by, accounts, keys, stored, pending }
 }

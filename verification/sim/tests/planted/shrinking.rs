@@ -98,7 +98,8 @@ impl Assembly for Mutants {
         if mutant == Mutant::PromiseForgotten {
             init.recovered.promise = init.recovered.accepted;
         }
-        let (node, group) = (init.node, init.group);
+        let node = init.node;
+        let group = init.group;
         let tamper = |(kind, role)| {
             let tampered = Tampered { role, me: Address { node, group, role: kind }, mutant };
             (kind, Box::new(tampered) as Box<dyn Hosted>)

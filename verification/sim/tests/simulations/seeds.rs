@@ -22,7 +22,8 @@ fn number(name: &str) -> Option<u64> {
 
 #[test]
 fn every_seed_keeps_every_promise() {
-    let (count, from) = (number("DRACHMA_SEEDS").unwrap_or(rounds(24)), number("DRACHMA_SEED_FROM").unwrap_or(0));
+    let count = number("DRACHMA_SEEDS").unwrap_or(rounds(24));
+    let from = number("DRACHMA_SEED_FROM").unwrap_or(0);
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     println!("{count} seeds from {from}");
     let summary = REAL.hunt(from, count, threads, &|failure| println!("{failure}\n"));
@@ -66,7 +67,9 @@ fn the_steps_of_transactions_travel_in_bundles() {
 #[test]
 fn the_change_stream_is_followed_backed_up_and_restored() {
     let with = "stream=10000,restore=1,audits=10000,kinds=none,loss=0,safety=3s";
-    let (mut rows, mut checks, mut readings) = (0, 0, 0);
+    let mut rows = 0;
+    let mut checks = 0;
+    let mut readings = 0;
     for seed in 0..2 {
         let outcome =
             REAL.run_plan(&Plan { seed, with: with.parse().expect("it is allowed") }, Keep::NOTHING, u64::MAX);
@@ -128,7 +131,8 @@ fn b17_recoveries_keep_their_promises_and_do_not_disturb_the_run() {
 #[test]
 fn two_runs_of_a_seed_are_equal() {
     for seed in 0..rounds(5) {
-        let (first, second) = (REAL.run(seed, 0), REAL.run(seed, 100));
+        let first = REAL.run(seed, 0);
+        let second = REAL.run(seed, 100);
         assert_eq!(
             (first.hash, first.events, first.length),
             (second.hash, second.events, second.length),
@@ -141,7 +145,8 @@ fn two_runs_of_a_seed_are_equal() {
 #[ignore = "slow: ./check.sh slow-tests"]
 fn the_whole_trace_of_a_seed_is_the_same_twice() {
     let trace = |seed| REAL.run_plan(&Plan::of(seed), Keep::bytes(64 << 20), u64::MAX).lines;
-    let (first, second) = (trace(7), trace(7));
+    let first = trace(7);
+    let second = trace(7);
     assert!(first.len() > 1000 && first == second);
 }
 
@@ -167,7 +172,8 @@ fn what_is_left_out_leaves_the_rest_as_it_was() {
     };
     let begins = |seed: &u64| !first(*seed, "clients=1,operations=1,faults=0,safety=0.1s").is_empty();
     let seed = (11..40).find(begins).expect("the first client of some seed begins with transfers");
-    let (all, one) = (first(seed, ""), first(seed, "clients=1,faults=0,loss=0"));
+    let all = first(seed, "");
+    let one = first(seed, "clients=1,faults=0,loss=0");
     assert_eq!(all, one);
     let few = REAL.run_plan(&plan(seed, "clients=1,operations=3,batch=1,safety=0.5s"), Keep::NOTHING, u64::MAX);
     assert!(few.history.transfers.len() + few.history.reads.len() <= 20, "{:?}", few.history);
@@ -199,7 +205,8 @@ fn a_canary_is_reported_with_its_seed_and_how_to_see_it_again() {
 #[test]
 fn a_canary_is_shrunk_to_almost_nothing_and_fails_again_as_told() {
     let simulation = Simulation { checkers: &only_a_canary, ..REAL };
-    let (plan, never) = (Plan { seed: 4, with: Overrides::default().safety(6_000_000) }, AtomicBool::new(false));
+    let plan = Plan { seed: 4, with: Overrides::default().safety(6_000_000) };
+    let never = AtomicBool::new(false);
     let outcome = simulation.run_plan(&plan, Keep::NOTHING, u64::MAX);
     let limits = Limits { time: Duration::from_secs(600), runs: 200 };
     let shrunk = shrink(&simulation, &plan, &outcome, limits, &never).expect("it fails");
@@ -215,7 +222,8 @@ fn a_canary_is_shrunk_to_almost_nothing_and_fails_again_as_told() {
 
 fn canary_hunt(stop: &AtomicBool, count: u64) -> (u64, Option<Class>, u64) {
     let simulation = Simulation { checkers: &only_a_canary, ..REAL };
-    let (progress, told) = (Progress::default(), std::sync::Mutex::new(Vec::new()));
+    let progress = Progress::default();
+    let told = std::sync::Mutex::new(Vec::new());
     let limits = Limits { time: Duration::from_secs(600), runs: 5 };
     let hunt =
         Hunt { from: 5, count, with: short(), threads: 2, lines: 10, shrink: Some(limits), stop, progress: &progress };

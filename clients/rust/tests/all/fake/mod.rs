@@ -206,7 +206,8 @@ impl Fake {
     }
 
     fn serve(&mut self, node: u16, listener: TcpListener, handler: Arc<Handler>) {
-        let (map, connections) = (Arc::clone(&self.map), Arc::clone(&self.connections));
+        let map = Arc::clone(&self.map);
+        let connections = Arc::clone(&self.connections);
         let open = self.open.clone();
         self.tasks.entry(node).or_default().spawn(async move {
             let mut serving = JoinSet::new();

@@ -18,7 +18,8 @@ fn prepare_of(number: u64, bytes: usize) -> Prepare {
     let (txn, attempt) = key(number);
     let put = Operation::Put(Put { key: Key::new("k").unwrap(), value: Value::new(vec![0; bytes]).unwrap() });
     let action = Action::from(Transaction::new(txn.id, Vec::new(), vec![put])).into();
-    let (age, participants) = (Age { counter: number + 7, id: txn.id }, Default::default());
+    let age = Age { counter: number + 7, id: txn.id };
+    let participants = Default::default();
     Prepare { txn, attempt, age, participants, action, deadline: Span(number), by: Grant::UNRESTRICTED }
 }
 
@@ -104,7 +105,8 @@ fn a_bundle_ends_at_its_limits() {
 
 #[test]
 fn the_steps_of_a_malformed_bundle_end_at_its_first_fault() {
-    let (good, count) = (bundle_of(3), |bundle: TxnBundle| bundle.steps().count());
+    let good = bundle_of(3);
+    let count = |bundle: TxnBundle| bundle.steps().count();
     let with = |body: Vec<u8>| TxnBundle { body: body.into(), ..good.clone() };
     for length in 0..good.body.len() {
         let steps = Vec::from_iter(with(good.body[..length].to_vec()).steps());
@@ -143,7 +145,8 @@ fn s38_votes_that_travel_together_have_their_latest_date_and_greatest_timestamp(
 
 #[test]
 fn refusals_and_votes_with_values_travel_alone_and_so_does_a_single_step() {
-    let (mut reply, at) = (TxnBundleReply::default(), Moment::default());
+    let mut reply = TxnBundleReply::default();
+    let at = Moment::default();
     let values = vec![OperationReply { operation: 0, reply: Reply::Value(None) }];
     assert!(!reply.push(&TxnMessage::Vote(vote(1, VoteKind::Die, at))));
     assert!(!reply.push(&TxnMessage::Vote(Vote { values, ..vote(1, VoteKind::Yes, at) })));

@@ -91,7 +91,8 @@ impl Node {
 
 #[test]
 fn d19_only_a_full_voter_of_the_placement_group_is_believed_about_the_list() {
-    let (mut node, forged) = (Node::start(None, None), list(G0, 99));
+    let mut node = Node::start(None, None);
+    let forged = list(G0, 99);
     assert!((4..=7).all(|from| !node.takes(from, &forged)));
     assert_eq!((node.hear_of(7, &forged), node.lag()), (Vec::new(), None), "a node without a group is not even heard");
     assert_eq!([node.hear_of(6, &forged), node.hear_of(6, &forged)], [vec![1, 2, 3], vec![]], "once a round");
@@ -107,7 +108,8 @@ fn d19_only_a_full_voter_of_the_placement_group_is_believed_about_the_list() {
 
 #[test]
 fn d19_hearsay_proves_no_list() {
-    let (mut node, forged) = (Node::start(None, None), list(G0, 99));
+    let mut node = Node::start(None, None);
+    let forged = list(G0, 99);
     for (from, is_known) in [(4, false), (6, false), (2, true)] {
         node.hear_of(from, &forged);
         assert_eq!(node.0.access().knows_of_list(node.0.draft()), is_known, "n{from}");

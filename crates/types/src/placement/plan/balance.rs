@@ -14,7 +14,8 @@ const LEAST_GAIN: f64 = 1.05;
 /// New owners for the shards, so that only `groups` have any, and their counts differ by at most one. No such assignment
 /// changes fewer owners. Returns `None` if there is no group.
 pub fn even_out(owners: &[GroupId], groups: &BTreeSet<GroupId>) -> Option<Vec<GroupId>> {
-    let (share, extra) = (owners.len().checked_div(groups.len())?, owners.len() % groups.len());
+    let share = owners.len().checked_div(groups.len())?;
+    let extra = owners.len() % groups.len();
     // The extra shards go to the fullest groups, which may have them already.
     let mut fullest: Vec<GroupId> = groups.iter().copied().collect();
     fullest.sort_by_cached_key(|group| Reverse(owners.iter().filter(|owner| *owner == group).count()));
@@ -52,7 +53,8 @@ pub fn choose_by_traffic(owners: &[GroupId], planned: Vec<GroupId>, traffic: &Tr
         return planned;
     }
     let half = |first: usize| pairs.iter().copied().skip(first).step_by(2).collect::<Vec<_>>();
-    let (chosen, unseen) = (choose(owners, &planned, &half(0)), Traffic::Sampled(half(1)));
+    let chosen = choose(owners, &planned, &half(0));
+    let unseen = Traffic::Sampled(half(1));
     let capacity = |owners: &[GroupId]| unseen.load(owners).capacity(COST_OF_SINGLES);
     if capacity(&chosen) >= LEAST_GAIN * capacity(&planned) { chosen } else { planned }
 }
@@ -64,7 +66,8 @@ fn choose(owners: &[GroupId], planned: &[GroupId], pairs: &[(ShardId, ShardId)])
     for (from, to) in owners.iter().zip(planned).filter(|(from, to)| from != to) {
         quotas.entry(*from).or_default().push(*to);
     }
-    let (mut within, mut partners) = (vec![0.0; owners.len()], vec![Vec::new(); owners.len()]);
+    let mut within = vec![0.0; owners.len()];
+    let mut partners = vec![Vec::new(); owners.len()];
     let mut loads: BTreeMap<GroupId, f64> = owners.iter().chain(planned).map(|group| (*group, 0.0)).collect();
     let indexes = pairs.iter().map(|(one, two)| (usize::from(one.0), usize::from(two.0)));
     for (one, two) in indexes.filter(|(one, two)| *one.max(two) < owners.len()) {
@@ -76,7 +79,8 @@ fn choose(owners: &[GroupId], planned: &[GroupId], pairs: &[(ShardId, ShardId)])
     let mut now = owners.to_vec();
     loop {
         let option = |shard: usize| {
-            let (from, to) = (owners[shard], *quotas.get(&owners[shard])?.last()?);
+            let from = owners[shard];
+            let to = *quotas.get(&owners[shard])?.last()?;
             let mut after = (loads[&from] - within[shard], loads[&to] + within[shard]);
             for group in partners[shard].iter().map(|partner| now[*partner]) {
                 after.0 += if group == from { SIDE - 1.0 } else { -SIDE };
@@ -160,7 +164,8 @@ mod tests {
             let pairs = (0..8_000).map(|_| (shard(), shard()));
             Traffic::Sampled(pairs.map(|(one, other)| (ShardId(one), ShardId(partner(one, other)))).collect())
         };
-        let (paired, random) = (traffic(|one, _| one ^ 8), traffic(|_, other| other));
+        let paired = traffic(|one, _| one ^ 8);
+        let random = traffic(|_, other| other);
         let chosen = choose_by_traffic(&owners, planned.clone(), &paired);
         assert!(is_even(&chosen, &groups(4)) && moves(&owners, &chosen) == moves(&owners, &planned));
         assert!(paired.load(&planned).across() > 0.4 && paired.load(&chosen).across() == 0.0);

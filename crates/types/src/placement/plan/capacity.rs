@@ -86,7 +86,8 @@ impl Load {
     /// The load of some transfers, each with the shards of its two accounts and of its id. That of a name without a home is
     /// anywhere, so such payments cross groups more often than others.
     pub fn of(transfers: impl ExactSizeIterator<Item = [ShardId; 3]>, owners: &[GroupId]) -> Load {
-        let (mut groups, share) = (BTreeMap::<GroupId, Shares>::new(), 1.0 / transfers.len() as f64);
+        let mut groups = BTreeMap::<GroupId, Shares>::new();
+        let share = 1.0 / transfers.len() as f64;
         for shards in transfers {
             let [Some(one), Some(two), Some(three)] = shards.map(|it| owners.get(usize::from(it.0))) else { continue };
             let distinct = [Some(one), (two != one).then_some(two), (three != one && three != two).then_some(three)];

@@ -125,7 +125,8 @@ impl Seen {
     }
 
     fn count(&mut self, ledger: &Ledger, outputs: &[Output]) {
-        let (own, other) = (ledger.bundles().prepared(G1, true), ledger.bundles().prepared(G1, false));
+        let own = ledger.bundles().prepared(G1, true);
+        let other = ledger.bundles().prepared(G1, false);
         self.bundles[0] += (own.len() + other.len()) as u64;
         self.bundles[1] += ledger.bundles().ends().len() as u64;
         let totals = ledger.view().totals();
@@ -244,7 +245,8 @@ impl Story {
     fn bundle(&mut self) -> Command {
         let own = self.rng.chance(50);
         let transfer = |story: &mut Story| {
-            let (here, away) = (story.account(true).0, story.account(false).0);
+            let here = story.account(true).0;
+            let away = story.account(false).0;
             let (debit, credit) = if own { (here, away) } else { (away, here) };
             move_money(story.id(), debit, credit, u128::from(1 + story.rng.below(9)))
         };
@@ -273,14 +275,16 @@ impl Story {
             _ => (*index, Verdict::Abort),
         };
         let refused = vote.refused.iter().map(verdict).collect();
-        let (at, body) = (Some(vote.at), bundle.body.clone());
+        let at = Some(vote.at);
+        let body = bundle.body.clone();
         Command::BundleEnd(BundleEnd { id: bundle.id, count: bundle.count, at, refused, body })
     }
 
     fn client(&mut self, kind: CommandKind, body: Vec<u8>, count: u32) -> Command {
         let session = self.session();
         self.sequence += self.rng.below(3);
-        let (sequence, deadline) = (self.sequence, Span(self.rng.below(2_000_000)));
+        let sequence = self.sequence;
+        let deadline = Span(self.rng.below(2_000_000));
         let body = body.into();
         Command::client(
             ClientCommand { kind, session, sequence, deadline, epoch: Epoch(1), count, body },
@@ -317,7 +321,8 @@ impl Story {
     }
 
     fn transfer(&mut self, over: bool) -> Transfer {
-        let (home, away) = (self.account(true).0, self.account(!over).0);
+        let home = self.account(true).0;
+        let away = self.account(!over).0;
         let (debit, credit) = if self.rng.chance(50) { (home, away) } else { (away, home) };
         Transfer {
             user_data_64: self.rng.below(3),
@@ -501,7 +506,8 @@ impl Story {
         // Usually a recent one, because older ones have ended.
         let index = known - 1 - self.rng.below(known.min(6));
         let (action, number) = self.tried[index as usize].clone();
-        let (txn, attempt) = (action.txn(&self.map), attempt_of(&self.map, &action, number));
+        let txn = action.txn(&self.map);
+        let attempt = attempt_of(&self.map, &action, number);
         let verdict = match self.rng.below(10) {
             0..6 => Verdict::Commit,
             6..9 => Verdict::Abort,
@@ -565,8 +571,10 @@ fn reply_to(operation: &Operation) -> Reply {
 
 /// Begins a transaction that this group coordinates, or prepares one of the other group.
 fn try_it(map: &ShardMap, action: Action, number: u64, counter: u64, deadline: Span) -> Command {
-    let (txn, attempt) = (action.txn(map), attempt_of(map, &action, number));
-    let (age, participants) = (Age { counter, id: txn.id }, action.participants(map));
+    let txn = action.txn(map);
+    let attempt = attempt_of(map, &action, number);
+    let age = Age { counter, id: txn.id };
+    let participants = action.participants(map);
     if owner(map, &action) == Some(G1) {
         Command::Begin(Begin {
             txn,
@@ -605,7 +613,11 @@ pub(super) fn put_elsewhere(map: &ShardMap) -> Operation {
 /// Submits a transaction within this group.
 pub(super) fn run_transaction(world: &mut World, transaction: &Transaction) {
     let body = to_vec(transaction).into();
-    let (kind, session, sequence, deadline, epoch) = (CommandKind::Transaction, None, 0, LONG, Epoch(1));
+    let kind = CommandKind::Transaction;
+    let session = None;
+    let sequence = 0;
+    let deadline = LONG;
+    let epoch = Epoch(1);
     world.one(Command::client(
         ClientCommand { kind, session, sequence, deadline, epoch, count: 1, body },
         Grant::UNRESTRICTED,

@@ -154,7 +154,8 @@ impl Group {
             let replica = Replica::new(config(node), Recovered::default());
             Node { replica, disk: Disk::default(), is_cut_off: false, holds: &[], held: Vec::new() }
         };
-        let (nodes, log) = ((0..3).map(node).collect(), world.log.iter().cloned().map(Bytes::from).collect());
+        let nodes = (0..3).map(node).collect();
+        let log = world.log.iter().cloned().map(Bytes::from).collect();
         Group { nodes, log, now: Time(1), inputs: VecDeque::new(), answers: Vec::new(), sent: Vec::new() }
     }
 
@@ -165,7 +166,8 @@ impl Group {
     /// Tells replicas that the first entries are chosen.
     pub(super) fn choose(&mut self, nodes: impl IntoIterator<Item = usize>, length: usize) {
         for node in nodes {
-            let (entries, chosen) = (self.log[..length].to_vec(), Slot(length as u64));
+            let entries = self.log[..length].to_vec();
+            let chosen = Slot(length as u64);
             let message = PaxosMessage::ChosenEntries(ChosenEntries { start: Slot(0), entries, chosen });
             self.receive(node, (node + 1) % 3, message);
         }
@@ -210,7 +212,8 @@ impl Group {
                 Input::TaskDone
             }
             Effect::Snapshot(snapshot) => {
-                let (slot, Ok(bytes)) = (snapshot.slot(), file::write(&mut node.disk, CLUSTER, G1, snapshot));
+                let slot = snapshot.slot();
+                let Ok(bytes) = file::write(&mut node.disk, CLUSTER, G1, snapshot);
                 bytes.map_or(Input::SnapshotAbandoned, |bytes| Input::Snapshotted { slot, bytes })
             }
             Effect::ReadSnapshot { slot, offset } => {
@@ -254,7 +257,8 @@ impl Group {
 
     /// Starts a replica again from its snapshot.
     pub(super) fn restart(&mut self, at: usize) {
-        let (node, config) = (&mut self.nodes[at], config(at));
+        let node = &mut self.nodes[at];
+        let config = config(at);
         let name = SnapshotName { cluster: CLUSTER, group: G1, slot: node.disk.snapshot.0 };
         let tables = (9, &config.genesis, PARTS);
         let ledger = file::load(&mut node.disk.clone(), &mut node.disk, name, tables, FORMAT).unwrap();

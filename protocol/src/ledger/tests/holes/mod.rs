@@ -41,7 +41,8 @@ fn world() -> World {
     let ledger = Ledger::with_parts(7, &genesis(G1, Limits::default()), PARTS);
     let mut world = World { ledger, time: 1, log: Vec::new() };
     let member = |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(n.into()) };
-    let (ballot, members) = (Ballot { round: 1, replica: ReplicaId(1) }, Some((1..=3).map(member).collect()));
+    let ballot = Ballot { round: 1, replica: ReplicaId(1) };
+    let members = Some((1..=3).map(member).collect());
     world.entry(Content::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
     let all = transfers(&Vec::from_iter((0..ROWS).map(payment)));
     world.one(all.clone());
@@ -66,18 +67,22 @@ fn is_run(part: Part) -> bool {
 }
 
 fn read(operation: Operation) -> Call {
-    let (operations, deadline) = (vec![operation], Span(0));
+    let operations = vec![operation];
+    let deadline = Span(0);
     Call::ReplicaRead(ReplicaReadCall { operations, after: Slot(0), settled: true, deadline, epoch: Epoch(1) })
 }
 
 fn stream(ledger: &Ledger) -> Call {
-    let (since, until, filter) = (Timestamp(0), ledger.timeline().mark().timestamp, ChangeFilter::LEDGER);
+    let since = Timestamp(0);
+    let until = ledger.timeline().mark().timestamp;
+    let filter = ChangeFilter::LEDGER;
     let question = RowsQuestion { epoch: Epoch(1), since, until, filter, position: None, needs_all_rights: false };
     Call::Changes(ChangesCall::Rows(question))
 }
 
 fn report(ledger: &Ledger) -> Call {
-    let (cut, bookmark) = (ledger.timeline().mark().timestamp, ledger.timeline().now().bookmark);
+    let cut = ledger.timeline().mark().timestamp;
+    let bookmark = ledger.timeline().now().bookmark;
     let grouping = Grouping { by: By::Code, pattern: None, chart: Vec::new(), only: None };
     let pass = PostingsPass { grouping, dated: Dated::Posted, since: Date(0), until: None, with_later: true };
     let question = ReportQuestion { ledger: 1, cut, bookmark, pass: ReportPass::Postings(pass), from: 0 };
@@ -90,7 +95,8 @@ fn d1_d6_three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
     let mut group = paid(&world);
     for (node, page) in [0, 1, 0].into_iter().enumerate() {
         group.flip(node, rows(3 + node / 2), page);
-        (group.nodes[node].is_cut_off, group.nodes[node].holds) = (true, &["ids", "sweep"]);
+        group.nodes[node].is_cut_off = true;
+        group.nodes[node].holds = &["ids", "sweep"];
     }
     group.choose(0..3, RETRIED);
     group.run(1_000);
@@ -109,7 +115,8 @@ fn d1_d6_three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
 fn d1_every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair() {
     let world = world();
     let mut group = paid(&world);
-    let (page, txn) = (PageCall { from: 0, limit: 100 }, TxnId::from(&payment(5)));
+    let page = PageCall { from: 0, limit: 100 };
+    let txn = TxnId::from(&payment(5));
     let calls = [
         read(Operation::Outcome(txn)),
         read(Operation::List(ALL)),
@@ -133,8 +140,8 @@ fn d1_every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair(
     assert_eq!((counts.found, counts.repaired, counts.relapses), (2, 2, 1));
     assert_ne!(group.file(0, rows(0)).number, file);
     // A repair is reported until a snapshot has made it durable. None is taken for a second after an offer to a peer.
-    let (fetch, file) =
-        (FetchRows { log: 0, first: 0, mark: None, snapshot: Some(Slot(1)) }, group.flip(0, rows(1), 0));
+    let fetch = FetchRows { log: 0, first: 0, mark: None, snapshot: Some(Slot(1)) };
+    let file = group.flip(0, rows(1), 0);
     group.receive(0, 1, PaxosMessage::FetchRows(fetch));
     group.give(0, Input::HistoryDamaged { file });
     assert_eq!(group.holes(0), ["the snapshot's files of the history"]);
@@ -145,8 +152,9 @@ fn d1_every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair(
 
 /// The transactions of all pages of a list; or the first refusal.
 fn listed(group: &mut Group, node: usize) -> Result<Vec<TxnId>, Why> {
-    let (since, until, filter) =
-        (Timestamp(0), group.ledger(node).timeline().mark().timestamp, RecordFilter::default());
+    let since = Timestamp(0);
+    let until = group.ledger(node).timeline().mark().timestamp;
+    let filter = RecordFilter::default();
     let mut question = RecordsQuestion { epoch: Epoch(1), since, until, filter, limit: 1_000, position: None };
     let mut found = Vec::new();
     loop {
@@ -191,16 +199,21 @@ fn d2_an_operation_never_meets_a_hole_whenever_the_disk_fails() {
     let mut world = World::found(FORMAT, Ledger::with_parts(7, &genesis(G1, Limits::default()), 1));
     world.one(transfers(&Vec::from_iter((0..200).map(payment))));
     // It waits for the decision, and then checks the id of its operation again, which is by then in a file.
-    let (in_doubt, late) = (move_money(5_000, 3, 11, 10), move_money(5_001, 3, 4, 1));
+    let in_doubt = move_money(5_000, 3, 11, 10);
+    let late = move_money(5_001, 3, 4, 1);
     world.begin(in_doubt, 1, 1);
     world.transact(&of(5_002, &[Operation::Transfer(late)]));
     let mut batch = vec![Transfer { amount: 0, ..late }];
     batch.extend((0..140).flat_map(|at| [payment(200 + at), payment(at * 37 % 200)]));
     let commands = vec![transfers(&batch), decide(in_doubt, 1, Verdict::Abort)];
-    let (before, expected) = (world.ledger.clone(), world.run(commands));
-    let (mut waits, entry) = (0, world.log.last().unwrap());
+    let before = world.ledger.clone();
+    let expected = world.run(commands);
+    let mut waits = 0;
+    let entry = world.log.last().unwrap();
     for last_good in (0..).step_by(7) {
-        let (mut ledger, mut disk, mut outputs) = (before.clone(), Disk::default(), Vec::new());
+        let mut ledger = before.clone();
+        let mut disk = Disk::default();
+        let mut outputs = Vec::new();
         ledger.begin(ledger.applied(), entry.clone());
         let ended = (0..).find(|step| {
             while let Some(task) = ledger.next_task() {
@@ -266,9 +279,11 @@ fn d4_a_repair_leaves_the_file_of_the_last_snapshot_as_it_is() {
 fn d7_rows_without_their_attribute_file_stay_in_the_stream_until_it_is_rebuilt() {
     let world = world();
     let mut group = paid(&world);
-    let (number, call) = (group.file(0, |part| part == Part::Attributes(0)).number, stream(group.ledger(0)));
+    let number = group.file(0, |part| part == Part::Attributes(0)).number;
+    let call = stream(group.ledger(0));
     group.nodes[0].disk.files.remove(&number);
-    (group.nodes[0].is_cut_off, group.nodes[0].holds) = (true, &["repair"]);
+    group.nodes[0].is_cut_off = true;
+    group.nodes[0].holds = &["repair"];
     group.restart(0);
     assert_eq!(group.holes(0), ["an index of attributes of postings"]);
     assert_eq!(group.ask(0, call.clone()), group.ask(1, call));
@@ -316,7 +331,8 @@ fn a_collector_rebuilds_runs_on_its_callers_device_and_reports_a_full_one() {
             Err(())
         }
     }
-    let (mut world, mut disk) = (world(), Disk::default());
+    let mut world = world();
+    let mut disk = Disk::default();
     let mut ledger = world.ledger.clone();
     world.one(transfers(&Vec::from_iter((0..ROWS).map(payment))));
     while let Some(task) = ledger.next_task() {
@@ -326,7 +342,8 @@ fn a_collector_rebuilds_runs_on_its_callers_device_and_reports_a_full_one() {
     let runs = |ledger: &Ledger| {
         Vec::from_iter(ledger.files().layout().into_iter().filter(|it| is_run(it.1.part)).map(|it| it.1.number))
     };
-    let (old, retry) = (runs(&ledger), world.log.last().unwrap());
+    let old = runs(&ledger);
+    let retry = world.log.last().unwrap();
     disk.files[&old[0]].overwrite(&[]);
     assert_eq!(Collector::new(ledger.clone(), Slot(0), None).apply(retry.clone().into(), &mut Full), Err(()));
     let mut collector = Collector::new(ledger, Slot(0), None);
@@ -340,11 +357,13 @@ fn a_collector_rebuilds_runs_on_its_callers_device_and_reports_a_full_one() {
 fn a_merge_that_meets_a_hole_ends_and_a_readable_run_is_only_copied() {
     let world = world();
     let mut group = paid(&world);
-    let (file, before) = (group.file(0, is_run).number, group.nodes[0].disk.files.len());
+    let file = group.file(0, is_run).number;
+    let before = group.nodes[0].disk.files.len();
     group.give(0, Input::HistoryDamaged { file });
     assert_eq!((group.holes(0).len(), group.nodes[0].disk.files.len()), (0, before + 1));
 
-    let (mut ledger, mut disk) = (world.ledger.clone(), Disk::default());
+    let mut ledger = world.ledger.clone();
+    let mut disk = Disk::default();
     while let Some(task) = ledger.next_task() {
         if task.priority() == Priority::Background && disk.files.len() == 24 {
             disk.files.values().next_back().unwrap().overwrite(&[]);
@@ -387,7 +406,8 @@ fn d26_lost_rows_are_named_and_stop_only_what_needs_them() {
 fn a_snapshot_that_contains_rows_of_a_hole_is_taken_after_the_repair() {
     let world = world();
     let mut group = Group::new(&world);
-    (group.nodes[0].is_cut_off, group.nodes[0].holds) = (true, &["ids"]);
+    group.nodes[0].is_cut_off = true;
+    group.nodes[0].holds = &["ids"];
     group.choose(0..3, PAID);
     let before = group.nodes[0].disk.snapshot.0;
     group.flip(0, rows(4), 1);
@@ -437,7 +457,8 @@ fn a_sweep_waits_for_the_repair_of_a_batch() {
 
 #[test]
 fn a_move_reads_a_slice_with_a_hole_again_and_sends_every_row() {
-    let (mut world, mut disk) = (world(), Disk::default());
+    let mut world = world();
+    let mut disk = Disk::default();
     while let Some(task) = world.ledger.next_task() {
         task.carry_out(&mut disk).unwrap();
         world.ledger.collect_finished();
@@ -449,7 +470,9 @@ fn a_move_reads_a_slice_with_a_hole_again_and_sends_every_row() {
     let number = world.ledger.files().layout()[3].1.number;
     let good = std::mem::take(&mut *disk.files[&number].1.lock().unwrap());
     let mut export = Export::new(Pull { stream: alone.offer.stream, history: Default::default() }, 1);
-    let (ledger, mut pass, mut sent) = (&mut world.ledger, Pass::default(), Vec::new());
+    let ledger = &mut world.ledger;
+    let mut pass = Pass::default();
+    let mut sent = Vec::new();
     ledger.begin_round(&mut export);
     let ended = (0..1_000).find(|step| {
         if *step == 100 {

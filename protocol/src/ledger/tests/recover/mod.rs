@@ -34,14 +34,17 @@ type Disk = (Salvage, Vec<Block>);
 
 /// The first `count` of a group's three replicas. Each has `length` entries, of which it knows `chosen` to be chosen.
 fn disks(world: &World, count: u16, (chosen, length): (usize, usize), stop: Option<recover::Step>) -> Vec<Disk> {
-    let (group, incarnation) = (world.ledger.shards.group(), |number| Incarnation::new(u128::from(number) << 8, false));
+    let group = world.ledger.shards.group();
+    let incarnation = |number| Incarnation::new(u128::from(number) << 8, false);
     let member = |it: u16| Member { replica: ReplicaId(it.into()), node: NodeId(it), incarnation: incarnation(it) };
-    let (accepted, genesis) = (attempt(1).ballot, genesis(group, Limits::default()));
+    let accepted = attempt(1).ballot;
+    let genesis = genesis(group, Limits::default());
     let start =
         LeaderStart { ballot: accepted, members: Some((1..=3).map(member).collect()), capacity: Capacity::default() };
     let format = world.ledger.level();
     let first = to_vec(&Entry { format, time: LogTime(0), date: Date(0), content: Content::LeaderStart(start) });
-    let (chosen, mut blocks) = (Slot(chosen as u64), Vec::new());
+    let chosen = Slot(chosen as u64);
+    let mut blocks = Vec::new();
     let mut collector = Collector::new(Ledger::new(3, &genesis), chosen, stop);
     let mut device = MemoryDevice::default();
     for entry in [&first].into_iter().chain(&world.log[1..length]) {
@@ -52,7 +55,9 @@ fn disks(world: &World, count: u16, (chosen, length): (usize, usize), stop: Opti
     let contents = collector.finish(|block| from_slice(&to_vec(block)).map(|block| blocks.push(block))).unwrap();
     let origin = StreamOrigin { layout: genesis.map.layout, accounts: 20, initial_balance: 10, ancestors: Vec::new() };
     let disk = |number| {
-        let (node, incarnation, length) = (NodeId(number), incarnation(number), Slot(length as u64));
+        let node = NodeId(number);
+        let incarnation = incarnation(number);
+        let length = Slot(length as u64);
         let replica = Some(ReplicaLog { group, node, incarnation, accepted, chosen, length, maybe_truncated: false });
         let salvage = Salvage {
             cluster: ClusterId(7),
@@ -128,7 +133,9 @@ fn add(key: &Key, delta: i64) -> Operation {
 fn merge_with<const N: usize>(disks: [Vec<Disk>; N], went_back: &[recover::WentBack]) -> Result<Recovered, MergeError> {
     let (salvages, blocks): (Vec<_>, Vec<_>) = disks.into_iter().flatten().unzip();
     let merge = Merge::new(&salvages, went_back)?;
-    let (origin, mut tip, mut ids) = (merge.origin(), Tip::EMPTY, Vec::new());
+    let origin = merge.origin();
+    let mut tip = Tip::EMPTY;
+    let mut ids = Vec::new();
     let mut verifier = Verifier::new(&origin);
     let mut all = Recovered { plan: merge.plan().clone(), books: Replay::new(&origin), rows: vec![], findings: vec![] };
     let read = |salvage: usize, number: u64| Ok::<_, MergeError>(blocks[salvage][number as usize].clone());
@@ -198,7 +205,9 @@ fn commit(home: &mut World, other: &mut World, transaction: Transaction) -> Comm
     let counter = home.log.len() as u64;
     let over = Over::new(transaction, counter);
     assert_eq!([votes(&home.one(over.begin())), votes(&other.one(over.prepare()))], [[VoteKind::Yes]; 2]);
-    let (txn, attempt, verdict) = (over.txn, attempt_at(home.ledger.shards.group(), counter), Verdict::Commit);
+    let txn = over.txn;
+    let attempt = attempt_at(home.ledger.shards.group(), counter);
+    let verdict = Verdict::Commit;
     let outputs =
         home.one(Command::Decide(Decide { txn, attempt, verdict, at: other.ledger.timeline().next(), replies }));
     let [Output::Txn(TxnOutput::Decided { at, .. })] = outputs[..] else { panic!("{outputs:?}") };
@@ -220,7 +229,8 @@ fn finish(home: &mut World, other: &mut World, transaction: Transaction) {
 #[test]
 fn b17_what_a_healthy_group_has_applied_commits_although_its_home_has_lost_the_decision() {
     let (mut g1, mut g2) = pair();
-    let (own, other) = (key_of(G1, 0), key_of(G2, 0));
+    let own = key_of(G1, 0);
+    let other = key_of(G2, 0);
     commit_both(&mut g1, &mut g2, of(1, &[pay(1, 11, 4), pay(2, 3, 1), put(&own, "a"), put(&other, "b")]));
     let undecided = Over::new(of(2, &[pay(4, 12, 1)]), 9);
     g1.one(undecided.begin());
@@ -253,9 +263,11 @@ fn b25_bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
     assert_eq!(after.kinds(), ["undecided"]);
 
     let (mut g1, mut g2) = pair();
-    let (at_home, away) = (name_in(G2, "shop", 0), name_in(G1, "shop", 0));
+    let at_home = name_in(G2, "shop", 0);
+    let away = name_in(G1, "shop", 0);
     let transaction = named(&at_home, &[], &[pay(1, 2, 3), Operation::Close(AccountId(3))]);
-    let (txn, attempt) = (transaction.txn(&names::map()), attempt_at(G2, 1));
+    let txn = transaction.txn(&names::map());
+    let attempt = attempt_at(G2, 1);
     commit_both(&mut g2, &mut g1, transaction);
     g2.one(Command::Forget(Forget { ended: vec![(txn, attempt)], bundles: vec![] }));
     let after = merge([survivor(&g1, 1), healthy(&g2)]);
@@ -379,7 +391,8 @@ fn keys_come_from_the_newest_copy_and_a_swap_needs_both_values() {
     assert_eq!(merge([survivor(&g1, 2), survivor(&g2, 1)]).value(&key), Some("old"));
 
     let (mut g1, mut g2) = pair();
-    let (left, right) = (key_of(G1, 0), key_of(G2, 0));
+    let left = key_of(G1, 0);
+    let right = key_of(G2, 0);
     g1.committed(&of(1, &[put(&left, "l")]));
     g2.committed(&of(2, &[put(&right, "r")]));
     let over = Over::new(of(3, &[Operation::Swap(Swap { left: left.clone(), right: right.clone() })]), 1);
@@ -387,12 +400,14 @@ fn keys_come_from_the_newest_copy_and_a_swap_needs_both_values() {
     g2.one(over.prepare());
     let value = |text: &'static str| Value::new(text);
     let swapped = Reply::Swapped(Swapped { left: value("l"), right: value("r") });
-    let (txn, at) = (over.txn, g2.ledger.timeline().next());
+    let txn = over.txn;
+    let at = g2.ledger.timeline().next();
     g1.one(Command::Decide(Decide { txn, attempt: attempt(1), verdict: Verdict::Commit, at, replies: vec![swapped] }));
     let after = merge([healthy(&g1), survivor(&g2, 3)]);
     assert_eq!((after.value(&left), after.value(&right)), (Some("r"), Some("l")));
     assert_eq!(merge([healthy(&g1), survivor(&g2, 2)]).kinds(), ["incomplete"], "the survivor has not prepared it");
-    let (mut emptied, mut heir) = (g1.clone(), g2.clone());
+    let mut emptied = g1.clone();
+    let mut heir = g2.clone();
     for shard in [S0, ShardId(2)] {
         move_shard(shard, &mut emptied, &mut heir);
     }

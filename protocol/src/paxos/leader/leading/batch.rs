@@ -61,7 +61,8 @@ impl Pending {
 
     /// The command for the log, after it has waited this long.
     pub(super) fn into_command(self, waited: Span) -> Command {
-        let (deadline, by) = (Span(self.deadline.0 - waited.0), self.by);
+        let deadline = Span(self.deadline.0 - waited.0);
+        let by = self.by;
         match self.command {
             ClientWork::Command(command) => Command::client(ClientCommand { deadline, ..command }, by),
             ClientWork::Cancel(txn, name) => Command::Cancel(Cancel { txn, by, name }),
@@ -121,7 +122,9 @@ impl Batch {
 
     /// Adds a client's command; returns false if too many commands wait already, or have waited too long.
     pub(super) fn push(&mut self, pending: Pending) -> bool {
-        let (bytes, user, connection) = (pending.bytes(), pending.by.user().cloned(), pending.origin.connection);
+        let bytes = pending.bytes();
+        let user = pending.by.user().cloned();
+        let connection = pending.origin.connection;
         let own = self.users.get(&user);
         let room = Pool { limit: WAITING_BYTES, used: self.bytes, own: Some(own.map_or(0, |own| own.bytes)) };
         let first = own.and_then(|own| own.connections.get(&connection)?.front());

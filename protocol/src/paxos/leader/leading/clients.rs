@@ -63,7 +63,8 @@ impl ClientCall {
                 by,
             })),
             Call::Query(query) if query.is_sound() => {
-                let (operations, deadline) = (query.operations.into(), query.deadline.min(DEADLINE_LIMIT));
+                let operations = query.operations.into();
+                let deadline = query.deadline.min(DEADLINE_LIMIT);
                 ClientCall::Read(Read::Query(QueryTicket { origin, operations, deadline, by }))
             }
             _ => return Err(Why::Malformed),

@@ -197,8 +197,10 @@ impl Commands {
         if self.gathering.is_open() && !self.batch.has_bytes(ENOUGH_BYTES) {
             return None;
         }
-        let (mut commands, blocked) = (Vec::new(), self.shares.blocked(now));
-        let (mut bytes, mut refused) = (0, 0);
+        let mut commands = Vec::new();
+        let blocked = self.shares.blocked(now);
+        let mut bytes = 0;
+        let mut refused = 0;
         let room = |commands: &[Command], bytes| match commands {
             [] => usize::MAX,
             _ => ENTRY_BYTES.saturating_sub(bytes),
@@ -278,7 +280,8 @@ impl Commands {
             }
             return;
         }
-        let (origin, wanted) = (waiting.origin, waiting.wanted);
+        let origin = waiting.origin;
+        let wanted = waiting.wanted;
         self.waiting.remove(&output.command);
         acks.answer(origin, wanted, response, chosen, effects);
     }
@@ -322,7 +325,8 @@ mod tests {
         commands.push_internal(vec![Command::Bundle(large); 4], Time(0), &mut effects);
         let has_client = [0, 1, 2, 3].map(|slot| {
             let command = ClientWork::Cancel(TxnId { id: TransferId(1), first: AccountId(1) }, None);
-            let (origin, by) = (Origin { connection: 1, correlation: slot }, Grant::UNRESTRICTED);
+            let origin = Origin { connection: 1, correlation: slot };
+            let by = Grant::UNRESTRICTED;
             let pending =
                 Pending { origin, wanted: AckLevel::Result, arrived: Time(0), deadline: Span(1), command, by };
             commands.push(pending, &mut effects);
@@ -338,13 +342,15 @@ mod tests {
     /// A decision whose replies are `scans` keys of the maximum length.
     fn decision(scans: usize) -> Command {
         let replies = vec![Reply::Rows(Rows { rows: Vec::new(), next: Key::new(vec![b'k'; KEY_LIMIT]) }); scans];
-        let (txn, attempt) = (TxnId::default(), Attempt::default());
+        let txn = TxnId::default();
+        let attempt = Attempt::default();
         Command::Decide(Decide { txn, attempt, verdict: Verdict::Commit, at: Moment::default(), replies })
     }
 
     /// The entries for these commands of the node's roles.
     fn entries(internal: Vec<Command>) -> Vec<Vec<Command>> {
-        let (mut commands, mut effects) = (Commands::default(), effects());
+        let mut commands = Commands::default();
+        let mut effects = effects();
         commands.push_internal(internal, Time(0), &mut effects);
         let next = || {
             commands.shares.on_applied(Slot(1), Time(0));
@@ -377,11 +383,14 @@ mod tests {
 
     impl Pipeline {
         fn send(&mut self, user: &str, kibibytes: usize) {
-            let (kind, deadline, body) = (CommandKind::Transaction, Span(u64::MAX), vec![0; kibibytes * 1024].into());
+            let kind = CommandKind::Transaction;
+            let deadline = Span(u64::MAX);
+            let body = vec![0; kibibytes * 1024].into();
             let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
-            let (command, by) =
-                (ClientWork::Command(command), Grant::new(user.parse().unwrap(), &[], None, None).unwrap());
-            let (origin, wanted) = (Origin::default(), AckLevel::Result);
+            let command = ClientWork::Command(command);
+            let by = Grant::new(user.parse().unwrap(), &[], None, None).unwrap();
+            let origin = Origin::default();
+            let wanted = AckLevel::Result;
             self.0.push(Pending { origin, wanted, arrived: Time(0), deadline, command, by }, &mut effects());
         }
 
@@ -429,7 +438,8 @@ mod tests {
     #[test]
     fn large_transactions_across_groups_are_overtaken_but_not_by_their_own_steps() {
         let resolve = |id| {
-            let (txn, attempt) = (TxnId { id: TransferId(id), ..TxnId::default() }, Attempt::default());
+            let txn = TxnId { id: TransferId(id), ..TxnId::default() };
+            let attempt = Attempt::default();
             Command::Resolve(Resolve {
                 txn,
                 attempt,
@@ -465,9 +475,11 @@ mod tests {
         let mut commands = Commands { open: OpenShards::new(&map, GroupId(1)), ..Commands::default() };
         let mut effects = effects();
         let body = to_vec(&vec![Transfer { debit: AccountId(1), credit: AccountId(2), ..Transfer::default() }]).into();
-        let (kind, deadline) = (CommandKind::Transfers, Span(1));
+        let kind = CommandKind::Transfers;
+        let deadline = Span(1);
         let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
-        let (wanted, command) = (AckLevel::At(Level::Any, Time(1)), ClientWork::Command(command));
+        let wanted = AckLevel::At(Level::Any, Time(1));
+        let command = ClientWork::Command(command);
         let write =
             Pending { origin: Origin::default(), wanted, arrived: Time(0), deadline, command, by: Grant::UNRESTRICTED };
         let mut is_acknowledged = |commands: &mut Commands, slot: Slot| {

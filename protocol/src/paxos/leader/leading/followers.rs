@@ -340,7 +340,8 @@ impl Followers {
     /// Adds and removes followers, and decides which of them vote, after the members have changed. Returns the nodes whose
     /// replicas have ceased to vote.
     pub(super) fn follow(&mut self, membership: &Membership, now: Time) -> Vec<NodeId> {
-        let (nodes, mut gone) = (membership.nodes(), Vec::new());
+        let nodes = membership.nodes();
+        let mut gone = Vec::new();
         for (node, follower) in &mut self.all {
             let voter = follower.promised.and_then(|incarnation| membership.counted(*node, incarnation));
             if std::mem::replace(&mut follower.voter, voter).is_some() && voter.is_none() {
@@ -371,12 +372,14 @@ impl Followers {
     /// Handles a replica's promise of this ballot: from now on the messages of this process count.
     pub(super) fn count(&mut self, promised: &Promised, common: &Common) {
         let Some(follower) = self.all.get_mut(&promised.node) else { return };
-        let (Promised { node, incarnation, life: number, .. }, question) = (*promised, self.questions);
+        let Promised { node, incarnation, life: number, .. } = *promised;
+        let question = self.questions;
         assert!(follower.promised.is_none() || !follower.is_alive(number), "a process is counted once");
         let before = follower.life.filter(|before| before.incarnation == incarnation);
         let acknowledged = before.map_or(Slot(0), |before| before.acknowledged);
         let life = Some(Life { incarnation, number, question, acknowledged, levels: None });
-        let (first_question, voter) = (follower.first_question, common.membership.counted(node, incarnation));
+        let first_question = follower.first_question;
+        let voter = common.membership.counted(node, incarnation);
         *follower = Follower { promised: Some(incarnation), voter, life, first_question, ..Follower::new(common.now) };
     }
 
@@ -392,7 +395,8 @@ impl Followers {
     pub(super) fn on_heartbeat_ack(&mut self, node: NodeId, ack: &HeartbeatAck, now: Time) -> Option<ReplicaId> {
         let follower = self.heard_from(node, ack.life, now)?;
         // The chosen length falls when the replica finds a hole (hazard D28).
-        (follower.chosen, follower.members) = (ack.chosen, follower.members.max(ack.members));
+        follower.chosen = ack.chosen;
+        follower.members = follower.members.max(ack.members);
         let report = LevelReport { round: ack.round, known: ack.known_level, stored: ack.stored_level };
         if let Some(life) = follower.life.as_mut().filter(|life| life.levels.is_none_or(|last| last.round <= ack.round))
         {

@@ -111,7 +111,8 @@ impl Health {
 
     /// Steps down if necessary. Then announces it, and returns until when this role follows.
     pub(super) fn step_down(&self, replication: &mut Replication, cx: &mut Context<'_>) -> Option<Time> {
-        let (now, timeout) = (cx.common.now, cx.common.config.leader_timeout);
+        let now = cx.common.now;
+        let timeout = cx.common.config.leader_timeout;
         let why = planted!(Bug::LeadsAlone => None, else self.check(replication, cx.common))?;
         cx.effects.note(Event::StepDown, why.reason().to_owned());
         if self.history_hangs(now, timeout) {
@@ -126,7 +127,8 @@ impl Health {
 
     /// Whether the leader has to step down, and why.
     fn check(&self, replication: &mut Replication, common: &Common) -> Option<StepDown> {
-        let (now, timeout) = (common.now, common.config.leader_timeout);
+        let now = common.now;
+        let timeout = common.config.leader_timeout;
         // Disks may hang together, for instance on one machine or one storage network. Then another leader would be no
         // better off, and an election would have to wait for the disks, too. If the others' disks work, everything
         // proposed is soon chosen, because the own disk's backlog is limited.

@@ -153,7 +153,8 @@ impl LeaderTransfers {
         let Some(open) = self.open.as_mut().filter(|open| !open.told && has_drained(open.to, replication)) else {
             return;
         };
-        (open.told, open.until) = (true, cx.common.now + cx.common.config.leader_timeout);
+        open.told = true;
+        open.until = cx.common.now + cx.common.config.leader_timeout;
         replication.send_commit(open.to, cx); // Otherwise it would have to request the chosen length before it can lead.
         let message = StartElection { ballot: replication.ballot() };
         cx.effects.send_paxos(open.to, RoleKind::Leader, PaxosMessage::StartElection(message));

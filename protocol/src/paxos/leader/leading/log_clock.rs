@@ -50,7 +50,8 @@ impl LogClock {
 
     /// Records what expires next.
     pub(super) fn on_applied(&mut self, applied: &AppliedTo) {
-        (self.expiry, self.due) = (applied.expiry, applied.due);
+        self.expiry = applied.expiry;
+        self.due = applied.due;
     }
 
     /// When an entry is needed, so that something expires.
@@ -66,7 +67,8 @@ impl LogClock {
         let expired = self.expiry.is_some_and(|expiry| self.log_time(now) >= expiry);
         let is_due = self.due.is_some_and(|due| self.date(now) >= due);
         if expired || is_due {
-            (self.expiry, self.due) = (None, None);
+            self.expiry = None;
+            self.due = None;
         }
         expired || is_due
     }

@@ -110,7 +110,8 @@ impl MemberChanges {
             |member: &Member| replication.followers.heard(cx.common, member.node).is_some_and(|it| it.voter.is_some());
         // Read-only members leave with the order itself, before any successor has caught up.
         let leaving = call.remove.iter().filter(|node| call.add.is_empty() || members.voter(**node).is_none());
-        let (leaving, has_hole) = (Vec::from_iter(leaving.copied()), |it: &Follower| it.has_hole() == Some(true));
+        let leaving = Vec::from_iter(leaving.copied());
+        let has_hole = |it: &Follower| it.has_hole() == Some(true);
         let is_risky = member_plan::may_lose_last_copy(members, &leaving, has_hole, replication, cx.common);
         match member_plan::record(members, call, is_heard) {
             Ok(_) if is_risky => answer_order(origin, MembersResult::HasHole, cx),
@@ -259,7 +260,8 @@ impl MemberChanges {
     fn propose(&mut self, members: Members, replication: &mut Replication, cx: &mut Context<'_>) {
         assert_eq!(replication.in_flight(), 0, "all entries before a member change are chosen");
         assert!(!cx.common.membership.is_changing(), "a change starts from the applied members");
-        let (own, me) = (cx.common.config.node, cx.common.me());
+        let own = cx.common.config.node;
+        let me = cx.common.me();
         assert_eq!(members.voter(own).map(|member| member.replica), me, "no entry removes its own proposer");
         cx.effects.note(Event::ChangeMembers, members.to_string());
         self.phase = Phase::Change;

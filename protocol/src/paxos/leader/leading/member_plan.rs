@@ -93,7 +93,8 @@ pub(super) fn caught_up(
 
 /// The next step of the change in progress, once all that join have caught up.
 pub(super) fn exchange(members: &Members, replication: &Replication, common: &Common) -> Option<Step> {
-    let (change, own) = (&members.change, common.config.node);
+    let change = &members.change;
+    let own = common.config.node;
     let joining = change.joining().map(|node| Some((node, caught_up(node, members, replication, common)?)));
     let mut joining: Vec<(NodeId, Incarnation)> = joining.collect::<Option<_>>().filter(|_| !change.is_empty())?;
     if change.remove.contains(&own) {

@@ -86,7 +86,8 @@ impl Leading {
     /// the ballot.
     pub(super) fn start(result: ElectionResult, cx: &mut Context<'_>) -> Leading {
         let common = &mut *cx.common;
-        let (now, mut clocks) = (common.now, result.clocks);
+        let now = common.now;
+        let mut clocks = result.clocks;
         clocks.agree(common);
         common.leader = Some((result.ballot, common.config.node));
         common.no_quorum = false;
@@ -98,7 +99,8 @@ impl Leading {
         let start = LeaderStart { ballot: result.ballot, members: result.members, capacity };
         replication.append(Content::LeaderStart(start), cx);
         let log = replication.log();
-        let (open, mut lineage) = (log.from(log.start(), log.length(), usize::MAX), cx.common.past.lineage.clone());
+        let open = log.from(log.start(), log.length(), usize::MAX);
+        let mut lineage = cx.common.past.lineage.clone();
         Leadership::among(log.start(), &open).for_each(|leadership| lineage.push(leadership));
         cx.common.membership.expect(&open);
         replication.followers.follow(&cx.common.membership, now);
@@ -280,7 +282,8 @@ impl Leading {
             if !self.is_serving() || !self.has_room() {
                 return;
             }
-            let (slot, now) = (self.replication.log().length(), cx.common.now);
+            let slot = self.replication.log().length();
+            let now = cx.common.now;
             let Some(commands) = self.commands.next_entry(slot, now, cx.effects) else { return };
             bytes += self.replication.append(Content::Commands(commands), cx);
         }
@@ -440,7 +443,8 @@ impl Leading {
 
     /// Handles a refusal: the replica has promised a higher ballot than this one, or not this one.
     pub(super) fn on_refused(&mut self, node: NodeId, refused: &Refused, cx: &mut Context<'_>) -> Next {
-        let (promised, own) = (refused.promised, (self.ballot(), self.replication.log().length()));
+        let promised = refused.promised;
+        let own = (self.ballot(), self.replication.log().length());
         let is_of_old_copy = |(replica, shown): (ReplicaId, Reached)| {
             // It acknowledged entries under this ballot before it promised a higher one.
             promised > own.0
@@ -540,7 +544,8 @@ impl Leading {
         if cx.common.leader.is_some_and(|(_, node)| node == cx.common.config.node) {
             cx.common.leader = None;
         }
-        let (deposed, refusal) = (cx.common.deposed(), cx.common.refusal());
+        let deposed = cx.common.deposed();
+        let refusal = cx.common.refusal();
         self.transfers.end(self.replication.ballot(), cx);
         let (proposed, queued) = self.commands.into_origins();
         let taken = proposed.chain(self.acks.into_origins()).map(|origin| (origin, deposed.clone()));

@@ -91,7 +91,8 @@ impl Requests {
 impl ReadRound {
     /// Answers the requests, because a quorum has confirmed the leader.
     pub(super) fn answer(self, acks: &mut PendingAcks, cx: &mut Context<'_>) {
-        let (at, Requests { reads, positions, read_indexes, .. }) = (self.at, self.requests);
+        let at = self.at;
+        let Requests { reads, positions, read_indexes, .. } = self.requests;
         if !reads.is_empty() {
             cx.effects.send_local(RoleKind::Replica, LocalMessage::Read(ConfirmedReads { at, reads }));
         }
@@ -163,13 +164,16 @@ impl ReadRounds {
         if self.open.is_some() || self.arrived.is_empty() {
             return None;
         }
-        let (number, patience, answered) = (self.last + 1, Some(now + QUICK), BTreeSet::new());
+        let number = self.last + 1;
+        let patience = Some(now + QUICK);
+        let answered = BTreeSet::new();
         Some(ReadRound { number, patience, answered, at, requests: std::mem::take(&mut self.arrived) })
     }
 
     /// Sends heartbeats to the fastest quorum, or to all if none is known.
     fn ask_quickest(&mut self, replication: &mut Replication, cx: &mut Context<'_>) {
-        let (membership, quickest) = (&cx.common.membership, &self.quickest);
+        let membership = &cx.common.membership;
+        let quickest = &self.quickest;
         if !membership.is_quorum(|replica| quickest.contains(&replica)) {
             return self.beat(replication, cx);
         }
@@ -234,7 +238,8 @@ impl ReadRounds {
 
     /// The clients that wait.
     pub(super) fn into_origins(self) -> impl Iterator<Item = Origin> {
-        let (arrived, open) = (self.arrived, self.open.map(|open| open.requests).unwrap_or_default());
+        let arrived = self.arrived;
+        let open = self.open.map(|open| open.requests).unwrap_or_default();
         let reads = arrived.reads.into_iter().chain(open.reads).map(|read| read.origin());
         reads.chain(arrived.positions.into_iter().chain(open.positions).map(|position| position.origin))
     }

@@ -43,9 +43,11 @@ pub(super) fn sift(command: &mut ClientCommand, pressure: Pressure) -> Passing {
 
 /// `None` if the batch is malformed, or nothing of it passes.
 fn thin(command: &mut ClientCommand, pressure: Pressure) -> Option<Passing> {
-    let (body, mut reader) = (&command.body, Reader::new(&command.body));
+    let body = &command.body;
+    let mut reader = Reader::new(&command.body);
     let count = reader.array_len().ok().filter(|count| *count == command.count && *count as usize <= BATCH_LIMIT)?;
-    let (mut thinned, mut kept) = (Thinned::default(), Vec::new());
+    let mut thinned = Thinned::default();
+    let mut kept = Vec::new();
     for index in 0..count {
         let start = body.len() - reader.remaining();
         if pressure.refuses(&Transaction::decode(&mut reader).ok()?) {
@@ -62,7 +64,8 @@ fn thin(command: &mut ClientCommand, pressure: Pressure) -> Option<Passing> {
     let mut body = Vec::new();
     encode_array_len(&mut body, thinned.proposed.len());
     body.append(&mut kept);
-    (command.count, command.body) = (thinned.proposed.len() as u32, body.into());
+    command.count = thinned.proposed.len() as u32;
+    command.body = body.into();
     Some(Passing::Part(thinned))
 }
 
@@ -92,16 +95,20 @@ mod tests {
 
     #[test]
     fn d18_captures_and_deletions_pass_even_in_a_batch_with_new_holds() {
-        let (key, debit, credit) = (Key::new("a").unwrap(), AccountId(1), AccountId(2));
+        let key = Key::new("a").unwrap();
+        let debit = AccountId(1);
+        let credit = AccountId(2);
         let transfer = Transfer { id: TransferId(2), debit, credit, amount: 1, ..Transfer::default() };
         let hold = Operation::Pend(Pend { transfer, timeout: None });
-        let (id, pending) = (TransferId(3), TransferId(4));
+        let id = TransferId(3);
+        let pending = TransferId(4);
         let capture = Operation::Post(PostPending { id, pending, debit, credit, ..PostPending::default() });
         let put = Operation::Put(Put { key: key.clone(), value: Value::new("b").unwrap() });
         let delete = Operation::Delete(key);
         let batch = [vec![&hold], vec![&capture, &delete], vec![&capture, &put], vec![&delete], vec![&capture, &hold]];
         let batch = batch.map(|it| Transaction::new(TransferId(1), Vec::new(), it.into_iter().cloned().collect()));
-        let (kind, body) = (CommandKind::TransactionsAtOnce, to_vec(&batch.to_vec()).into());
+        let kind = CommandKind::TransactionsAtOnce;
+        let body = to_vec(&batch.to_vec()).into();
         let mut command =
             ClientCommand { kind, session: None, sequence: 0, deadline: Span(1), epoch: Epoch(1), count: 5, body };
         assert!(matches!(sift(&mut ClientCommand { count: 4, ..command.clone() }, Pressure::Full), Passing::Nothing));
@@ -110,7 +117,8 @@ mod tests {
         assert!(matches!(sift(&mut command, Pressure::Full), Passing::All));
 
         let item = |index, result: TransferResult| TransactionItem { index, done: result.into() };
-        let (retry, committed) = (TransferResult::Retry, TransferResult::Done(Outcome::Committed));
+        let retry = TransferResult::Retry;
+        let committed = TransferResult::Done(Outcome::Committed);
         let mut results = [
             CommandResult::Transactions(vec![item(1, TransferResult::Waiting)]),
             CommandResult::Late(item(1, committed)),

@@ -55,7 +55,8 @@ pub(super) struct Replication {
 impl Replication {
     /// The log with which an election was won. No replica has accepted it under this ballot yet.
     pub(super) fn new(ballot: Ballot, log: Window, clock: LogClock, common: &Common) -> Replication {
-        let (committed, followers) = (log.chosen(), Followers::new(common));
+        let committed = log.chosen();
+        let followers = Followers::new(common);
         Replication { ballot, log, clock, followers, committed, commit_at: None, written_at: common.now }
     }
 
@@ -87,7 +88,8 @@ impl Replication {
     /// Whether the pipeline has room for another entry.
     pub(super) fn has_room(&self) -> bool {
         // The own disk limits proposals like a quorum does: the same window bounds what it has not written.
-        let (chosen, written) = (self.log.chosen(), self.followers.written().max(self.log.start()));
+        let chosen = self.log.chosen();
+        let written = self.followers.written().max(self.log.start());
         if chosen.distance_from(written) > OWN_LAG_SLOTS || self.log.bytes_from(written) > 2 * WINDOW_BYTES {
             return false;
         }
@@ -101,15 +103,19 @@ impl Replication {
         assert!(self.is_serving() || is_first, "nothing is proposed before the first entry is applied");
         let now = cx.common.now;
         self.note_idle_disk(now);
-        let (time, date) = (self.clock.log_time(now), self.clock.date(now));
+        let time = self.clock.log_time(now);
+        let date = self.clock.date(now);
         let config = &cx.common.config;
         let level = cx.common.membership.level().unwrap_or(config.first_level);
         let format = planted!(Bug::LeaderWritesOwnLevel => config.known_level, else level);
         let entry = Bytes::from(to_vec(&Entry { format, time, date, content }));
-        let (slot, chosen, bytes) = (self.log.length(), self.log.chosen(), entry.len());
+        let slot = self.log.length();
+        let chosen = self.log.chosen();
+        let bytes = entry.len();
         assert!(bytes <= ENTRY_LIMIT, "an entry fits a frame, or no follower could accept it");
         self.log.append(entry.clone());
-        (self.committed, self.commit_at) = (chosen, None); // The entry carries the chosen length.
+        self.committed = chosen;
+        self.commit_at = None; // The entry carries the chosen length.
         let accept = Accept { ballot: self.ballot, slot, chosen, entry };
         for (node, _) in self.followers.iter().filter(|(_, follower)| follower.synchronised) {
             cx.send(node, PaxosMessage::Accept(accept.clone()));
@@ -132,7 +138,8 @@ impl Replication {
         for (index, entries) in parts.into_iter().enumerate() {
             let next = start.plus(entries.len());
             let last = index + 1 == count;
-            let (ballot, chosen) = (self.ballot, self.log.chosen());
+            let ballot = self.ballot;
+            let chosen = self.log.chosen();
             let message = Synchronise { ballot, from, start, entries, last, chosen, life };
             cx.send(node, PaxosMessage::Synchronise(message));
             start = next;
@@ -206,7 +213,8 @@ impl Replication {
         let entries = self.log.from(from, until, PART_BYTES);
         let until = from.plus(entries.len());
         for (index, entry) in entries.into_iter().enumerate() {
-            let (ballot, chosen) = (self.ballot, self.log.chosen());
+            let ballot = self.ballot;
+            let chosen = self.log.chosen();
             cx.send(node, PaxosMessage::Accept(Accept { ballot, slot: from.plus(index), chosen, entry }));
         }
         until
@@ -217,7 +225,8 @@ impl Replication {
         if self.ballot != accepted.ballot {
             return false;
         }
-        let (now, length) = (cx.common.now, self.log.length());
+        let now = cx.common.now;
+        let length = self.log.length();
         if accepted.length > length {
             cx.effects.note(Event::IgnoreAccepted, format!("{} of {length} from {node}", accepted.length));
             return false;
@@ -283,7 +292,9 @@ impl Replication {
         acknowledged: Vec<Acknowledged>,
         cx: &mut Context<'_>,
     ) {
-        let (length, chosen, succession) = (self.log.length(), self.log.chosen(), self.followers.succession());
+        let length = self.log.length();
+        let chosen = self.log.chosen();
+        let succession = self.followers.succession();
         let kept = planted!(Bug::WitnessForgets => chosen, else self.followers.kept(&cx.common.membership));
         let excuses_exhausted = self.followers.excuses_exhausted(cx.common);
         let heartbeat =

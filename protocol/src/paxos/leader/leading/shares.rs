@@ -65,7 +65,8 @@ impl Shares {
     /// Records that a user's command has arrived.
     pub(super) fn on_command(&mut self, by: &Grant, now: Time) {
         if self.last.0.as_ref() != by.user() {
-            (self.shared_until, self.last.0) = (self.last.1, by.user().cloned());
+            self.shared_until = self.last.1;
+            self.last.0 = by.user().cloned();
         }
         self.last.1 = now + ACTIVE;
     }

@@ -69,7 +69,8 @@ fn draw(directory: &Path, rng: &mut Rng, fits: impl Fn(&Used) -> bool) -> io::Re
 /// Flips a bit; returns where, if there is any data.
 pub(super) fn flip(directory: &Path, rng: &mut Rng) -> io::Result<Option<String>> {
     let Some(file) = draw(directory, rng, |_| true)? else { return Ok(None) };
-    let (at, bit) = (rng.below(file.used), rng.below(8));
+    let at = rng.below(file.used);
+    let bit = rng.below(8);
     let open = File::options().read(true).write(true).open(&file.path)?;
     let mut byte = [0];
     open.read_exact_at(&mut byte, at)?;
@@ -82,7 +83,8 @@ pub(super) fn flip(directory: &Path, rng: &mut Rng) -> io::Result<Option<String>
 pub(super) fn misplace(directory: &Path, rng: &mut Rng) -> io::Result<Option<String>> {
     let Some(file) = draw(directory, rng, |file| file.used > 16 * BLOCK)? else { return Ok(None) };
     let blocks = file.used / BLOCK / 2;
-    let (from, to) = (rng.below(blocks) * BLOCK, (blocks + rng.below(blocks - 1)) * BLOCK);
+    let from = rng.below(blocks) * BLOCK;
+    let to = (blocks + rng.below(blocks - 1)) * BLOCK;
     let mut open = File::options().read(true).write(true).open(&file.path)?;
     let mut block = [0; BLOCK as usize];
     open.read_exact_at(&mut block, from)?;

@@ -75,7 +75,8 @@ impl Nodes {
                 continue;
             }
             let status = self.local.exit_status(node);
-            let (code, signal) = (status.and_then(|s| s.code()), status.and_then(|s| s.signal()));
+            let code = status.and_then(|s| s.code());
+            let signal = status.and_then(|s| s.signal());
             let trap = self.armed.get(&node).copied().filter(|set| !set.trap.pause);
             // A full disk is a limit on the size of files. A node that is still starting does not yet handle the signal for that.
             let is_full = code == Some(EXIT_DISK) || signal == Some(Signal::XFSZ.as_raw());
@@ -114,7 +115,8 @@ impl Nodes {
         for node in ready {
             self.starting.remove(&node);
             if self.hurt.contains(&node) {
-                let (groups, life) = (self.growth.groups_of(node), self.life(node));
+                let groups = self.growth.groups_of(node);
+                let life = self.life(node);
                 let healed = disks::heal(self.client.clone(), node, groups);
                 self.admissions.spawn(async move { (healed.await, life) });
             }

@@ -52,7 +52,8 @@ impl Obedience {
         *known = None;
         self.last += 1;
         self.open.insert(node, self.last);
-        let (client, number) = (self.client.clone(), self.last);
+        let client = self.client.clone();
+        let number = self.last;
         self.asked.spawn(async move {
             let answer = client.operator(node, GroupId::NONE, OperatorCall::Faults(call.clone()), OBEYS).await;
             let obeys = matches!(answer, Ok(OperatorAnswer::Faults(done)) if done.allowed);

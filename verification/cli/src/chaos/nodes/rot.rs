@@ -104,7 +104,8 @@ impl Rot {
 
     /// The number of flips; an error if there were too few to prove anything.
     pub(in crate::chaos) fn flips(&self) -> Result<usize, String> {
-        let (count, requested) = (self.count, self.requested);
+        let count = self.count;
+        let requested = self.requested;
         if count == 0 || 100 * count < MIN_PERCENT * requested {
             return Err(format!("only {count} of {requested} bits were flipped; {MIN_PERCENT} % are required"));
         }

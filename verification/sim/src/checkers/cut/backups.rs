@@ -19,7 +19,8 @@ use crate::history::WindowRecord;
 /// `all` is the order of all changes, and `last` the state of the cluster.
 pub(super) fn judge(all: &[Change], last: &State, end: &End<'_>) -> Verdict {
     let (founding, mut parts) = end.history.backup.read().map_err(|flaw| format!("an object {flaw}"))?;
-    let (origin, tips) = (&founding.origin, backup::tips(&founding.origin, &parts)?);
+    let origin = &founding.origin;
+    let tips = backup::tips(&founding.origin, &parts)?;
     verify(origin, &parts, &tips)?;
     let rows = backup::rows(&parts).filter(|row| !matches!(row.what, Changed::Key(_))).cloned().collect();
     let window = Window { since: FIRST, until: Timestamp(u64::MAX), rows, ..Window::default() };
@@ -34,7 +35,9 @@ pub(super) fn judge(all: &[Change], last: &State, end: &End<'_>) -> Verdict {
 
 /// What `backup verify` requires.
 pub(super) fn verify(origin: &StreamOrigin, parts: &[Part], tips: &[Tip]) -> Verdict {
-    let (mut verifier, mut decided, mut seen) = (Verifier::new(origin), Vec::new(), BTreeSet::new());
+    let mut verifier = Verifier::new(origin);
+    let mut decided = Vec::new();
+    let mut seen = BTreeSet::new();
     parts.iter().zip(tips).try_for_each(|(part, tip)| verifier.apply(part, tip, &mut decided))?;
     verifier.sums()?;
     decided.into_iter().find(|id| !seen.insert(*id)).map_or(Ok(()), |id| Err(format!("{id} has two outcomes")))
@@ -89,8 +92,8 @@ fn keep_books<'a>(
     parts: impl Iterator<Item = (&'a Part, &'a Tip)>,
     checks: &[Check],
 ) -> Result<Replay, String> {
-    let (mut books, mut truth) =
-        (Replay::new(origin), Truth { keys: BTreeMap::new(), rest: all, checks: checks.iter().collect() });
+    let mut books = Replay::new(origin);
+    let mut truth = Truth { keys: BTreeMap::new(), rest: all, checks: checks.iter().collect() };
     truth.checks.sort_by_key(|check| std::cmp::Reverse(check.cut));
     for (part, tip) in parts {
         let mut is_compared = false;

@@ -52,7 +52,8 @@ struct Books<'a> {
 
 /// `all` is the order of all changes, and `opening` the state before them.
 pub(super) fn judge(all: &[Change], opening: &State, history: &History) -> Verdict {
-    let (books, mut ids) = (Books::of(all, opening), BTreeMap::new());
+    let books = Books::of(all, opening);
+    let mut ids = BTreeMap::new();
     for BooksRecord { invoked, rights, reading } in &history.books {
         let found = match reading {
             Reading::Report(request, sums) => books.report(request, sums).map_err(|it| format!("{request:?}: {it}")),
@@ -213,7 +214,8 @@ fn told(event: &Event) -> Told {
 
 impl<'a> Books<'a> {
     fn of(all: &'a [Change], opening: &State) -> Books<'a> {
-        let (mut accounts, mut records) = (BTreeMap::<AccountId, Account>::new(), BTreeMap::new());
+        let mut accounts = BTreeMap::<AccountId, Account>::new();
+        let mut records = BTreeMap::new();
         for (id, it) in &opening.accounts {
             let postings = vec![(Moment::default(), Date(0), turnover(it.debits_posted, it.credits_posted))];
             accounts.insert(*id, Account { ledger: it.ledger, code: it.code, postings, ..Account::default() });
@@ -221,7 +223,9 @@ impl<'a> Books<'a> {
         for Change { at, txn, what, .. } in all {
             if let Some(Transition::Created((new, label))) = transition(what) {
                 let account = accounts.entry(new.id).or_default();
-                (account.ledger, account.code, account.created) = (new.ledger, new.code, at.timestamp);
+                account.ledger = new.ledger;
+                account.code = new.code;
+                account.created = at.timestamp;
                 account.name =
                     if let Some(Label::Account { name, .. }) = label { Some(name.to_string()) } else { None };
             } else if let Changed::Posted(Posting { transfer: it, sides, .. }) = what {
@@ -252,8 +256,8 @@ impl<'a> Books<'a> {
         if !report.complete {
             return if is_due { Err("its period is closed, but it is not complete".to_owned()) } else { Ok(()) };
         }
-        let (ReportRequest { since, until, dates: dated, balances, .. }, ledger) =
-            (request.clone(), report.ledger.number);
+        let ReportRequest { since, until, dates: dated, balances, .. } = request.clone();
+        let ledger = report.ledger.number;
         let mut updates = self.all.iter().filter_map(|row| row.what.updated());
         if !updates.any(|it| it.ledger == ledger && until <= Some(it.after.closed_before)) {
             return Err("it is complete, but its period was never closed".to_owned());
@@ -315,7 +319,8 @@ impl<'a> Books<'a> {
                 None => {}
             }
         }
-        let (length, limit) = (page.accounts.len(), request.limit as usize);
+        let length = page.accounts.len();
+        let limit = request.limit as usize;
         let is_right =
             rows.peek().is_none() && if page.has_more { has_more && length == limit } else { length <= limit };
         if is_right { Ok(()) } else { Err(format!("{page:?} has other accounts, or the wrong length")) }
@@ -351,7 +356,9 @@ impl<'a> Books<'a> {
     /// The events of one transaction.
     fn expected(&self, rows: &[Change], rights: &Rights) -> BTreeSet<Told> {
         let is_own = |ledger| rights.ledger.is_none_or(|own| own == ledger);
-        let (mut events, mut postings, mut moves) = (BTreeSet::new(), Vec::new(), false);
+        let mut events = BTreeSet::new();
+        let mut postings = Vec::new();
+        let mut moves = false;
         for row in rows {
             match (&row.what, transition(&row.what).filter(|it| is_own(it.ledger()))) {
                 (Changed::Posted(Posting { transfer: it, sides: Sides::Debit, .. }), _) if is_own(it.ledger) => {
@@ -377,7 +384,8 @@ impl<'a> Books<'a> {
                 _ => {}
             }
         }
-        let (moves, postings) = (moves || !postings.is_empty(), sorted(postings.into_iter()));
+        let moves = moves || !postings.is_empty();
+        let postings = sorted(postings.into_iter());
         events.extend(
             match self.records.get(&(rows[0].at.timestamp, rows[0].txn)).filter(|it| may_see(rights, &it.0)) {
                 Some((_, it)) => Some(Told::Named(it.name.to_string(), (it.kind != Kind::Other).then_some(postings))),
@@ -396,9 +404,11 @@ impl<'a> Books<'a> {
         ids: &mut BTreeMap<EventId, Place>,
     ) -> Verdict {
         let index = |at: Timestamp| self.all.partition_point(|row| row.at.timestamp < at);
-        let (place, mut rest) = (|row: &Change| (row.at.timestamp, row.txn), events);
+        let place = |row: &Change| (row.at.timestamp, row.txn);
+        let mut rest = events;
         for rows in self.all[index(span.start)..index(span.end)].chunk_by(|one, other| place(one) == place(other)) {
-            let (expected, here) = (self.expected(rows, rights), place(&rows[0]));
+            let expected = self.expected(rows, rights);
+            let here = place(&rows[0]);
             let (own, later) = rest.split_at(expected.len().min(rest.len()));
             if own.iter().map(told).collect::<BTreeSet<Told>>() != expected {
                 return Err(format!("{here:?} must give {expected:?}, but the next ones are {own:?}"));

@@ -123,7 +123,8 @@ impl Order {
 
     /// Returns the state after all changes.
     pub(super) fn replay(&self, mut state: State, end: &End<'_>) -> Result<State, String> {
-        let (history, outcomes) = (end.history, self.outcomes()?);
+        let history = end.history;
+        let outcomes = self.outcomes()?;
         let mut audits = Vec::from_iter(&history.audits);
         audits.sort_by_key(|audit| std::cmp::Reverse(audit.balance.cut));
         let cuts = audits.iter().map(|it| (it.invoked, it.balance.cut)).chain(history.backup.checked.iter().copied());
@@ -202,7 +203,8 @@ impl State {
 
     /// Applies a transaction with this date; returns the accounts that it has changed.
     fn apply(&mut self, rows: &[Changed], date: Date) -> Result<Vec<Account>, String> {
-        let (mut before, mut reopened) = (BTreeMap::new(), BTreeSet::new());
+        let mut before = BTreeMap::new();
+        let mut reopened = BTreeSet::new();
         rows.iter().try_for_each(|row| self.is_in_open_period(row, date))?;
         // Creations come first, because the rows of different logs are in no order.
         for row in rows {
@@ -316,7 +318,8 @@ impl State {
     /// The changes lead to the state of the cluster.
     pub(super) fn equals(&self, last: &State) -> Verdict {
         for id in self.accounts.keys().chain(last.accounts.keys()) {
-            let (replayed, found) = (self.accounts.get(id), last.accounts.get(id));
+            let replayed = self.accounts.get(id);
+            let found = last.accounts.get(id);
             if replayed != found {
                 return Err(format!("the changes lead to {replayed:?}, but the cluster has {found:?}"));
             }

@@ -54,7 +54,8 @@ impl Restored {
         answers: &[(TxnId, Outcome)],
         history: &History,
     ) -> Verdict {
-        let (mut opening, mut last) = (State { keys: self.keys.clone(), ..State::default() }, State::default());
+        let mut opening = State { keys: self.keys.clone(), ..State::default() };
+        let mut last = State::default();
         let mut all = Vec::new();
         for (group, ledger) in ledgers {
             let founded = Ledger::with_parts(0, &Genesis { ancestors: Vec::new(), ..shape.genesis(*group) }, 16);
@@ -66,7 +67,8 @@ impl Restored {
             all.extend(own);
         }
         self.order.equals(&order_of(all.iter().filter(|row| row.at.timestamp < self.cut).cloned())?)?;
-        let (order, groups) = (order_of(all)?, BTreeMap::new());
+        let order = order_of(all)?;
+        let groups = BTreeMap::new();
         books::judge(&order.changes(), &opening, history)?;
         order.replay(opening, &End::new(shape, history, &groups, None))?.equals(&last)?;
         let definitions = last.accounts.values().filter(|it| it.id == AccountId::of_ledger(it.ledger));
@@ -100,12 +102,14 @@ fn has_running_balances(ledger: &Ledger, own: &[Change]) -> Verdict {
     let mut postings = BTreeMap::<AccountId, Vec<(u128, u128)>>::new();
     for row in own {
         let Changed::Posted(posting) = &row.what else { continue };
-        let (it, sides) = (posting.transfer, posting.sides);
+        let it = posting.transfer;
+        let sides = posting.sides;
         postings.entry(it.debit).or_default().extend((sides != Sides::Credit).then_some((it.amount, 0)));
         postings.entry(it.credit).or_default().extend((sides != Sides::Debit).then_some((0, it.amount)));
     }
     for (id, _) in accounts(ledger).into_iter().filter(|(_, account)| account.flags.has(Flags::HISTORY)) {
-        let (mut before, mut steps) = ((0, 0), Vec::new());
+        let mut before = (0, 0);
+        let mut steps = Vec::new();
         for row in rows::balances(ledger, id) {
             steps.push((row.debits_posted.wrapping_sub(before.0), row.credits_posted.wrapping_sub(before.1)));
             before = (row.debits_posted, row.credits_posted);

@@ -33,7 +33,9 @@ fn is_below_floor(account: &Account, used: u128) -> bool {
 /// Checks what the rows of one transaction have done to an account.
 pub(super) fn obeys(before: &Account, after: &Account, rows: &[Changed]) -> Verdict {
     let is_forced = rows.iter().filter_map(Changed::updated).any(|it| it.account == after.id && it.forced);
-    let (mut debited, mut captured, mut is_credited) = (0_u128, 0_u128, false);
+    let mut debited = 0_u128;
+    let mut captured = 0_u128;
+    let mut is_credited = false;
     for row in rows {
         let ended = row.hold().filter(|hold| hold.state != PendingState::Open);
         match (row.sided(), ended) {
@@ -61,8 +63,8 @@ pub(super) fn obeys(before: &Account, after: &Account, rows: &[Changed]) -> Verd
 
 /// Checks an update of an account in a transaction with this date.
 pub(super) fn may_update(account: &Account, update: &Updated, date: Date) -> Verdict {
-    let (Updated { before, after, .. }, has_floor) =
-        (*update, account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS));
+    let Updated { before, after, .. } = *update;
+    let has_floor = account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
     let is_right = before == account.terms
         && (has_floor || after.overdraft_limit == 0)
         && (before.closed_before..=date).contains(&after.closed_before);
@@ -96,7 +98,8 @@ pub(super) struct Lives<'a> {
 
 impl<'a> Lives<'a> {
     pub(super) fn new(history: &'a History) -> Lives<'a> {
-        let (mut spans, mut sweeps) = (BTreeMap::new(), BTreeSet::new());
+        let mut spans = BTreeMap::new();
+        let mut sweeps = BTreeSet::new();
         for call in &history.calls {
             // The calls are in the order in which they began.
             let span = spans.entry(call.name.id()).or_insert(Span { invoked: call.invoked, known: u64::MAX });
@@ -203,8 +206,8 @@ mod tests {
     const WALLET: AccountId = AccountId(1);
 
     fn wallet(debits_posted: u128, credits_posted: u128, overdraft_limit: u128, frozen: Freeze) -> Account {
-        let (flags, terms) =
-            (Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, Terms { overdraft_limit, frozen, ..Terms::default() });
+        let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
+        let terms = Terms { overdraft_limit, frozen, ..Terms::default() };
         Account { id: WALLET, code: CODE, flags, debits_posted, credits_posted, terms, ..Account::default() }
     }
 
@@ -221,13 +224,15 @@ mod tests {
         );
         let updated = Update { forced, ..Update::of(WALLET, 0) }.applied_to(before.terms);
         rows.push(Changed::Transition(Box::new(Transition::Updated(updated))));
-        let (debits_posted, credits_posted) = (before.debits_posted + paid, before.credits_posted + received);
+        let debits_posted = before.debits_posted + paid;
+        let credits_posted = before.credits_posted + received;
         obeys(&before, &Account { debits_posted, credits_posted, ..before }, &rows).is_ok()
     }
 
     #[test]
     fn r16_only_an_unforced_transaction_that_takes_is_bound_by_the_floor() {
-        let (full, overdrawn) = (wallet(0, 100, 50, Freeze::No), wallet(200, 100, 50, Freeze::No));
+        let full = wallet(0, 100, 50, Freeze::No);
+        let overdrawn = wallet(200, 100, 50, Freeze::No);
         assert!(passes(full, [150, 0], false) && !passes(full, [151, 0], false) && passes(full, [151, 0], true));
         assert!(passes(overdrawn, [0, 10], false) && passes(overdrawn, [10, 10], false));
         assert!(!passes(overdrawn, [11, 10], false));
@@ -273,7 +278,8 @@ mod tests {
             let record = record(Transfer { effective_at: Date(effective), ..debit(1) }, outcome);
             Lives::new(&history).is_true(&record, Span { invoked, known: invoked + 5 })
         };
-        let (committed, late) = (Outcome::Committed, Outcome::Rejected(Reason::PeriodClosed));
+        let committed = Outcome::Committed;
+        let late = Outcome::Rejected(Reason::PeriodClosed);
         assert!(is_true(99, committed, 19) && !is_true(99, committed, 21) && is_true(100, committed, 21));
         assert!(is_true(99, late, 5) && !is_true(99, late, 4) && !is_true(100, late, 21));
     }

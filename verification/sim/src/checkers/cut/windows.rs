@@ -25,7 +25,8 @@ fn gives_proofs(all: &[Change], window: &Window) -> Verdict {
     if let Some(row) = window.rows.iter().find(|row| kept(row.at.timestamp).all(|it| it.txn != row.txn)) {
         return Err(format!("no permanent row proves a cursor after {row:?}"));
     }
-    let (newest, last) = (window.newest, window.rows.last().map(|row| row.at.timestamp));
+    let newest = window.newest;
+    let last = window.rows.last().map(|row| row.at.timestamp);
     let is_real = (window.since..window.until).contains(&newest) && kept(newest).next().is_some();
     if last > Some(newest) || newest > Timestamp(0) && !is_real {
         return Err(format!("it has no last transaction at {newest:?}"));

@@ -70,7 +70,8 @@ fn debits_that_were_asked_for_later_justify_nothing() {
 #[test]
 fn s3_a_debit_rejected_though_a_decided_credit_covers_it_is_found() {
     let judged = |credit_answered| {
-        let (credit, other) = (transfer(1, 6, 1, 9), transfer(2, 1, 2, 1));
+        let credit = transfer(1, 6, 1, 9);
+        let other = transfer(2, 1, 2, 1);
         let mut story = Story::new();
         // g1 posts the credit after a debit that was requested after the rejection.
         story.asked(credit, 10, credit_answered, Outcome::Committed).posted(credit, Sides::Debit);
@@ -109,7 +110,8 @@ fn answer(story: &mut Story, client: u32, transfer: Transfer, answers: &[(u64, O
 #[test]
 fn an_answer_cancelled_without_a_cancel_in_the_log_is_found() {
     let judged = |is_logged: bool| {
-        let (mut story, t) = (Story::new(), transfer(1, 1, 2, 3));
+        let mut story = Story::new();
+        let t = transfer(1, 1, 2, 3);
         if is_logged {
             let cancel = Command::Cancel(Cancel { txn: TxnId::from(&t), by: Grant::UNRESTRICTED, name: None });
             // Only calls the checker of rejections, because others would require the entry to be on disk.
@@ -135,7 +137,8 @@ fn contradicting_answers_are_found_at_once() {
 
 #[test]
 fn an_answer_that_does_not_agree_with_what_was_posted_is_found() {
-    let (t, good) = (transfer(1, 1, 2, 3), Outcome::Committed);
+    let t = transfer(1, 1, 2, 3);
+    let good = Outcome::Committed;
     let mut lost = Story::new();
     lost.asked(t, 1, 2, good);
     assert_eq!(lost.found(), ["exactly once"]);
@@ -168,7 +171,8 @@ fn what_one_client_reads_never_goes_back_and_has_its_own_writes() {
             ReadRecord { account: AccountId(1), invoked: from, completed: until, found }
         };
         answer(&mut story, 0, transfer(1, 1, 2, 3), &[(5, Outcome::Committed)]);
-        let (first, second) = (read(8, 10, 7), read(from, 30, debits));
+        let first = read(8, 10, 7);
+        let second = read(from, 30, debits);
         story.happens(move |checker| checker.on_read(0, &first));
         story.happens(move |checker| checker.on_read(client, &second));
         story.found()
@@ -194,7 +198,8 @@ fn a_read_from_before_what_was_applied_elsewhere_when_it_was_sent_is_found() {
             checker.on_copy(1, 7, &Request { group: G1, call: Call::Read(call) })?;
             checker.on_entry(&Chosen { group: G1, slot: Slot(5), entry: &applied })?;
             let response = Response::Read(ReadDone { account: None, slot: Slot(slot) });
-            let (from, to) = (address(G1, 1, RoleKind::Replica), Origin { connection: 1, correlation: 7 });
+            let from = address(G1, 1, RoleKind::Replica);
+            let to = Origin { connection: 1, correlation: 7 };
             checker.on_reply(&Reply { from, to, response: &response, applied: Slot(9), clock: Time(0) })
         });
         story.found()

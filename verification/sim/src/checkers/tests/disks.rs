@@ -25,7 +25,8 @@ fn word(text: &str) -> Bytes {
 
 fn synchronise(round: u64, from: u64, words: &str, chosen: u64) -> Record {
     let entries = words.split_whitespace().map(word).collect();
-    let (from, chosen) = (Slot(from), Slot(chosen));
+    let from = Slot(from);
+    let chosen = Slot(chosen);
     Record::Synchronise(SynchroniseRecord { ballot: ballot(round, 1), from, entries, chosen })
 }
 
@@ -63,7 +64,8 @@ impl Disks {
 
     fn writes(&mut self, node: u16, record: Record) {
         self.tokens += 1;
-        let (node, token) = (NodeId(node), PersistToken(self.tokens));
+        let node = NodeId(node);
+        let token = PersistToken(self.tokens);
         self.story.happens(move |checker| {
             checker.on_persist(&Persisted { node, group: G1, token, records: std::slice::from_ref(&record) })
         });
@@ -71,7 +73,8 @@ impl Disks {
 
     /// Makes everything that a node has written durable.
     fn syncs(&mut self, node: u16) {
-        let (node, token) = (NodeId(node), PersistToken(self.tokens));
+        let node = NodeId(node);
+        let token = PersistToken(self.tokens);
         self.story.happens(move |checker| checker.on_durable(node, G1, token));
     }
 
@@ -81,7 +84,8 @@ impl Disks {
     }
 
     fn sends(&mut self, node: u16, role: RoleKind, message: PaxosMessage) {
-        let (from, to) = (address(G1, node, role), address(G1, 9, role));
+        let from = address(G1, node, role);
+        let to = address(G1, 9, role);
         let message = Message::Paxos(message);
         self.story.happens(move |checker| checker.on_message(&Sent { from, to, message: &message, bytes: 1, at: 0 }));
     }
@@ -169,8 +173,11 @@ fn what_is_told_before_it_is_on_disk_is_found() {
         if is_synced {
             disks.syncs(1);
         }
-        let (ballot, accepted, slot) = (ballot(3, 2), Ballot::default(), Slot(0));
-        let (entries, incarnation) = (Vec::new(), Incarnation(1));
+        let ballot = ballot(3, 2);
+        let accepted = Ballot::default();
+        let slot = Slot(0);
+        let entries = Vec::new();
+        let incarnation = Incarnation(1);
         let promise = Promise {
             evidence: Box::default(),
             ballot,
@@ -214,7 +221,9 @@ fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
         let accepted = Ballot::default();
         let slot = Slot(0);
         let incarnation = Incarnation(0xd1_0001);
-        let (ballot, reached, question) = (ballot(3, 1), Some(slot), 0);
+        let ballot = ballot(3, 1);
+        let reached = Some(slot);
+        let question = 0;
         let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, question };
         disks.sends(1, RoleKind::Leader, PaxosMessage::Prepare(prepare));
         disks.found()
@@ -271,7 +280,9 @@ fn an_old_copy_may_stand_under_a_ballot_that_it_has_led_but_not_lead() {
         let accepted = Ballot::default();
         let slot = Slot(0);
         let incarnation = Incarnation(0xd1_0001);
-        let (ballot, reached, question) = (ballot(3, 1), Some(slot), 0);
+        let ballot = ballot(3, 1);
+        let reached = Some(slot);
+        let question = 0;
         let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, question };
         disks.sends(1, RoleKind::Leader, if leads { commit } else { PaxosMessage::Prepare(prepare) });
         disks.found()
@@ -357,7 +368,8 @@ fn applies(story: &mut Story, node: u16, from: u64, times: &[u64]) {
             })
             .collect();
         for node in (1..=3).map(NodeId) {
-            let (records, token) = (records.clone(), PersistToken(from + 1));
+            let records = records.clone();
+            let token = PersistToken(from + 1);
             story.happens(move |checker| {
                 checker.on_persist(&Persisted { node, group: G1, token, records: &records })?;
                 checker.on_durable(node, G1, token)
@@ -384,7 +396,9 @@ fn a_committed_prefix_that_changes_is_found() {
 fn applying_what_the_log_does_not_have_is_found() {
     let mut story = Story::new();
     story.happens(|checker| {
-        let (node, from, until) = (NodeId(1), Slot(0), Slot(0));
+        let node = NodeId(1);
+        let from = Slot(0);
+        let until = Slot(0);
         let seen =
             Applied { node, group: G1, from, until, begun: until, entries: &[word("a")], posted: &[], state: None };
         checker.on_applied(&seen)
@@ -403,7 +417,8 @@ fn state(story: &mut Story, node: u16, until: u64, digest: u128, time: u64) {
     let totals = Totals { digest, ..totals(until) };
     story.happens(move |checker| {
         let state = Some(State { totals: &totals, time: LogTime(time), date: Date(time) });
-        let (node, at) = (NodeId(node), Slot(until));
+        let node = NodeId(node);
+        let at = Slot(until);
         checker.on_applied(&Applied {
             node,
             group: G1,
@@ -470,11 +485,14 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
         let change = Entry { content: Content::Members(members), ..first.clone() };
         checker.on_entry(&Chosen { group: G1, slot: Slot(1), entry: &change })?;
         let until = Slot(1 + u64::from(has_applied));
-        let (node, entries, posted) = (NodeId(1), &[][..], &[][..]);
+        let node = NodeId(1);
+        let entries = &[][..];
+        let posted = &[][..];
         checker.on_applied(&Applied { node, group: G1, from: slot, until, begun: until, entries, posted, state: None })
     });
     let mut says = |from: Address, to: u16, message: PaxosMessage| {
-        let (to, message) = (address(G1, to, RoleKind::Replica), Message::Paxos(message));
+        let to = address(G1, to, RoleKind::Replica);
+        let message = Message::Paxos(message);
         story.happens(move |checker| {
             if checker.name() != "elections" {
                 return Ok(());
@@ -504,7 +522,8 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
         let from = address(G1, *node, RoleKind::Replica);
         says(from, 1, durable(promise, PaxosMessage::Promise));
     }
-    let (ballot, entries) = (ballot(2, 1), Vec::new());
+    let ballot = ballot(2, 1);
+    let entries = Vec::new();
     let message = Synchronise { ballot, from: slot, start: slot, entries, last: true, chosen: slot, life: 0 };
     says(address(G1, 1, RoleKind::Leader), to, PaxosMessage::Synchronise(message));
     story.found()
@@ -583,7 +602,8 @@ impl Disks {
 fn replacing() -> (Disks, [Entry; 2]) {
     let first = founding(&[1, 2, 3].map(Incarnation));
     let content = Content::Members(Members::first(voters(&[1, 2, 4].map(Incarnation))));
-    let (mut disks, log) = (Disks { story: Story::new(), tokens: 0 }, [first.clone(), Entry { content, ..first }]);
+    let mut disks = Disks { story: Story::new(), tokens: 0 };
+    let log = [first.clone(), Entry { content, ..first }];
     disks.has(Incarnation(1), &log, 0);
     disks.has(Incarnation(3), &log, 0);
     (disks, log)
@@ -642,7 +662,8 @@ fn g36_a_replica_that_is_deleted_too_soon_is_found() {
 fn a_witness_that_stands_or_drops_too_much_and_a_second_founding_are_found() {
     let all = [Incarnation(1), Incarnation(2), Incarnation::new(3, true)];
     let founded = |on_n2: usize| {
-        let (mut disks, log) = (Disks { story: Story::new(), tokens: 0 }, [founding(&all)]);
+        let mut disks = Disks { story: Story::new(), tokens: 0 };
+        let log = [founding(&all)];
         disks.has(all[2], &log, 0);
         disks.has(all[0], &log, 0);
         disks.stores(1, Record::Chosen(Slot(1)));
@@ -657,7 +678,8 @@ fn a_witness_that_stands_or_drops_too_much_and_a_second_founding_are_found() {
     };
     assert_eq!((drops(0), drops(1)), (vec!["members"], vec![]));
     let proposes = |node: u16, first: &[Incarnation]| {
-        let (mut disks, entry) = (founded(1), to_vec(&founding(first)).into());
+        let mut disks = founded(1);
+        let entry = to_vec(&founding(first)).into();
         let accept = Accept { ballot: ballot(1, node.into()), slot: Slot(0), chosen: Slot(0), entry };
         disks.sends(node, RoleKind::Leader, PaxosMessage::Accept(accept));
         disks.found()

@@ -29,7 +29,9 @@ fn money_made_in_a_group_is_found_when_it_is_made() {
         let totals = Totals { ledgers, ..totals(0) };
         story.happens(move |checker| {
             let state = Some(State { totals: &totals, time: LogTime(0), date: Date(0) });
-            let (node, from, until) = (NodeId(1), Slot(0), Slot(0));
+            let node = NodeId(1);
+            let from = Slot(0);
+            let until = Slot(0);
             checker.on_applied(&Applied {
                 node,
                 group: G1,
@@ -53,7 +55,8 @@ fn counters_of_what_was_sent_that_lie_are_found() {
     story.across(transfer(1, 1, 6, 3), 1, 2);
     for index in 0..3 {
         let ledger = &mut story.replica(G1, index).totals.ledgers[0];
-        (ledger.sent, ledger.received) = (5, 2); // The difference is right.
+        ledger.sent = 5;
+        ledger.received = 2; // The difference is right.
     }
     assert_eq!(story.found(), ["conservation"]);
 }
@@ -158,7 +161,8 @@ fn logs(steps: &[(GroupId, Command, Option<Sides>)]) -> Vec<&'static str> {
     let t = Try::new(0).transfer;
     for (slot, (group, command, sides)) in (0..).zip(steps) {
         let bytes: Entry = from_slice(&entry(1, vec![command.clone()])).unwrap();
-        let (group, sides) = (*group, *sides);
+        let group = *group;
+        let sides = *sides;
         story.happens(move |checker| {
             if checker.name() != "atomicity" {
                 return Ok(()); // Other checkers would require the records of the log.
@@ -168,7 +172,9 @@ fn logs(steps: &[(GroupId, Command, Option<Sides>)]) -> Vec<&'static str> {
                 .into_iter()
                 .map(|sides| Posted { transfer: t, sides, posted_at: Date(0), transaction: None })
                 .collect();
-            let (node, from, until) = (NodeId(1), Slot(slot), Slot(slot + 1));
+            let node = NodeId(1);
+            let from = Slot(slot);
+            let until = Slot(slot + 1);
             let totals = totals(slot + 1);
             checker.on_applied(&Applied {
                 node,
@@ -187,7 +193,8 @@ fn logs(steps: &[(GroupId, Command, Option<Sides>)]) -> Vec<&'static str> {
 
 #[test]
 fn a_transaction_by_the_book_passes() {
-    let (first, second) = (Try::new(1), Try::new(2));
+    let first = Try::new(1);
+    let second = Try::new(2);
     let debit = Some(Sides::Debit);
     let credit = Some(Sides::Credit);
     let book = [
@@ -207,8 +214,10 @@ fn a_transaction_by_the_book_passes() {
 
 #[test]
 fn logs_that_do_not_agree_on_the_end_of_an_attempt_are_found() {
-    let (first, second) = (Try::new(1), Try::new(2));
-    let (debit, credit) = (Some(Sides::Debit), Some(Sides::Credit));
+    let first = Try::new(1);
+    let second = Try::new(2);
+    let debit = Some(Sides::Debit);
+    let credit = Some(Sides::Credit);
     let undecided = [(G1, first.begin(), None), (G2, first.resolve(Ending::Commit), None)];
     assert_eq!(logs(&undecided), ["atomicity"]);
     let aborted = [(G1, first.decide(Ending::Abort), None), (G2, first.resolve(Ending::Commit), None)];
@@ -230,7 +239,8 @@ fn logs_that_do_not_agree_on_the_end_of_an_attempt_are_found() {
 #[test]
 fn an_abort_that_went_astray_to_a_group_without_a_part_is_no_finding() {
     let t = Try::new(1);
-    let (debit, credit) = (Some(Sides::Debit), Some(Sides::Credit));
+    let debit = Some(Sides::Debit);
+    let credit = Some(Sides::Credit);
     let aborted_by = |group: GroupId, before: bool| {
         let mut steps = vec![(G1, t.begin(), None), (G2, t.prepare(), None), (G1, t.decide(Ending::Commit), debit)];
         steps.insert(if before { 2 } else { 3 }, (group, t.resolve(Ending::Abort), None));
@@ -245,8 +255,10 @@ fn an_abort_that_went_astray_to_a_group_without_a_part_is_no_finding() {
 
 #[test]
 fn a_commit_without_a_prepare_of_its_attempt_and_one_that_posts_nothing_are_found() {
-    let (first, second) = (Try::new(1), Try::new(2));
-    let (debit, credit) = (Some(Sides::Debit), Some(Sides::Credit));
+    let first = Try::new(1);
+    let second = Try::new(2);
+    let debit = Some(Sides::Debit);
+    let credit = Some(Sides::Credit);
     let logged = |prepare: Command, sides: Option<Sides>| {
         logs(&[
             (G1, second.begin(), None),
@@ -263,7 +275,8 @@ fn a_commit_without_a_prepare_of_its_attempt_and_one_that_posts_nothing_are_foun
 #[test]
 fn a_commit_that_is_forgotten_too_early_is_found() {
     let t = Try::new(1);
-    let (begin, decide) = ((G1, t.begin(), None), (G1, t.decide(Ending::Commit), Some(Sides::Debit)));
+    let begin = (G1, t.begin(), None);
+    let decide = (G1, t.decide(Ending::Commit), Some(Sides::Debit));
     let resolve = (G2, t.resolve(Ending::Commit), Some(Sides::Credit));
     let forget = (G1, t.forget(), None);
     let prepare = (G2, t.prepare(), None);
@@ -304,7 +317,9 @@ fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
             if checker.name() == "atomicity" {
                 return Ok(()); // It would require the records of the log.
             }
-            let (node, from, until) = (NodeId(1), Slot(0), Slot(0));
+            let node = NodeId(1);
+            let from = Slot(0);
+            let until = Slot(0);
             checker.on_applied(&Applied {
                 node,
                 group: G1,
@@ -339,7 +354,9 @@ fn accounts_and_postings_in_the_wrong_group_are_found() {
         let mut story = Story::new();
         let row = Posted { transfer: transfer(1, 1, 6, 3), sides, posted_at: Date(0), transaction: None };
         story.happens(move |checker| {
-            let (node, from, until) = (NodeId(1), Slot(0), Slot(0));
+            let node = NodeId(1);
+            let from = Slot(0);
+            let until = Slot(0);
             checker.on_applied(&Applied {
                 node,
                 group: G1,
@@ -371,10 +388,13 @@ fn dates_that_are_ahead_or_behind_or_differ_between_groups_are_found() {
             if checker.name() != "dates" {
                 return Ok(()); // Other checkers would require its request.
             }
-            let (ballot, slot, at) = (Ballot::default(), Slot(0), 7);
+            let ballot = Ballot::default();
+            let slot = Slot(0);
+            let at = 7;
             let entry = entry(EPOCH + at + ahead, Vec::new());
             let message = Message::Paxos(PaxosMessage::Accept(Accept { ballot, slot, chosen: slot, entry }));
-            let (from, to) = (address(G1, 1, RoleKind::Leader), address(G1, 2, RoleKind::Replica));
+            let from = address(G1, 1, RoleKind::Leader);
+            let to = address(G1, 2, RoleKind::Replica);
             checker.on_message(&Sent { from, to, message: &message, bytes: 1, at })
         });
         story.found()

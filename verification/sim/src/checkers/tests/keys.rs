@@ -202,7 +202,10 @@ fn answers_to_copies_say_the_same() {
     fails(&story, "in different ways");
     let mut story = good();
     let txn = story.did(3, 10, 20, vec![get(1)], vec![NOTHING]);
-    let (at, outcome, replayed, replies) = (30, COMMITTED, true, None);
+    let at = 30;
+    let outcome = COMMITTED;
+    let replayed = true;
+    let replies = None;
     story.history.answer_transaction(txn, TransactionAnswer { at, outcome, replayed, replies });
     fails(&story, "was forgotten");
 }

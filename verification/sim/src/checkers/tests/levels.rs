@@ -17,7 +17,8 @@ const CLIENT: u32 = 1;
 
 fn session_read(level: Level, from: u64, until: u64, debits: u128, credits: u128) -> SessionRead {
     let found = Account { id: AccountId(1), debits_posted: debits, credits_posted: credits, ..Account::default() };
-    let (session, account) = ((1, 0), AccountId(1));
+    let session = (1, 0);
+    let account = AccountId(1);
     SessionRead { session, level, account, invoked: from, completed: until, found: Some(found) }
 }
 
@@ -26,7 +27,8 @@ fn a_session_that_misses_what_it_knows_or_falls_back_is_found() {
     let judged = |reads: Vec<SessionRead>, known_at: u64| {
         let mut story = Story::new();
         story.across(transfer(1, 1, 6, 3), 10, 20);
-        let (session, account) = ((1, 0), AccountId(1));
+        let session = (1, 0);
+        let account = AccountId(1);
         story.history.session_known.push(SessionKnown { session, at: known_at, account, debit: 3, credit: 0 });
         story.history.session_reads.extend(reads);
         story.found()
@@ -54,13 +56,15 @@ fn replica(after: u64, asked: u64, done: impl Fn() -> ReplicaReadDone + 'static)
         if checker.name() != "replicas" {
             return Ok(()); // Other checkers would require the log.
         }
-        let (from, to) = (address(G1, 2, RoleKind::Replica), address(G1, 1, RoleKind::Leader));
+        let from = address(G1, 2, RoleKind::Replica);
+        let to = address(G1, 1, RoleKind::Leader);
         let applied: Entry = from_slice(&entry(1, Vec::new())).unwrap();
         checker.on_entry(&Chosen { group: G1, slot: Slot(4), entry: &applied })?;
         let message = Message::Paxos(PaxosMessage::ReadIndex(ReadIndex { nonce: 1, asked: Time(asked) }));
         checker.on_message(&Sent { from, to, message: &message, bytes: 1, at: 1 })?;
         let operations = vec![Operation::Read(AccountId(1))];
-        let (deadline, epoch) = (Span(1), Epoch(1));
+        let deadline = Span(1);
+        let epoch = Epoch(1);
         let call = ReplicaReadCall { operations, after: Slot(after), settled: true, deadline, epoch };
         checker.on_copy(CLIENT, 7, &Request { group: G1, call: Call::ReplicaRead(call) })?;
         checker.on_entry(&Chosen { group: G1, slot: Slot(5), entry: &applied })?;
@@ -94,7 +98,10 @@ fn two_replicas_that_tell_different_things_at_one_position_are_found() {
             }
             for (correlation, debits) in [(1, 3), (2, second)] {
                 let operations = vec![Operation::Read(AccountId(1))];
-                let (after, settled, deadline, epoch) = (Slot(0), false, Span(1), Epoch(1));
+                let after = Slot(0);
+                let settled = false;
+                let deadline = Span(1);
+                let epoch = Epoch(1);
                 let call = Call::ReplicaRead(ReplicaReadCall { operations, after, settled, deadline, epoch });
                 checker.on_copy(CLIENT, correlation, &Request { group: G1, call })?;
                 let account = Account { id: AccountId(1), debits_posted: debits, ..Account::default() };
@@ -122,17 +129,20 @@ fn what_is_said_to_be_everywhere_and_is_not_is_found() {
                 return Ok(());
             }
             for (node, length) in (1..).zip(lengths) {
-                let (ballot, length) = (Ballot::default(), Slot(length));
+                let ballot = Ballot::default();
+                let length = Slot(length);
                 let accepted: Durable<Accepted> = from_slice(&to_vec(&Accepted { ballot, length, life: node.into() }))
                     .expect("what a replica may say");
                 let message = Message::Paxos(PaxosMessage::Accepted(accepted));
-                let (from, to) = (address(G1, node, RoleKind::Replica), address(G1, 1, RoleKind::Leader));
+                let from = address(G1, node, RoleKind::Replica);
+                let to = address(G1, 1, RoleKind::Leader);
                 checker.on_message(&Sent { from, to, message: &message, bytes: 1, at: 1 })?;
             }
             let call = Call::Position(PositionCall { everywhere: true, deadline: Span(1), epoch: Epoch(1) });
             checker.on_copy(CLIENT, 7, &Request { group: G1, call })?;
             let response = Response::Position(PositionDone { slot: Slot(slot), everywhere });
-            let (from, to) = (address(G1, 1, RoleKind::Leader), Origin { connection: CLIENT.into(), correlation: 7 });
+            let from = address(G1, 1, RoleKind::Leader);
+            let to = Origin { connection: CLIENT.into(), correlation: 7 };
             checker.on_reply(&Reply { from, to, response: &response, applied: Slot(5), clock: Time(1) })
         });
         story.found()

@@ -58,12 +58,14 @@ fn swarm() -> Swarm {
     };
     swarm.kinds.clear();
     swarm.change_members(None);
-    (swarm.network.loss, swarm.network.straggler) = (0, 0);
+    swarm.network.loss = 0;
+    swarm.network.straggler = 0;
     swarm
 }
 
 fn transfer(id: u128, debit: u128, credit: u128, amount: u128) -> Transfer {
-    let (debit, credit) = (AccountId(debit), AccountId(credit));
+    let debit = AccountId(debit);
+    let credit = AccountId(credit);
     Transfer { id: TransferId(id), debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() }
 }
 
@@ -142,7 +144,9 @@ impl Story {
             };
             groups.insert(*group, nodes.iter().map(view).collect());
         }
-        let (checks, entries, extra) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let checks = Vec::new();
+        let entries = BTreeMap::new();
+        let extra = Vec::new();
         Story { swarm, history: History::default(), checks, entries, groups, stuck: None, map: None, extra }
     }
 
@@ -172,7 +176,8 @@ impl Story {
             for (slot, entry) in &new {
                 checker.on_entry(&Chosen { group, slot: Slot(*slot), entry })?;
             }
-            let (node, from) = (NodeId(node), Slot(from));
+            let node = NodeId(node);
+            let from = Slot(from);
             let seen =
                 Applied { node, group, from, until, begun: until, entries: &entries, posted: &posted, state: None };
             checker.on_applied(&seen)

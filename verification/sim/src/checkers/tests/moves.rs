@@ -73,9 +73,12 @@ impl Story {
             let target = self.replica(G2, index);
             target.accounts.extend(gone.accounts);
             target.posted.extend(gone.posted);
-            let (sums, more) = (&mut target.totals.ledgers[0], &gone.totals.ledgers[0]);
-            (sums.debits, sums.sent) = (sums.debits + more.debits, sums.sent + more.sent);
-            (sums.credits, sums.received) = (sums.credits + more.credits, sums.received + more.received);
+            let sums = &mut target.totals.ledgers[0];
+            let more = &gone.totals.ledgers[0];
+            sums.debits = sums.debits + more.debits;
+            sums.sent = sums.sent + more.sent;
+            sums.credits = sums.credits + more.credits;
+            sums.received = sums.received + more.received;
             target.totals.epoch = Epoch(2);
         }
         self.map = Some(map(true));
@@ -173,10 +176,11 @@ fn pages_with_a_gap_or_a_repetition_or_without_the_newest_row_are_found() {
 
 #[test]
 fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_term_is_found() {
-    let (account, id) =
-        (account(AccountId(1), 0, 10), MoveId { shard: ShardId::NONE, source: G1, ..MoveId::default() });
+    let account = account(AccountId(1), 0, 10);
+    let id = MoveId { shard: ShardId::NONE, source: G1, ..MoveId::default() };
     let see = |checker: &mut guests::Guests, (group, shard, term), phase: Option<DeparturePhase>, is_here: bool| {
-        let (mut map, shard) = (map(false), ShardId(shard));
+        let mut map = map(false);
+        let shard = ShardId(shard);
         let guests = GuestTally { count: 0, crossings: (term > 1).into() };
         map.learn([Ownership { shard, term: Term(term), owner: group, guests }]);
         let record = phase.map(|phase| Departure {
@@ -187,7 +191,8 @@ fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_term_i
             term: Term(0),
         });
         let frozen = Vec::from_iter((phase == Some(DeparturePhase::Frozen(1))).then_some((id, account)));
-        let (named, leader) = (&[(account.id, is_here.then_some(shard))].into(), Ballot::default());
+        let named = &[(account.id, is_here.then_some(shard))].into();
+        let leader = Ballot::default();
         checker.on_shards(&Shards {
             group,
             map: &map,
@@ -217,9 +222,13 @@ fn an_opening_balance_moves_only_with_its_account() {
         let mut story = Story::new();
         for index in 0..3 {
             let totals = &mut story.replica(G1, index).totals;
-            (totals.epoch, totals.ledgers[0].debits, totals.ledgers[0].sent) = (Epoch(2), carried, carried);
+            totals.epoch = Epoch(2);
+            totals.ledgers[0].debits = carried;
+            totals.ledgers[0].sent = carried;
             let totals = &mut story.replica(G2, index).totals;
-            (totals.epoch, totals.ledgers[0].credits, totals.ledgers[0].received) = (Epoch(2), carried, carried);
+            totals.epoch = Epoch(2);
+            totals.ledgers[0].credits = carried;
+            totals.ledgers[0].received = carried;
         }
         let mut end = story.end();
         end.hosts = hosts.iter().copied().collect();

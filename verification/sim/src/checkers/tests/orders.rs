@@ -8,7 +8,8 @@ use super::*;
 fn sees(name: &str, span: (u64, u64), seen: &[(u128, u128, u128)], writes: Option<&Transfer>) -> Observation {
     let found =
         |(id, debits, credits): &(u128, u128, u128)| (AccountId(*id), Some(account(AccountId(*id), *debits, *credits)));
-    let (name, writes) = (name.to_owned(), writes.map(TxnId::from));
+    let name = name.to_owned();
+    let writes = writes.map(TxnId::from);
     Observation { name, span, seen: seen.iter().map(found).collect(), writes }
 }
 
@@ -16,7 +17,9 @@ fn sees(name: &str, span: (u64, u64), seen: &[(u128, u128, u128)], writes: Optio
 /// T2, which credits X. Another read, of A, sees T3, which was requested after T2 was acknowledged, but not T. Each
 /// read is right by itself.
 fn s1b(read_of_x: (u128, u128)) -> Story {
-    let (t, t2, t3) = (transfer(1, 6, 1, 3), transfer(2, 7, 6, 1), transfer(3, 2, 1, 2));
+    let t = transfer(1, 6, 1, 3);
+    let t2 = transfer(2, 7, 6, 1);
+    let t3 = transfer(3, 2, 1, 2);
     let mut story = Story::new();
     story.asked(t, 5, 90, Outcome::Committed);
     // g2 posts T first, so the read excluded T2 and X was (3, 10). g1 posts T3 before T.
@@ -41,7 +44,8 @@ fn s1b_a_read_that_adds_later_outcomes_to_an_earlier_value_is_found() {
 /// Hazard S1(c): T' (1 to 6, coordinated by g1) is decided and acknowledged. T4 credits X (6) after that. The read of X
 /// returns T4 without T'.
 fn s1c(read_of_x: (u128, u128)) -> Story {
-    let (t, t4) = (transfer(1, 1, 6, 3), transfer(2, 7, 6, 1));
+    let t = transfer(1, 1, 6, 3);
+    let t4 = transfer(2, 7, 6, 1);
     let mut story = Story::new();
     story.asked(t, 10, 20, Outcome::Committed).posted(t, Sides::Debit);
     // The resolve of T' comes after T4.
@@ -68,7 +72,8 @@ fn s1c_a_read_that_leaves_out_what_was_prepared_later_is_found() {
 /// other.
 #[test]
 fn s2_write_skew_is_found() {
-    let (ta, tb) = (transfer(1, 6, 7, 5), transfer(2, 1, 2, 5));
+    let ta = transfer(1, 6, 7, 5);
+    let tb = transfer(2, 1, 2, 5);
     let skew = |seen_by_b: (u128, u128)| {
         let mut story = Story::new();
         story.within(ta, 10, 50).within(tb, 10, 50);
@@ -90,7 +95,8 @@ fn s2_write_skew_is_found() {
 /// Hazard S2: a read of A (1) and X (6) sees T3, but not T2, which was acknowledged before T3 was requested.
 #[test]
 fn s2_a_fractured_read_is_found() {
-    let (t2, t3) = (transfer(1, 1, 2, 4), transfer(2, 7, 6, 4));
+    let t2 = transfer(1, 1, 2, 4);
+    let t3 = transfer(2, 7, 6, 4);
     let fractured = |a: (u128, u128), x: (u128, u128)| {
         let mut story = Story::new();
         story.within(t2, 20, 30).within(t3, 40, 50);
@@ -112,7 +118,8 @@ fn s2_a_fractured_read_is_found() {
 /// Two reads of both accounts that see two unrelated transfers in different orders.
 #[test]
 fn a_long_fork_is_found() {
-    let (ta, tx) = (transfer(1, 1, 2, 4), transfer(2, 6, 7, 4));
+    let ta = transfer(1, 1, 2, 4);
+    let tx = transfer(2, 6, 7, 4);
     let fork = |second: [(u128, u128, u128); 2]| {
         let mut story = Story::new();
         story.within(ta, 10, 90).within(tx, 10, 90);
@@ -143,7 +150,8 @@ fn what_took_effect_without_an_answer_takes_part() {
 /// later.
 #[test]
 fn a_rejection_is_on_the_right_side_of_what_made_the_difference() {
-    let (credit, poor) = (transfer(1, 6, 1, 9), transfer(2, 1, 2, 15));
+    let credit = transfer(1, 6, 1, 9);
+    let poor = transfer(2, 1, 2, 15);
     let story = |read_ends: u64| {
         let mut story = Story::new();
         story.across(credit, 10, 90);

@@ -70,7 +70,10 @@ const LIES: [(&str, Lie); 8] = [
         "a captured hold that stays open",
         Lie::Ledger(|view| {
             let row = view.pending.iter_mut().find(|row| row.transfer.code == CODE && row.ended_by.is_some());
-            row.map(|row| (row.state, row.ended_by) = (PendingState::Open, None))
+            row.map(|row| {
+                row.state = PendingState::Open;
+                row.ended_by = None;
+            })
         }),
     ),
 ];
@@ -86,7 +89,8 @@ impl Checker for Liar {
         use crate::checkers::payments::Payments;
         Payments.at_end(end)?;
         for (what, lie) in LIES {
-            let (mut history, mut groups) = (end.history.clone(), end.groups.clone());
+            let mut history = end.history.clone();
+            let mut groups = end.groups.clone();
             let lies = match lie {
                 Lie::Call(lie) => {
                     history.calls.iter_mut().filter_map(|CallRecord { ended, .. }| lie(&mut ended.as_mut()?.1)).count()

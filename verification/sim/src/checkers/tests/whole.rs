@@ -25,7 +25,8 @@ fn leader(round: u64) -> Ballot {
 }
 
 fn sends(story: &mut Story, message: PaxosMessage, bytes: usize, times: usize, at: u64) {
-    let (from, to) = (address(G1, 1, RoleKind::Leader), address(G1, 2, RoleKind::Replica));
+    let from = address(G1, 1, RoleKind::Leader);
+    let to = address(G1, 2, RoleKind::Replica);
     let message = Message::Paxos(message);
     story.happens(move |checker| {
         (0..times).try_for_each(|_| checker.on_message(&Sent { from, to, message: &message, bytes, at }))
@@ -84,7 +85,8 @@ fn a_log_out_of_proportion_to_the_work_is_found() {
         story.happens(move |checker| {
             let entry = Bytes::from(vec![0; bytes]);
             let record = Record::Accept(AcceptRecord { slot: Slot(0), chosen: Slot(0), entry });
-            let (node, token) = (NodeId(1), PersistToken(1));
+            let node = NodeId(1);
+            let token = PersistToken(1);
             checker.on_persist(&Persisted { node, group: G1, token, records: &[record] })
         });
         story.found()
@@ -99,7 +101,8 @@ fn more_that_waits_than_was_asked_for_is_found() {
         let totals = Totals { waiting, ..totals(0) };
         story.happens(move |checker| {
             let state = Some(State { totals: &totals, time: LogTime(0), date: Date(0) });
-            let (node, at) = (NodeId(1), Slot(0));
+            let node = NodeId(1);
+            let at = Slot(0);
             checker.on_applied(&Applied {
                 node,
                 group: G1,

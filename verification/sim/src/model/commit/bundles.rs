@@ -66,7 +66,8 @@ impl State {
     pub(super) fn lose(&mut self) {
         self.spent.lost = true;
         let group = &mut self.groups[THIRD];
-        (group.pending, group.deposed) = (Vec::new(), None);
+        group.pending = Vec::new();
+        group.deposed = None;
         self.nodes[2 * THIRD..].iter_mut().for_each(|node| *node = Shared::new(node.restarted()));
         self.network.retain(|letter| letter.to.group != GROUPS[THIRD]);
     }

@@ -74,14 +74,16 @@ impl Books {
     }
 
     fn of(group: GroupId, ledger: Ledger, setup: Setup) -> Books {
-        let (in_doubt, coordinated) = (ledger.view().in_doubt(), ledger.view().coordinated());
+        let in_doubt = ledger.view().in_doubt();
+        let coordinated = ledger.view().coordinated();
         let side = |number| {
             let txn = setup.txn(number);
             let is_held =
                 in_doubt.iter().any(|held| held.txn == txn && !held.waiting) || ledger.bundles().is_prepared(txn);
             (ledger.view().outcome(txn), is_held)
         };
-        let (leader, totals) = (ledger.view().leader(), ledger.view().totals());
+        let leader = ledger.view().leader();
+        let totals = ledger.view().totals();
         let holds_nothing = in_doubt.is_empty()
             && totals.in_doubt == 0
             && coordinated.iter().all(|record| record.verdict.is_some())
@@ -171,7 +173,8 @@ impl Books {
 
 fn is_balanced(ledger: &Ledger, setup: Setup) -> bool {
     let is_committed = |number: &u8| ledger.view().outcome(setup.txn(*number)) == Some(Outcome::Committed);
-    let (mut posted, mut pending) = (Vec::new(), Vec::new());
+    let mut posted = Vec::new();
+    let mut pending = Vec::new();
     for operation in (0..setup.commands).filter(is_committed).flat_map(|number| setup.operations(number)) {
         match operation {
             Operation::Transfer(transfer) => posted.push(transfer),

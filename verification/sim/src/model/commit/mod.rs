@@ -167,7 +167,9 @@ pub(super) struct Commit {
 
 impl Commit {
     pub(super) fn new(name: Name, options: &Options) -> Commit {
-        let (commands, moves, general) = (options.commands, name == Name::Move, name == Name::Bundles);
+        let commands = options.commands;
+        let moves = name == Name::Move;
+        let general = name == Name::Bundles;
         let setup = Setup {
             commands,
             funded: match (general, options.late_account) {
@@ -201,7 +203,9 @@ impl Commit {
             facts: Facts::default(),
             broken: None,
         };
-        let (turns, entries, pieces) = (Memo::new(), Memo::new(), Memo::new());
+        let turns = Memo::new();
+        let entries = Memo::new();
+        let pieces = Memo::new();
         let mut model = Commit { options: options.clone(), setup, initial: empty.clone(), turns, entries, pieces };
         model.initial = empty;
         for group in 0..setup.groups() {
@@ -210,7 +214,8 @@ impl Commit {
             model.initial = state;
         }
         if options.locked_account {
-            let (mut state, [prepare, _]) = (model.initial.clone(), closing(setup));
+            let mut state = model.initial.clone();
+            let [prepare, _] = closing(setup);
             model.put_first(&mut state, vec![prepare]);
             assert!(!state.groups[1].books.ledger.view().in_doubt().is_empty(), "the attempt holds the account");
             // Its vote would only add states.
@@ -292,7 +297,8 @@ impl Commit {
     fn lead(&self, state: &mut State, index: usize, leader: usize) {
         let group = &mut state.groups[index];
         group.round += 1;
-        (group.leader, group.copying) = (leader, None);
+        group.leader = leader;
+        group.copying = None;
         let content = group.books.start(index, ballot(group.round, leader));
         self.apply(state, index, LogTime(0), content);
         let group = &mut state.groups[index];
@@ -360,7 +366,8 @@ impl Commit {
         let leader = state.groups[self.home(number.into())].leader;
         for number in self.setup.request(number) {
             let client = &mut state.clients[usize::from(number)];
-            (client.sends, client.waits) = (client.sends + 1, Some(leader));
+            client.sends = client.sends + 1;
+            client.waits = Some(leader);
         }
         self.give(state, leader, &Stimulus::Request(number));
     }
@@ -368,7 +375,8 @@ impl Commit {
     /// The requests that clients may send, each by its first number.
     fn requests(&self, state: &State) -> Vec<u8> {
         let is_open = |number: &u8| {
-            let (client, home) = (&state.clients[usize::from(*number)], self.home(usize::from(*number)));
+            let client = &state.clients[usize::from(*number)];
+            let home = self.home(usize::from(*number));
             client.answer.is_none()
                 && client.sends <= self.options.retries
                 && client.waits != Some(state.groups[home].leader)
@@ -488,7 +496,8 @@ impl Model for Commit {
         if state.broken.is_some() {
             return;
         }
-        let (spent, bounds) = (&state.spent, &self.options);
+        let spent = &state.spent;
+        let bounds = &self.options;
         for letter in state.network.iter() {
             actions.push(Action::Deliver(letter.clone()));
             if spent.duplicates < bounds.duplicates {

@@ -207,7 +207,8 @@ impl Commit {
             return;
         }
         let make = || {
-            let (mut ledger, mut export) = (group.books.ledger.clone(), copying.export.clone());
+            let mut ledger = group.books.ledger.clone();
+            let mut export = copying.export.clone();
             if !export.is_in_round() {
                 ledger.begin_round(&mut export);
             }
@@ -253,7 +254,8 @@ fn has_one_owner(state: &State) -> bool {
 /// The owner of an account has every side that was ever posted to it, once, and the first outcome of each of its ids.
 fn keeps_facts(state: &State) -> bool {
     let keeps = |group: &Group, number: usize| {
-        let (it, holdings) = (transfer(number as u8), &group.books.holdings);
+        let it = transfer(number as u8);
+        let holdings = &group.books.holdings;
         let expected = |side: usize, account| u8::from(group.has(account) && state.facts.posted[number][side]);
         holdings.posted[number] == [expected(0, it.debit), expected(1, it.credit)]
             && (!group.has(it.debit) || group.outcome(number) == state.facts.outcomes[number])

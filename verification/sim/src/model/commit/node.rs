@@ -76,15 +76,18 @@ pub(super) fn create_account(slot: Slot) -> Vec<Command> {
 /// The prepare of an attempt that would close the first transfer's credit account, and its abort. It belongs to no leader of
 /// the model, so its home presumes that abort, too.
 pub(super) fn closing(setup: Setup) -> [Command; 2] {
-    let (id, map) = (TransferId(99), setup.map());
+    let id = TransferId(99);
+    let map = setup.map();
     let other = Transfer { id: TransferId(0), debit: AccountId(2), credit: AccountId(4), ..transfer(0) };
     let operations = vec![Operation::Transfer(other), Operation::Close(transfer(0).credit)];
     let action = Action::from(Transaction::new(id, Vec::new(), operations));
     let attempt = Attempt { term: Term(0), home: GROUPS[0], ballot: Ballot::default(), number: 1 };
     // Only older transactions wait for it.
     let age = Age { counter: if setup.general { 1000 } else { 0 }, id };
-    let (txn, participants) = (action.txn(&map), action.participants(&map));
-    let (action, by) = (action.into(), Grant::UNRESTRICTED);
+    let txn = action.txn(&map);
+    let participants = action.participants(&map);
+    let action = action.into();
+    let by = Grant::UNRESTRICTED;
     [
         Command::Prepare(Prepare { txn, attempt, age, participants, action, deadline: DEADLINE, by }),
         Command::Resolve(Resolve { txn, attempt, verdict: Verdict::Abort, at: Moment::default(), values: Vec::new() }),
@@ -244,7 +247,8 @@ pub(super) struct Node {
 impl Node {
     /// A follower that has just started.
     pub(super) fn new(index: usize, setup: Setup) -> Node {
-        let (id, group) = (node_id(index), GROUPS[index / 2]);
+        let id = node_id(index);
+        let group = GROUPS[index / 2];
         let routes = Routes::new((0..setup.groups()).map(|n| (GROUPS[n], vec![node_id(2 * n), node_id(2 * n + 1)])));
         let me = Address { node: id, group, role: RoleKind::Coordinator };
         let config = TxnConfig::new(me, routes, setup.map(), u64::from(id.0));
@@ -324,8 +328,8 @@ impl Node {
             }
             Stimulus::Order(order) => {
                 let call = Call::Operator(OperatorCall::Move(MoveCall { order: *order }));
-                let (origin, request) =
-                    (Origin { connection: OPERATOR, correlation: 0 }, Request { group: self.group, call });
+                let origin = Origin { connection: OPERATOR, correlation: 0 };
+                let request = Request { group: self.group, call };
                 VecDeque::from([(RoleKind::Mover, Input::Request { origin, request, by: Grant::UNRESTRICTED })])
             }
             Stimulus::Owners(owners) => [RoleKind::Coordinator, RoleKind::Mover]

@@ -50,7 +50,8 @@ impl Describe for Commit {
     fn changes(&self, before: &State, after: &State) -> Vec<String> {
         let mut lines = Vec::new();
         for (index, (old, new)) in before.groups.iter().zip(&after.groups).enumerate() {
-            let (old, new) = (show_group(old), show_group(new));
+            let old = show_group(old);
+            let new = show_group(new);
             if old != new {
                 lines.push(format!("{}: {new}", GROUPS[index]));
             }
@@ -86,8 +87,10 @@ fn show_group(group: &Group) -> String {
     });
     let pending =
         group.pending.iter().map(|commands| commands.iter().map(show_command).collect::<Vec<_>>().join(" and "));
-    let (sides, pending) = (sides.collect::<Vec<_>>().join(", "), pending.collect::<Vec<_>>().join(", "));
-    let (leader, applied) = (node_id(group.leader), group.books.ledger.applied());
+    let sides = sides.collect::<Vec<_>>().join(", ");
+    let pending = pending.collect::<Vec<_>>().join(", ");
+    let leader = node_id(group.leader);
+    let applied = group.books.ledger.applied();
     let moves = group.books.holdings.shown();
     format!("led by {leader}, {applied} entries applied: {sides}{moves}; proposed [{pending}]")
 }

@@ -166,7 +166,8 @@ fn write_entries(log: &mut Vec<Entry>, record: &Record) {
     let start = start.0 as usize;
     let end = start + entries.len();
     for (index, entry) in entries.into_iter().enumerate() {
-        let (place, entry) = (start + index, Shared::new(entry));
+        let place = start + index;
+        let entry = Shared::new(entry);
         if log.get(place).is_some_and(|own| *own != entry) {
             log.truncate(place);
         }

@@ -34,7 +34,8 @@ fn members(node: &Node) -> Members {
 
 /// Delivers messages and those that they cause, in order, as long as they `pass`. Returns the others.
 pub(super) fn deliver(nodes: &mut [Option<Node>], said: Vec<Said>, pass: impl Fn(&Letter) -> bool) -> Vec<Letter> {
-    let (mut said, mut held) = (VecDeque::from(said), Vec::new());
+    let mut said = VecDeque::from(said);
+    let mut held = Vec::new();
     while let Some(one) = said.pop_front() {
         match one {
             Said::Send(letter) if pass(&letter) => {

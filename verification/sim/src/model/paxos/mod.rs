@@ -233,7 +233,8 @@ impl State {
             self.breaks(Rule::AppliedPrefix, format!("{id} has applied something else before"));
         }
         if let Some((one, other, ballot)) = self.torn_ballot() {
-            let (one, other) = (node_at(one), node_at(other));
+            let one = node_at(one);
+            let other = node_at(other);
             self.breaks(Rule::OneLogPerBallot, format!("{one} and {other} have different logs under {ballot}"));
         }
     }
@@ -246,7 +247,8 @@ impl State {
     fn torn_ballot(&self) -> Option<(usize, usize, Ballot)> {
         let mut pairs = (0..self.nodes.len()).flat_map(|other| (0..other).map(move |one| (one, other)));
         pairs.find_map(|(one, other)| {
-            let (a, b) = (&self.nodes[one], &self.nodes[other]);
+            let a = &self.nodes[one];
+            let b = &self.nodes[other];
             let ballot = a.replica.accepted();
             let same = ballot == b.replica.accepted() && ballot != Ballot::default();
             let differ = || a.disk.log().iter().zip(b.disk.log()).any(|(one, other)| one != other);
@@ -267,7 +269,8 @@ impl Model for Paxos {
         if state.broken.is_some() {
             return;
         }
-        let (spent, bounds) = (&state.spent, &self.options);
+        let spent = &state.spent;
+        let bounds = &self.options;
         for letter in state.network.iter().filter(|letter| !self.is_deleted(state, index_of(letter))) {
             actions.push(Action::Deliver(letter.clone()));
             if spent.duplicates < bounds.duplicates {

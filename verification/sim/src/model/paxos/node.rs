@@ -127,9 +127,11 @@ impl Node {
             first_level: FORMAT,
             first_members: None,
         });
-        let (group, nodes) = (GROUP, FOUNDERS.to_vec());
+        let group = GROUP;
+        let nodes = FOUNDERS.to_vec();
         // Every state has its own copy, so it is kept small.
-        let (snapshot_every, parts) = (u64::MAX, 1);
+        let snapshot_every = u64::MAX;
+        let parts = 1;
         let config = ReplicaConfig {
             node: id,
             group,
@@ -356,12 +358,14 @@ impl Run<'_> {
     fn is_durable(&self, message: &PaxosMessage) -> Result<(), String> {
         let disk = &self.node.disk;
         let found = disk.recovered();
-        let (id, length) = (self.node.id, disk.synced_len());
+        let id = self.node.id;
+        let length = disk.synced_len();
         match message {
             PaxosMessage::Promise(promise) => {
                 let promise = promise.get();
                 if found.promise < promise.ballot || found.accepted < promise.accepted {
-                    let (said, has) = (promise.ballot, found.promise);
+                    let said = promise.ballot;
+                    let has = found.promise;
                     return Err(format!("{id} promises {said}, and its disk has the promise of {has}"));
                 }
             }
@@ -369,7 +373,8 @@ impl Run<'_> {
                 let accepted = accepted.get();
                 let covered = found.accepted == accepted.ballot && length >= accepted.length.0;
                 if !covered && found.accepted <= accepted.ballot {
-                    let (said, ballot) = (accepted.length, accepted.ballot);
+                    let said = accepted.length;
+                    let ballot = accepted.ballot;
                     let has = found.accepted;
                     return Err(format!(
                         "{id} has accepted {said} entries under {ballot}, and its disk has {length} under {has}"

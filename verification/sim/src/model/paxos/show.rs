@@ -40,7 +40,8 @@ impl Describe for Paxos {
     fn changes(&self, before: &State, after: &State) -> Vec<String> {
         let mut lines = Vec::new();
         for (index, (old, new)) in before.nodes.iter().zip(&after.nodes).enumerate() {
-            let (old, new) = (show_node(old), show_node(new));
+            let old = show_node(old);
+            let new = show_node(new);
             if old != new {
                 lines.push(format!("{}: {new}", node_at(index)));
             }
@@ -71,8 +72,10 @@ fn show_letter(letter: &Letter, verb: &str) -> String {
 
 fn show_node(node: &Node) -> String {
     let entries = node.disk.log().iter().map(|entry| show_entry(entry)).collect::<Vec<_>>().join(", ");
-    let (promise, accepted) = (node.replica.promise(), node.replica.accepted());
-    let (chosen, applied) = (node.chosen().len(), node.applied().len());
+    let promise = node.replica.promise();
+    let accepted = node.replica.accepted();
+    let chosen = node.chosen().len();
+    let applied = node.applied().len();
     let doubt = if node.disk.is_in_doubt() { ", in doubt" } else { "" };
     let unsynced = if node.disk.is_dirty() { ", unsynced" } else { "" };
     let leads = match node.leader.ballot() {

@@ -61,7 +61,8 @@ impl Orders {
                 self.race(wallet, forced(wallet, FEES, amount));
             }
             82..92 => {
-                let (key, value) = (pick(&mut self.rng, &["tier", "mail"]), pick(&mut self.rng, &["gold", "blue", ""]));
+                let key = pick(&mut self.rng, &["tier", "mail"]);
+                let value = pick(&mut self.rng, &["gold", "blue", ""]);
                 self.issue(0, update(wallet, |it| _ = it.metadata.insert(key.to_owned(), value.to_owned())));
             }
             92..96 => self.issue(0, limit(BANK, 20)),
@@ -76,8 +77,8 @@ impl Orders {
     /// Orders that book around the end of a period, in every way that an effective date can reach a posting (hazard R11).
     pub(in crate::shop) fn draw_imports(&mut self, before: Date) -> Vec<Order> {
         let effective_at = Date(before.0 + 1 - pick(&mut self.rng, &[0, 1, 2, 2, 2, 100_000]));
-        let (from, to) =
-            (pick(&mut self.rng, &[BANK, BANK, WALLETS[0]]), pick(&mut self.rng, &[FEES, WALLETS[1], WALLETS[2]]));
+        let from = pick(&mut self.rng, &[BANK, BANK, WALLETS[0]]);
+        let to = pick(&mut self.rng, &[FEES, WALLETS[1], WALLETS[2]]);
         match self.rng.below(10) {
             _ if !self.is_open => {}
             0..4 => self.issue(0, Payment { effective_at: Some(effective_at), ..pay(from, to, 7) }),
@@ -87,7 +88,8 @@ impl Orders {
             }
             _ => {
                 let transfer = Transfer { effective_at, ..self.raw_transfer(from, to, 7) };
-                let (Transfer { id: pending, debit, credit, .. }, id) = (transfer, TransferId(self.rng.next_u128()));
+                let Transfer { id: pending, debit, credit, .. } = transfer;
+                let id = TransferId(self.rng.next_u128());
                 let pend = Operation::Pend(Pend { transfer, timeout: Some(Span(LONGEST_TIMEOUT)) });
                 let post = Operation::Post(PostPending { id, pending, debit, credit, ..PostPending::default() });
                 for (after, id, operation) in [(0, pending, pend), (exponential(&mut self.rng, A_WHILE), id, post)] {
@@ -144,7 +146,8 @@ impl Orders {
     /// Orders an update together with debits of its wallet: named ones, and raw ones, which travel in bundles (hazard R14).
     fn race(&mut self, wallet: &str, payment: Payment) {
         for _ in 0..self.rng.below(5) {
-            let (to, amount) = (pick(&mut self.rng, &[BANK, FEES]), between(&mut self.rng, 1, 40));
+            let to = pick(&mut self.rng, &[BANK, FEES]);
+            let amount = between(&mut self.rng, 1, 40);
             let after = exponential(&mut self.rng, 2_000);
             if self.rng.chance(50) {
                 self.issue(after, pay(wallet, to, amount));
@@ -159,7 +162,8 @@ impl Orders {
 
     /// No receipt explains it, so it must not have the shop's code.
     fn raw_transfer(&mut self, from: &str, to: &str, amount: u64) -> Transfer {
-        let (id, [debit, credit]) = (TransferId(self.rng.next_u128()), [from, to].map(|it| account(it).id(LEDGER)));
+        let id = TransferId(self.rng.next_u128());
+        let [debit, credit] = [from, to].map(|it| account(it).id(LEDGER));
         Transfer { id, debit, credit, amount: amount.into(), ledger: LEDGER, code: names::CODE, ..Transfer::default() }
     }
 }

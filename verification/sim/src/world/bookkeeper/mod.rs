@@ -162,11 +162,14 @@ impl List {
             ListStep::Remap => return Ok(Next::Begin),
             ListStep::Done(listing) => listing,
         };
-        let (cut, ledgers) = (*self.cut.get_or_insert(listing.below), Ledgers::default());
+        let cut = *self.cut.get_or_insert(listing.below);
+        let ledgers = Ledgers::default();
         let rows = listing.rows.into_iter().map(|(place, stored)| (place, stored.receipt(&ledgers, false))).collect();
         self.pages.push(ListedPage { rows, searched_to: listing.searched_to, has_next: listing.next.is_some() });
         if listing.next.is_none() || self.pages.len() == PAGES {
-            let (filter, limit, pages) = (self.filter.clone(), self.limit, std::mem::take(&mut self.pages));
+            let filter = self.filter.clone();
+            let limit = self.limit;
+            let pages = std::mem::take(&mut self.pages);
             return Ok(Next::Done(Reading::Transactions { filter: Box::new(filter), limit, cut, pages }));
         }
         // The cursor contains the filter.
@@ -179,7 +182,8 @@ impl List {
 impl Machine {
     /// Draws a question of one of the [`READINGS`].
     fn draw(world: &World<'_>, rng: &mut Rng, kind: usize, user: u32) -> Result<Machine, String> {
-        let (layout, is_tenant) = (&world.swarm.shape.map.layout, user == TENANT);
+        let layout = &world.swarm.shape.map.layout;
+        let is_tenant = user == TENANT;
         Ok(match kind {
             0 => {
                 // Its clock may be ahead of the cluster's.
@@ -192,7 +196,8 @@ impl Machine {
                 Machine::Accounts(Box::new(Reporter::sorted(layout.shards(), request.clone())), request)
             }
             2 => {
-                let (filter, limit) = (questions::filter(world, rng, is_tenant), pick(rng, &[1, 3, 10, 50]));
+                let filter = questions::filter(world, rng, is_tenant);
+                let limit = pick(rng, &[1, 3, 10, 50]);
                 let lister = lister(world, rng, &filter, &Paging { cursor: None, limit })?;
                 Machine::List(Box::new(List { lister, filter, limit, cut: None, pages: Vec::new() }))
             }
@@ -288,7 +293,8 @@ fn own_unrest(world: &World<'_>) -> Option<String> {
 
 /// Its turn.
 pub(super) fn on_turn(world: &mut World<'_>) {
-    let (now, is_healed) = (world.now, world.healed);
+    let now = world.now;
+    let is_healed = world.healed;
     let Some(mean) = world.swarm.books.filter(|_| !is_healed || own_unrest(world).is_some()) else { return };
     let mut rng = world.newest.bookkeeper.rng.fork();
     let pause = exponential(&mut rng, if is_healed { HEALED_TURN } else { mean }).min(STEP_PATIENCE);
@@ -310,7 +316,8 @@ fn resume(world: &mut World<'_>, rng: &mut Rng, place: usize) {
 }
 
 fn draw_job(world: &mut World<'_>, rng: &mut Rng) -> Option<Job> {
-    let (is_last, user) = (world.healed, pick(rng, &[OWNER, OWNER, OWNER, TENANT]));
+    let is_last = world.healed;
+    let user = pick(rng, &[OWNER, OWNER, OWNER, TENANT]);
     let kind = match is_last {
         true => world.newest.bookkeeper.last_jobs,
         false if rng.chance(15) => pick(rng, &[0, 0, 0, 1, 2, 2, 2, 3]),
@@ -353,7 +360,8 @@ fn advance(world: &mut World<'_>, rng: &mut Rng, mut job: Job, answers: Option<V
         job.steps += 1;
     }
     job.calls = calls.into_iter().map(|(group, call)| (group, call, None)).collect();
-    (job.asked, job.begun) = (BTreeMap::new(), world.now);
+    job.asked = BTreeMap::new();
+    job.begun = world.now;
     Some(job)
 }
 
@@ -385,7 +393,8 @@ fn count(world: &mut World<'_>, reading: &Reading) {
 /// Sends a request as one of its users; returns the correlation id.
 fn send(world: &mut World<'_>, user: u32, node: NodeId, request: &Request) -> u64 {
     world.newest.bookkeeper.asked += 1;
-    let (client, correlation) = (world.swarm.client_count + user, world.newest.bookkeeper.asked);
+    let client = world.swarm.client_count + user;
+    let correlation = world.newest.bookkeeper.asked;
     if matches!(request.call, Call::Command(_)) {
         let found = world.checkers.ask(|checker| checker.on_request(client, request));
         world.check(found);
@@ -437,7 +446,8 @@ pub(super) fn on_response(world: &mut World<'_>, (from, correlation): (NodeId, u
         job.replicas.insert(*group, from);
     }
     let Some(mut job) = current.take_if(|job| job.calls.iter().all(|(.., answer)| answer.is_some())) else { return };
-    let (mut rng, answers) = (rng.fork(), job.calls.drain(..).filter_map(|(.., answer)| answer).collect());
+    let mut rng = rng.fork();
+    let answers = job.calls.drain(..).filter_map(|(.., answer)| answer).collect();
     let Some(job) = advance(world, &mut rng, job, Some(answers)) else { return };
     // Marks are asked for until they have moved, so they wait for a turn.
     let is_mark = matches!(job.calls.first(), Some((_, Call::Changes(ChangesCall::Mark(_)), _)));

@@ -94,7 +94,8 @@ fn request(world: &World<'_>, rng: &mut Rng, until: Date) -> ReportRequest {
     let closings = &world.history.closings;
     let since = closings.iter().rev().map(|it| it.before).find(|before| *before <= until && rng.chance(40));
     let all = ReportRequest::new(pick(rng, &[By::Chart, By::Chart, By::Code, By::Name(2)]));
-    let (balances, recompute) = (rng.chance(70), rng.chance(20));
+    let balances = rng.chance(70);
+    let recompute = rng.chance(20);
     ReportRequest { since, until: Some(until), dates: Dated::Effective, balances, recompute, ..all }
 }
 
@@ -104,7 +105,8 @@ fn first<M: PeriodMachine>(mut machine: M) -> (M, PeriodQuestion) {
 }
 
 fn begin(world: &mut World<'_>, rng: &mut Rng, task: Task, is_slow: bool) -> Job {
-    let (id, ledger) = (TransferId(rng.next_u128()), shop::ledger());
+    let id = TransferId(rng.next_u128());
+    let ledger = shop::ledger();
     let (work, question) = match task {
         Task::Define => {
             let name = ledger.name.expect("the shop's ledger has a name");
@@ -154,7 +156,8 @@ fn draw_tasks(world: &World<'_>, rng: &mut Rng) -> VecDeque<Task> {
 
 /// The task that the healed cluster has not answered yet.
 pub(super) fn unrest(world: &World<'_>) -> Option<String> {
-    let (agenda, job) = (&world.newest.bookkeeper.agenda, &world.newest.bookkeeper.jobs[OWN]);
+    let agenda = &world.newest.bookkeeper.agenda;
+    let job = &world.newest.bookkeeper.jobs[OWN];
     let is_busy = !agenda.is_last || !agenda.tasks.is_empty() || job.is_some();
     let open = job.iter().flat_map(|job| &job.calls).find(|(.., answer)| answer.is_none());
     (is_busy && world.swarm.controls.is_some())
@@ -163,7 +166,8 @@ pub(super) fn unrest(world: &World<'_>) -> Option<String> {
 
 /// Its turn.
 pub(in crate::world) fn on_turn(world: &mut World<'_>) {
-    let (now, is_healed) = (world.now, world.healed);
+    let now = world.now;
+    let is_healed = world.healed;
     let Some(mean) = world.swarm.controls.filter(|_| !is_healed || unrest(world).is_some()) else { return };
     let mut rng = world.newest.bookkeeper.rng.fork();
     world.at(now + 1 + exponential(&mut rng, TURN), Event::Periods);
@@ -254,7 +258,8 @@ impl Period {
         }
         match self.pass_on(world, answer) {
             Continue(question) => {
-                (self.question, self.reporter) = (question, None);
+                self.question = question;
+                self.reporter = None;
                 Ok(self.ask(world, groups))
             }
             Break(result) => result.map_err(|error| format!("after {:?}, a month-end fails: {error:?}", self.question)),
@@ -263,8 +268,10 @@ impl Period {
 
     /// The calls for its question.
     fn ask(&mut self, world: &World<'_>, groups: &[GroupId]) -> Next {
-        let (map, deadline) = (&world.newest.map, DEADLINE);
-        let (epoch, owner) = (map.epoch, |account| map.owner_of(account).expect("a definition has an owner"));
+        let map = &world.newest.map;
+        let deadline = DEADLINE;
+        let epoch = map.epoch;
+        let owner = |account| map.owner_of(account).expect("a definition has an owner");
         Next::Ask(match &self.question {
             PeriodQuestion::Account(account) => {
                 vec![(owner(*account), Call::Read(ReadCall { account: *account, deadline, epoch }))]
@@ -350,7 +357,8 @@ impl Period {
                 Continue(question) => return Continue(question),
                 Break(Err(error)) if lacks_chart(&error) => Ok(Next::End),
                 Break(result) => result.map(|report| {
-                    let (request, chart) = (request.clone(), self.chart.clone());
+                    let request = request.clone();
+                    let chart = self.chart.clone();
                     Next::Done(Reading::Period { request, chart, report: Box::new(report) })
                 }),
             },

@@ -70,14 +70,16 @@ pub(super) fn report(world: &World<'_>, rng: &mut Rng, is_tenant: bool, today: D
     let chart = (0..lines).map(|_| selector(rng)).collect();
     let only = (lines > 0 && (by != By::Chart || rng.chance(10))).then(|| rng.below(lines + 1) as u8);
     let grouping = Grouping { by, pattern: rng.chance(15).then(|| pattern(rng)), chart, only };
-    let ([since, until], dated) = (period(world, rng, today), pick(rng, &[Dated::Posted, Dated::Effective]));
+    let [since, until] = period(world, rng, today);
+    let dated = pick(rng, &[Dated::Posted, Dated::Effective]);
     SumsRequest { ledger: draw_ledger(world, rng, is_tenant), grouping, since, until, dated, balances: rng.chance(70) }
 }
 
 /// A page of sorted accounts.
 pub(super) fn accounts(world: &World<'_>, rng: &mut Rng, is_tenant: bool) -> SortedRequest {
     let after = rng.chance(40).then(|| pick(rng, &["3", "bank", "till:b", "till:ben"]).parse().expect("a valid name"));
-    let (ledger, selector) = (draw_ledger(world, rng, is_tenant), selector(rng));
+    let ledger = draw_ledger(world, rng, is_tenant);
+    let selector = selector(rng);
     SortedRequest { ledger, selector, after, limit: pick(rng, &[1, 2, 5, 100]) }
 }
 

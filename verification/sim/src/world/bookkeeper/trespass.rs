@@ -22,9 +22,13 @@ pub(super) type Open = BTreeMap<u64, (bool, String)>;
 
 /// Sends one request, once.
 pub(super) fn send(world: &mut World<'_>, rng: &mut Rng) {
-    let (user, ledger) = (pick(rng, &[OWNER, TENANT, STRANGER, STRANGER]), pick(rng, &[1, 2]));
-    let (key, deadline, epoch) = (Chart::key(ledger), DEADLINE, world.newest.map.epoch);
-    let (group, is_own) = (world.newest.map.owner_of_key(&key), rights(user).ledger.is_none_or(|own| own == ledger));
+    let user = pick(rng, &[OWNER, TENANT, STRANGER, STRANGER]);
+    let ledger = pick(rng, &[1, 2]);
+    let key = Chart::key(ledger);
+    let deadline = DEADLINE;
+    let epoch = world.newest.map.epoch;
+    let group = world.newest.map.owner_of_key(&key);
+    let is_own = rights(user).ledger.is_none_or(|own| own == ledger);
     // The keys of a restored cluster must stay those of its backup.
     let has_charts = world.newest.restorer.is_none();
     let (call, is_allowed) = match rng.below(if has_charts { 3 } else { 1 }) {
@@ -41,7 +45,8 @@ pub(super) fn send(world: &mut World<'_>, rng: &mut Rng) {
         }
     };
     let Some(node) = world.leaders.get(&group).copied() else { return };
-    let (text, request) = (format!("{call:?} about ledger {ledger}, by {:?}", rights(user)), Request { group, call });
+    let text = format!("{call:?} about ledger {ledger}, by {:?}", rights(user));
+    let request = Request { group, call };
     let correlation = super::send(world, user, node, &request);
     world.newest.bookkeeper.trespasses.insert(correlation, (is_allowed, text));
 }

@@ -38,7 +38,8 @@ pub(in crate::world) fn on_trace(world: &mut World<'_>, from: Address, told: &Tr
 
 /// A node has started. Reading finds damage, so in half of the starts that is left to the node.
 pub(in crate::world) fn on_start(world: &mut World<'_>, node: usize) {
-    let (host, decay) = (&world.nodes[node], &mut world.newest.decay);
+    let host = &world.nodes[node];
+    let decay = &mut world.newest.decay;
     if host.disk.was_wounded() && decay.rng.chance(50) {
         decay.audits.extend(host.ledgers().map(|(group, _)| Address { node: host.id, group, role: RoleKind::Replica }));
     }
@@ -47,7 +48,8 @@ pub(in crate::world) fn on_start(world: &mut World<'_>, node: usize) {
 /// Reads the history of a role, if that is due.
 pub(in crate::world) fn after_step(world: &mut World<'_>, node: usize, role_slot: usize) {
     let place = &world.nodes[node].role_slots[role_slot];
-    let (due, Address { node: id, group, .. }) = (&mut world.newest.decay.audits, place.address);
+    let due = &mut world.newest.decay.audits;
+    let Address { node: id, group, .. } = place.address;
     if due.is_empty() || world.altered.is_some() {
         return;
     }

@@ -34,7 +34,8 @@ fn overlap<T: Ord>(one: &Range<T>, other: &Range<T>) -> bool {
 
 impl Lacks {
     fn of(host: &Node, group: GroupId) -> Lacks {
-        let (mut lacks, start) = (Lacks::default(), host.disk.acknowledged(group).map_or(Slot(0), |it| it.start));
+        let mut lacks = Lacks::default();
+        let start = host.disk.acknowledged(group).map_or(Slot(0), |it| it.start);
         for (_, wound) in host.wounds() {
             match wound.loss {
                 Loss::Rows(of, log, rows, slot) if of == group => lacks.rows.push((log, rows, slot)),
@@ -65,7 +66,8 @@ impl Lacks {
 
 /// Whether a wound that was just added to a node is within the budget.
 pub(super) fn allows(world: &World<'_>, node: usize, wound: &Wound) -> bool {
-    let (host, wounds) = (&world.nodes[node], world.nodes[node].wounds());
+    let host = &world.nodes[node];
+    let wounds = world.nodes[node].wounds();
     let has = |wanted: &dyn Fn(&Wound) -> bool| wounds.iter().any(|(_, other)| other.id != wound.id && wanted(other));
     // Promises have no copy elsewhere, so the log must have a sure end while one is damaged (hazard S27).
     let keeps_promises = match wound.loss {

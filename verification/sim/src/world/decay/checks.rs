@@ -97,8 +97,10 @@ fn is_covered(world: &World<'_>, group: GroupId) -> bool {
 
 /// A wound that its node has not read in more than two periods of running: the pass in which it came, and the next.
 fn overlooked(world: &mut World<'_>, passed: u64) -> Option<String> {
-    let (before, mut unread) = (std::mem::take(&mut world.newest.decay.unread), BTreeMap::new());
-    let (limit, mut late) = (2 * world.swarm.decay.scrub_every + 4 * passed, None);
+    let before = std::mem::take(&mut world.newest.decay.unread);
+    let mut unread = BTreeMap::new();
+    let limit = 2 * world.swarm.decay.scrub_every + 4 * passed;
+    let mut late = None;
     for host in world.nodes.iter().filter(|host| host.is_up() && !host.paused && !host.damaged) {
         // A file is replaced as a whole, and a snapshot with its twin. So its first wound is enough. That of a segment is not
         // listed if it looks like a torn write, but may hide the others from every read; then the log must know of the damage.

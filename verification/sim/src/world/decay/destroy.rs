@@ -77,7 +77,8 @@ fn destroy(world: &mut World<'_>, rng: &mut Rng) {
     let wounds = wounds.into_iter().map(|(node, wound)| (node, wound.id)).collect();
     let destroyed = Destroyed { group, place, position, around, wounds };
     world.trace.event(world.now, b"destroy", || TraceEvent::World("FAULT", format!("{destroyed:?}")));
-    (world.newest.decay.destroys_at, world.newest.decay.destroyed) = (None, Some(destroyed));
+    world.newest.decay.destroys_at = None;
+    world.newest.decay.destroyed = Some(destroyed);
     world.count(Kind::Decay, "seeds with a destroyed unit");
     // A running replica has its state in memory.
     if place != Place::Rows {
@@ -130,7 +131,9 @@ fn full_replicas<'a>(world: &'a World<'_>, group: GroupId) -> impl Iterator<Item
 fn a_page(world: &World<'_>, group: GroupId, rng: &mut Rng) -> Option<(u64, Flips)> {
     let own = targets::find(full_replicas(world, group).next()?.1, group, Place::Rows);
     let label = own.get(rng.below(own.len().max(1) as u64) as usize)?.label.as_ref()?;
-    let (log, first, mut flips) = (label.log, label.first?, Vec::new());
+    let log = label.log;
+    let first = label.first?;
+    let mut flips = Vec::new();
     for (node, host) in full_replicas(world, group) {
         let is_it = |it: &Target| it.label.as_ref().is_some_and(|it| (it.log, it.first) == (log, Some(first)));
         host.disk.links_rows(group, log, first).then_some(())?;
@@ -143,16 +146,19 @@ fn a_page(world: &World<'_>, group: GroupId, rng: &mut Rng) -> Option<(u64, Flip
 fn an_entry(world: &World<'_>, group: GroupId, rng: &mut Rng) -> Option<(Slot, Flips)> {
     let nodes = hosts(world, group);
     let states = || nodes.iter().filter_map(|node| world.nodes[*node].disk.acknowledged(group));
-    let (from, until) = (states().map(|it| it.start).max()?, states().map(|it| it.chosen).min()?);
+    let from = states().map(|it| it.start).max()?;
+    let until = states().map(|it| it.chosen).min()?;
     let slot = (from < until).then(|| Slot(between(rng, from.0, until.0 - 1)))?;
     Some((slot, copies(world, group, slot, &nodes)?))
 }
 
 /// Every copy of a chosen entry in the logs of these nodes, if each has one.
 pub(super) fn copies(world: &World<'_>, group: GroupId, slot: Slot, nodes: &[usize]) -> Option<Flips> {
-    let (entry, mut flips) = (world.chosen.get(&group)?.get(slot.0 as usize)?, Vec::new());
+    let entry = world.chosen.get(&group)?.get(slot.0 as usize)?;
+    let mut flips = Vec::new();
     for &node in nodes {
-        let (host, before) = (&world.nodes[node], flips.len());
+        let host = &world.nodes[node];
+        let before = flips.len();
         for target in [Place::Log, Place::Tail].into_iter().flat_map(|place| targets::find(host, group, place)) {
             let written = host.disk.written(target.spot);
             let find = |part: &Range<usize>| {

@@ -47,7 +47,9 @@ pub(super) fn on_turn(world: &mut World<'_>) {
 /// Takes from the `others` the first entry that the `holder` has only accepted, if all have it as chosen under the holder's leader.
 fn strike(world: &mut World<'_>, group: GroupId, holder: usize, others: &[usize]) {
     let Some(held) = world.nodes[holder].disk.acknowledged(group) else { return };
-    let (slot, length, ballot) = (held.chosen, held.chosen.plus(held.tail.len()), held.accepted);
+    let slot = held.chosen;
+    let length = held.chosen.plus(held.tail.len());
+    let ballot = held.accepted;
     let has_chosen = |state: &Recovered| {
         let is_same_leader = state.promise == ballot && state.leadership.is_some_and(|it| it.ballot == ballot);
         is_same_leader && (state.start..state.chosen).contains(&slot)

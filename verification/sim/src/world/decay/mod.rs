@@ -81,9 +81,12 @@ impl Decay {
 
 /// Schedules the first strike and the checks.
 pub(super) fn begin(world: &mut World<'_>) {
-    let (swarm, now, decay) = (world.swarm, world.now, &mut world.newest.decay);
+    let swarm = world.swarm;
+    let now = world.now;
+    let decay = &mut world.newest.decay;
     let Some(gap) = swarm.decay.gap else { return };
-    let (first, at) = (exponential(&mut decay.rng, gap), swarm.safety / 2 + decay.rng.below(swarm.safety / 3 + 1));
+    let first = exponential(&mut decay.rng, gap);
+    let at = swarm.safety / 2 + decay.rng.below(swarm.safety / 3 + 1);
     decay.destroys_at = swarm.decay.destroys.then_some(now + at);
     world.at(now + first, Event::Decay);
     world.at(now + scrubbers::TURN_EVERY, Event::Scrub);
@@ -119,7 +122,8 @@ pub(super) fn strike(world: &mut World<'_>) {
     // The history and the log have most of the bytes, and most of the code.
     let weight = |place: &Place| if matches!(place, Place::Rows | Place::Log) { 3 } else { 1 };
     let places = Vec::from_iter(options.places.iter().flat_map(|place| vec![*place; weight(place)]));
-    let (place, manners) = (pick(rng, &places), Vec::from_iter(options.manners.iter().copied()));
+    let place = pick(rng, &places);
+    let manners = Vec::from_iter(options.manners.iter().copied());
     let mut nodes = hosts(world, group);
     shuffle(rng, &mut nodes);
     if rng.chance(30) {
@@ -141,12 +145,14 @@ pub(super) fn strike(world: &mut World<'_>) {
 
 /// Damages a node, in place of a fault that could only hit a minority.
 pub(super) fn befall(world: &mut World<'_>, node: usize, manner: Manner) -> bool {
-    let (options, rng) = (&world.swarm.decay, &mut world.newest.decay.rng.fork());
+    let options = &world.swarm.decay;
+    let rng = &mut world.newest.decay.rng.fork();
     let groups = Vec::from_iter(world.nodes[node].disk.hosted().keys().copied());
     if groups.is_empty() || !options.manners.contains(&manner) {
         return false;
     }
-    let (group, place) = (pick(rng, &groups), pick(rng, &Vec::from_iter(options.places.iter().copied())));
+    let group = pick(rng, &groups);
+    let place = pick(rng, &Vec::from_iter(options.places.iter().copied()));
     wound(world, (node, group), (place, manner), &mut Aim::Anywhere, rng)
 }
 
@@ -219,7 +225,8 @@ fn wound(
 
 /// Adds a wound, whatever the budget says.
 fn add(world: &mut World<'_>, node: usize, target: &Target, change: Change) -> Wound {
-    let (host, decay) = (&mut world.nodes[node], &mut world.newest.decay);
+    let host = &mut world.nodes[node];
+    let decay = &mut world.newest.decay;
     decay.wounds += 1;
     let (loss, risk) = target.cost(host, &change);
     let wound = Wound { id: decay.wounds, change, loss, risk, is_read: false };
@@ -235,7 +242,8 @@ fn show(world: &mut World<'_>, node: usize, target: &Target, wound: &Wound) {
 /// Counts the run once, if a majority of some group's voters has wounds at this moment.
 fn count_majority(world: &mut World<'_>) {
     let is_hit = |group: &Group| {
-        let (voters, nodes) = (group.voters(), world.nodes.iter());
+        let voters = group.voters();
+        let nodes = world.nodes.iter();
         2 * nodes.filter(|node| voters.contains(&node.id) && !node.wounds().is_empty()).count() > voters.len()
     };
     if !world.newest.decay.has_hit_majority && world.census.open().any(is_hit) {

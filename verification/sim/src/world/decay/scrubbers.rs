@@ -59,7 +59,9 @@ pub(in crate::world) fn on_turn(world: &mut World<'_>) {
 }
 
 fn scrub(world: &mut World<'_>, node: usize) -> Vec<Finding> {
-    let (now, every, host) = (world.now, Span(world.swarm.decay.scrub_every), &mut world.nodes[node]);
+    let now = world.now;
+    let every = Span(world.swarm.decay.scrub_every);
+    let host = &mut world.nodes[node];
     let running = &mut world.newest.decay.scrubbers.running;
     running.retain(|of, process| *of != node || process.boot == host.boot);
     let Process { scrubber, .. } = running.entry(node).or_insert_with(|| {
@@ -74,10 +76,12 @@ fn scrub(world: &mut World<'_>, node: usize) -> Vec<Finding> {
 }
 
 fn report(world: &mut World<'_>, node: usize, finding: &Finding) {
-    let (id, text) = (world.nodes[node].id, format!("{:?}: {}", finding.file, finding.flaw));
+    let id = world.nodes[node].id;
+    let text = format!("{:?}: {}", finding.file, finding.flaw);
     world.count(Kind::Decay, "found by a scrubber");
     world.trace.event(world.now, b"scrub", || TraceEvent::Node(id, "scrubs", text.clone()));
-    let (host, decay) = (&mut world.nodes[node], &mut world.newest.decay);
+    let host = &mut world.nodes[node];
+    let decay = &mut world.newest.decay;
     // A crash may leave the two files of a snapshot different (hazard D29).
     let may_differ = matches!(finding.file, DataFile::Snapshot(..)) && host.boot > 1;
     if !(may_differ || host.damaged || host.rotten || host.disk.was_wounded()) {
@@ -112,7 +116,8 @@ pub(in crate::world) fn tell_log(world: &mut World<'_>, node: usize) -> Result<(
 /// Once the faults have ended and a node's wounds are gone, checks all its files as `drachma node disk check` does. A repair may have
 /// written a file with holes.
 fn check_all(world: &mut World<'_>, node: usize) {
-    let (host, unclean) = (&mut world.nodes[node], &mut world.newest.decay.scrubbers.unclean);
+    let host = &mut world.nodes[node];
+    let unclean = &mut world.newest.decay.scrubbers.unclean;
     // An abandoned wound stays for good, and the check must pass beside it.
     if host.disk.was_wounded() && host.wounds().iter().any(|(spot, wound)| !host.disk.is_abandoned(*spot, wound)) {
         unclean.entry(node).or_insert_with(|| "it had a wound".to_owned());

@@ -73,7 +73,8 @@ pub(super) fn label(world: &mut World<'_>) {
         let kept = Vec::from_iter(host.ledgers().flat_map(|(group, ledger)| label_files(host, group, ledger)));
         for (number, loss) in kept {
             world.newest.decay.wounds += 1;
-            let (id, change) = (world.newest.decay.wounds, Change::Bytes(0, Vec::new()));
+            let id = world.newest.decay.wounds;
+            let change = Change::Bytes(0, Vec::new());
             host.disk.wound(Spot::History(number), Wound { id, change, loss, risk: Risk::None, is_read: true });
         }
     }
@@ -81,7 +82,9 @@ pub(super) fn label(world: &mut World<'_>) {
 
 /// Returns the holes that repairs have kept in new files, because no peer had these pages. They count as wounds.
 fn label_files(host: &Node, group: GroupId, ledger: &Ledger) -> Vec<(u64, Loss)> {
-    let (files, slot, mut kept) = (host.disk.history(), ledger.applied(), Vec::new());
+    let files = host.disk.history();
+    let slot = ledger.applied();
+    let mut kept = Vec::new();
     // A new file before one that has its label has replaced another.
     let mut labelled = Vec::new();
     for (log, FileLayout { part, number, rows, ends, .. }) in ledger.files().layout().into_iter().rev() {
@@ -106,7 +109,8 @@ pub(super) fn find(host: &Node, group: GroupId, place: Place) -> Vec<Target> {
     if matches!(place, Place::Rows | Place::Indexes) {
         return of_history(host, group, place == Place::Rows);
     }
-    let (device, summary) = (host.disk.device(), host.disk.summarised());
+    let device = host.disk.device();
+    let summary = host.disk.summarised();
     let start = host.disk.acknowledged(group).map(|state| state.start);
     let target = |(file, _): (File, usize)| {
         let bytes = device.durable(file).filter(|_| !device.wounds_of(file).is_some_and(Wounds::is_missing))?;
@@ -117,8 +121,8 @@ pub(super) fn find(host: &Node, group: GroupId, place: Place) -> Vec<Target> {
                 chunks(bytes)
             }
             (Place::Log | Place::Tail, File::Segment(segment)) => {
-                let (summary, mut parts) =
-                    (summary?, Vec::from_iter(records(bytes).into_iter().map(|(at, n)| at..at + n)));
+                let summary = summary?;
+                let mut parts = Vec::from_iter(records(bytes).into_iter().map(|(at, n)| at..at + n));
                 if !parts.is_empty() {
                     parts.insert(0, 0..HEADER as usize);
                 }

@@ -17,7 +17,8 @@ impl Lists {
     /// The lists of `count` vertices from (vertex, index, weight). The weights of equal pairs are added.
     pub(super) fn new(count: usize, mut entries: Vec<(u32, u32, u64)>) -> Lists {
         entries.sort_unstable_by_key(|(vertex, index, _)| u64::from(*vertex) << 32 | u64::from(*index));
-        let (mut starts, mut items) = (vec![0; count + 1], Vec::new());
+        let mut starts = vec![0; count + 1];
+        let mut items = Vec::new();
         for same in entries.chunk_by(|one, next| (one.0, one.1) == (next.0, next.1)) {
             items.push((same[0].1, same.iter().map(|entry| entry.2).sum()));
             starts[same[0].0 as usize + 1] += 1;
@@ -90,13 +91,15 @@ impl Graph {
         const ROUNDS: usize = 5;
         let total = self.loads.iter().sum::<u64>() as f64;
         let mut labels: Vec<u32> = (0..self.len() as u32).collect();
-        let (mut loads, mut tally) = (self.loads.clone(), Tally::new(self.len()));
+        let mut loads = self.loads.clone();
+        let mut tally = Tally::new(self.len());
         let mut order: Vec<usize> = (0..self.len()).collect();
         order.sort_by_key(|vertex| self.loads[*vertex]);
         for _ in 0..ROUNDS {
             let mut changed = 0;
             for vertex in order.iter().copied() {
-                let (old, load) = (labels[vertex] as usize, self.loads[vertex]);
+                let old = labels[vertex] as usize;
+                let load = self.loads[vertex];
                 tally.count(self.edges.of(vertex).map(|(other, weight)| (labels[other] as usize, weight)));
                 loads[old] -= load;
                 let chance = (TRANSACTION * load) as f64 / total;
@@ -111,7 +114,8 @@ impl Graph {
                 break;
             }
         }
-        let (mut numbers, mut count) = (vec![None; self.len()], 0);
+        let mut numbers = vec![None; self.len()];
+        let mut count = 0;
         for label in &mut labels {
             *label = *numbers[*label as usize].get_or_insert_with(|| {
                 count += 1;
@@ -123,7 +127,9 @@ impl Graph {
 
     /// The graph whose `count` vertices are these clusters.
     pub(super) fn contract(&self, labels: &[u32], count: usize) -> Graph {
-        let (mut loads, mut edges, mut pulls) = (vec![0; count], Vec::new(), Vec::new());
+        let mut loads = vec![0; count];
+        let mut edges = Vec::new();
+        let mut pulls = Vec::new();
         for (vertex, label) in labels.iter().copied().enumerate() {
             loads[label as usize] += self.loads[vertex];
             let all = self.edges.of(vertex).map(|(other, weight)| (label, labels[other], weight));

@@ -30,7 +30,8 @@ impl<'a> Vacancies<'a> {
 
     /// Gives an account a place in a shard of the map; returns whether there is one. Its birth shard always has one.
     pub fn take(&mut self, account: AccountId, host: ShardId) -> bool {
-        let (is_guest, guests) = (self.map.shard_of(account) != Some(host), &mut self.guests[usize::from(host.0)]);
+        let is_guest = self.map.shard_of(account) != Some(host);
+        let guests = &mut self.guests[usize::from(host.0)];
         let fits = !is_guest || *guests < GUESTS_LIMIT;
         *guests += usize::from(is_guest && fits);
         fits
@@ -68,7 +69,8 @@ pub(super) fn choose(
     // Hosts spread from the accounts that have one. A community that moves as a whole starts from one of its members.
     let is_near = |vertex: usize| hosts[vertex].is_none() && partners(vertex).any(|(other, _)| hosts[other].is_some());
     let mut queue: VecDeque<usize> = (0..graph.len()).filter(|vertex| is_near(*vertex)).collect();
-    let (mut is_done, mut rest) = (Vec::from_iter(hosts.iter().map(Option::is_some)), 0..graph.len());
+    let mut is_done = Vec::from_iter(hosts.iter().map(Option::is_some));
+    let mut rest = 0..graph.len();
     while let Some(vertex) = queue.pop_front().or_else(|| rest.next()) {
         if std::mem::replace(&mut is_done[vertex], true) {
             continue;

@@ -147,7 +147,8 @@ impl Effect {
     fn on<'a>(all: impl Iterator<Item = &'a [AccountId]>, moves: &[(PlannedMove, u64)], present: &Present) -> Effect {
         let targets: BTreeMap<AccountId, GroupId> = moves.iter().map(|(it, _)| (it.account, it.to)).collect();
         let mut loads: BTreeMap<GroupId, u64> = present.map.owners.iter().map(|group| (*group, 0)).collect();
-        let (mut effect, mut groups) = (Effect::default(), Vec::new());
+        let mut effect = Effect::default();
+        let mut groups = Vec::new();
         for accounts in all {
             groups.clear();
             groups.extend(accounts.iter().filter_map(|account| {
@@ -162,7 +163,8 @@ impl Effect {
             effect.across_after += usize::from(after);
             effect.changed += usize::from(now != after);
         }
-        let (most, total) = (loads.values().max().copied().unwrap_or(0), loads.values().sum::<u64>().max(1));
+        let most = loads.values().max().copied().unwrap_or(0);
+        let total = loads.values().sum::<u64>().max(1);
         Effect { busiest: most as f64 * loads.len() as f64 / total as f64, ..effect }
     }
 
@@ -209,7 +211,9 @@ fn plan(sample: &Sample, range: Range<usize>, present: &Present, limit: usize) -
     let mut accounts = sample.distinct(range.clone());
     accounts.retain(|account| home(*account).is_some() && !present.map.layout.is_reserved(*account));
     let homes: Vec<usize> = accounts.iter().filter_map(|account| home(*account)).collect();
-    let (mut loads, mut fixed, mut edges) = (vec![0; accounts.len()], vec![0; groups.len()], Vec::new());
+    let mut loads = vec![0; accounts.len()];
+    let mut fixed = vec![0; groups.len()];
+    let mut edges = Vec::new();
     let mut pulls: Vec<_> = (0..).zip(&homes).map(|(vertex, home)| (vertex, *home as u32, MOVE)).collect();
     for transaction in sample.transactions(range) {
         // A star around its first account, so that a long chain costs no more than its length.

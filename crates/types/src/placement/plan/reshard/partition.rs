@@ -36,7 +36,8 @@ pub(super) fn partition(graph: &Graph, homes: &[usize], fixed: &[u64], moves: us
     };
     // A difference of a hundredth is the noise of the sample.
     let better = |kept: (Partition, _, _), next: (Partition, _, _)| {
-        let ((overload, gain), other) = (kept.0.merit(graph), next.0.merit(graph));
+        let (overload, gain) = kept.0.merit(graph);
+        let other = next.0.merit(graph);
         if other > (overload, gain + gain / 100) { next } else { kept }
     };
     let (Partition { groups: best, .. }, clusters, count) =
@@ -101,7 +102,8 @@ impl Partition {
 
     /// Places all vertices, the heaviest first.
     fn place(&mut self, graph: &Graph) {
-        let (mut tally, all) = (Tally::new(self.loads.len()), 0..self.loads.len());
+        let mut tally = Tally::new(self.loads.len());
+        let all = 0..self.loads.len();
         let total = graph.loads.iter().sum::<u64>() as f64;
         let mut order: Vec<usize> = (0..graph.len()).collect();
         order.sort_by_key(|vertex| Reverse(graph.loads[*vertex]));
@@ -141,7 +143,8 @@ impl Partition {
     /// Moves those vertices out of overloaded groups that lose the least for their load. Returns whether any has moved.
     fn relieve(&mut self, graph: &Graph, tally: &mut Tally) -> bool {
         let mut way_out = |now: &Partition, vertex: usize| {
-            let (group, load) = (now.groups[vertex], graph.loads[vertex]);
+            let group = now.groups[vertex];
+            let load = graph.loads[vertex];
             if now.loads[group] <= now.limit {
                 return None;
             }

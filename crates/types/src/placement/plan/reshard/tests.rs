@@ -12,7 +12,8 @@ fn cluster() -> Present {
 
 /// Transfers within communities of `size` consecutive accounts; `hub` percent of them go to one further account instead.
 fn traffic(seed: u64, count: usize, (accounts, size): (u64, u64), hub: u64) -> Sample {
-    let (mut rng, mut sample) = (Rng::new(seed), Sample::default());
+    let mut rng = Rng::new(seed);
+    let mut sample = Sample::default();
     for _ in 0..count {
         let debit = rng.below(accounts);
         let credit =
@@ -34,7 +35,8 @@ fn born_in(present: &Present, group: u16) -> impl Iterator<Item = AccountId> {
 
 #[test]
 fn communities_come_together_and_a_second_plan_has_nothing_to_do() {
-    let (present, sample) = (cluster(), traffic(1, 9000, (600, 10), 0));
+    let present = cluster();
+    let sample = traffic(1, 9000, (600, 10), 0);
     let proposal = from_history(&sample, &present, usize::MAX);
     let fresh = Effect::of(&proposal.moves, &traffic(2, 3000, (600, 10), 0), &present);
     assert!(fresh.share_now() > 0.6 && fresh.across_after == 0 && fresh.busiest < 1.15, "{fresh:?}");
@@ -51,7 +53,8 @@ fn communities_come_together_and_a_second_plan_has_nothing_to_do() {
 
 #[test]
 fn a_few_communities_stay_whole_although_each_is_a_third_of_a_group() {
-    let (present, mut sample) = (cluster(), Sample::default());
+    let present = cluster();
+    let mut sample = Sample::default();
     let [one, two, three] = [1, 2, 3].map(|group| Vec::from_iter(born_in(&present, group).take(9)));
     for at in (0..9).cycle().take(90) {
         [[one[at], two[at]], [two[at], three[at]], [three[at], one[at]]].into_iter().for_each(|pair| sample.push(pair));
@@ -62,7 +65,8 @@ fn a_few_communities_stay_whole_although_each_is_a_third_of_a_group() {
 
 #[test]
 fn p6_a_plan_that_only_fits_the_noise_of_its_sample_is_not_proposed() {
-    let (present, sample) = (cluster(), traffic(1, 6000, (1000, 1000), 0));
+    let present = cluster();
+    let sample = traffic(1, 6000, (1000, 1000), 0);
     let fitted = for_workload(&sample, &present, usize::MAX);
     let fresh = Effect::of(&fitted.moves, &traffic(2, 6000, (1000, 1000), 0), &present);
     assert!(fitted.effect.share_after() < 0.5 && fresh.share_after() > 0.63, "{:?} {fresh:?}", fitted.effect);
@@ -76,7 +80,8 @@ fn p6_a_plan_that_only_fits_the_noise_of_its_sample_is_not_proposed() {
 
 #[test]
 fn p6_a_plan_that_is_cut_short_overloads_no_group() {
-    let (present, sample) = (cluster(), traffic(1, 6000, (900, 10), 30));
+    let present = cluster();
+    let sample = traffic(1, 6000, (900, 10), 30);
     let busiest_now = Effect::of(&[], &sample, &present).busiest;
     let mut share = 1.0;
     for limit in [20, 100, 300] {
@@ -89,7 +94,8 @@ fn p6_a_plan_that_is_cut_short_overloads_no_group() {
 
 #[test]
 fn keys_stay_and_attract_their_accounts() {
-    let (present, mut sample) = (cluster(), Sample::default());
+    let present = cluster();
+    let mut sample = Sample::default();
     // The keys of s0 are in g1, and those of s1 in g2. Each trades with an account of the other group.
     let [one, two, three] = [1, 2, 3].map(|group| born_in(&present, group).next().unwrap());
     for (shard, account) in [(0, two), (1, one), (2, three)].repeat(5) {
@@ -103,8 +109,8 @@ fn keys_stay_and_attract_their_accounts() {
 #[test]
 fn an_account_goes_to_its_birth_shard_or_to_its_partners_shard_while_that_has_room() {
     let mut present = cluster();
-    let (near, far): (Vec<_>, Vec<_>) =
-        (born_in(&present, 1).take(2).collect(), born_in(&present, 2).take(2).collect());
+    let near: Vec<_> = born_in(&present, 1).take(2).collect();
+    let far: Vec<_> = born_in(&present, 2).take(2).collect();
     let accounts = [near[0], near[1], far[0], far[1]];
     present.hosts.insert(near[1], ShardId(1));
     let edges = [(0, 1), (0, 2), (2, 3)].into_iter().flat_map(|(a, b)| [(a, b, 2), (b, a, 2)]).collect();
@@ -120,7 +126,8 @@ fn an_account_goes_to_its_birth_shard_or_to_its_partners_shard_while_that_has_ro
 
 #[test]
 fn samples_without_anything_to_move_give_no_plan() {
-    let (mut sample, single) = (Sample::default(), Present::new(ShardMap::new(Layout::hash(2), vec![GroupId(1); 2])));
+    let mut sample = Sample::default();
+    let single = Present::new(ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]));
     assert_eq!(from_history(&sample, &cluster(), usize::MAX).moves, []);
     sample.push([]);
     sample.push([AccountId(1); 2]);
