@@ -452,7 +452,9 @@ impl GatewayActor {
             }
             Call::Operator(OperatorCall::Faults(call)) => {
                 let faults = self.about.faults.as_ref();
-                faults.into_iter().for_each(|faults| faults.set(call.clone()));
+                for faults in faults {
+                    faults.set(call.clone());
+                }
                 Response::Operator(OperatorAnswer::Faults(FaultsDone { allowed: faults.is_some() }))
             }
             Call::Operator(OperatorCall::Founding(_)) => {
@@ -662,7 +664,9 @@ impl GatewayActor {
             let report =
                 self.reporter.report(own, &mut poll_status.views, &self.registry, |it| self.about.guests.host(it));
             let response = Response::Operator(OperatorAnswer::Load(report));
-            poll_status.reports.iter().for_each(|origin| self.answer(*origin, &response));
+            for origin in poll_status.reports.iter() {
+                self.answer(*origin, &response);
+            }
         }
         let problems = self.problems.current();
         let is_cut_off = metrics::is_cut_off(node, &map, &vitals.links, &self.problems.lasting());
@@ -681,7 +685,9 @@ impl GatewayActor {
                 readiness => readiness.map(|()| "ready\n".to_owned()),
             };
             // The caller may be gone.
-            ready.into_iter().for_each(|Scrape(_, told)| drop(told.send(readiness.clone())));
+            for Scrape(_, told) in ready {
+                drop(told.send(readiness.clone()));
+            }
         }
         if metrics.is_empty() {
             return;
@@ -703,7 +709,9 @@ impl GatewayActor {
             outcomes: self.outcomes.clone(),
         };
         let text = snapshot.into_text();
-        metrics.into_iter().for_each(|Scrape(_, told)| drop(told.send(Ok(text.clone()))));
+        for Scrape(_, told) in metrics {
+            drop(told.send(Ok(text.clone())));
+        }
     }
 
     /// Handles the response of a leader to a transfer request, whatever its result.

@@ -67,7 +67,9 @@ impl LinkObserver for MainObserver {
         if up {
             self.keeper.with(|keeper, _| keeper.on_link_up(node));
         }
-        self.groups.borrow().iter().for_each(|group| self.registry.deliver_to_all(*group, &[Input::Link { node, up }]));
+        for group in self.groups.borrow().iter() {
+            self.registry.deliver_to_all(*group, &[Input::Link { node, up }]);
+        }
     }
 
     fn kept(&self, map: &ClusterMap, own: NodeId) -> BTreeSet<NodeId> {
@@ -133,7 +135,9 @@ impl Host {
         let init = |(group, recovered)| RoleInit { group, map: map.clone(), recovered, ledger: ledgers.remove(&group) };
         self.start(replicas.into_iter().map(init).collect()).await;
         // Loading needs only one intact copy of each chunk (hazard D29).
-        loaded.into_iter().for_each(|(group, slot)| self.environment.log.compare_snapshot(group, slot));
+        for (group, slot) in loaded {
+            self.environment.log.compare_snapshot(group, slot);
+        }
         let seed = self.environment.seed(GroupId::NONE);
         let idle = self.environment.link_idle;
         self.links.start(&identity, (seed, idle), self.observer.clone(), &tasks);
@@ -159,12 +163,14 @@ impl Host {
         let map = self.environment.identity.view.map();
         if map.groups != self.announced {
             self.announced.clone_from(&map.groups);
-            self.running.keys().for_each(|group| self.announce(*group));
+            for group in self.running.keys() {
+                self.announce(*group);
+            }
         }
-        self.running.keys().filter(|group| map.is_placement(**group)).for_each(|group| {
+        for group in self.running.keys().filter(|group| map.is_placement(**group)) {
             // The roles of tests have no placer.
             let _ = self.environment.registry.deliver(*group, RoleKind::Placer, vec![Input::Map(map.clone())]);
-        });
+        }
         let duties = map.duties(node, self.keeper.hosted.borrow().clone());
         for duty in duties {
             match duty {
@@ -236,9 +242,10 @@ impl Host {
         let mut quarantines = Vec::new();
         for init in groups {
             let group = init.group;
-            let (parts, thread) = match alone || !self.has_thread_per_group || map.is_placement(group) {
-                true => (group::start(&self.environment, init, Some(self.links.clone())), None),
-                false => start_apart(self.environment.clone(), init).await,
+            let (parts, thread) = if alone || !self.has_thread_per_group || map.is_placement(group) {
+                (group::start(&self.environment, init, Some(self.links.clone())), None)
+            } else {
+                start_apart(self.environment.clone(), init).await
             };
             let quarantine = blocking(&self.environment.log, move |log| Ok(log.quarantined(group))).await;
             quarantines.extend(quarantine.ok().flatten().map(|slot| (group, slot)));

@@ -123,7 +123,9 @@ impl MapKeeper {
     pub(crate) fn with<T>(&self, call: impl FnOnce(&mut Keeper, &Hosted) -> T) -> T {
         let result = call(&mut self.keeper.borrow_mut(), &self.hosted.borrow());
         let next = || self.keeper.borrow_mut().pop();
-        std::iter::from_fn(next).for_each(|output| self.execute(output));
+        for output in std::iter::from_fn(next) {
+            self.execute(output);
+        }
         result
     }
 
@@ -162,7 +164,9 @@ impl MapKeeper {
                 self.links.send_encoded(&nodes, |out, version| message.encode_frame(out, version))
             }
             Output::Owners(owners) => {
-                self.registry.groups().into_iter().for_each(|group| self.tell_owners(group, &owners));
+                for group in self.registry.groups() {
+                    self.tell_owners(group, &owners);
+                }
                 self.registry.gateway().learn(Learned::Owners(owners));
             }
             Output::Save(map) => {
@@ -211,7 +215,9 @@ impl MapKeeper {
             self.counters.maps_written.bump();
             self.log_changes(&self.saved.send_replace(map.clone()), &map);
             self.with(|keeper, _| keeper.on_saved(is_up));
-            self.orders.borrow_mut().iter_mut().for_each(|(writes, ..)| *writes -= 1);
+            for (writes, ..) in self.orders.borrow_mut().iter_mut() {
+                *writes -= 1;
+            }
             self.answer_orders();
         }
     }
@@ -249,9 +255,12 @@ impl MapKeeper {
             let written = list.clone();
             let security = security.clone();
             // In force first, so that a slow disk delays no revocation.
-            let store = move |log: &dyn Log| match security.is_none_or(|security| put_in_force(&security, &written)) {
-                true => log.save_access(written).map(|()| true),
-                false => Ok(false),
+            let store = move |log: &dyn Log| {
+                if security.is_none_or(|security| put_in_force(&security, &written)) {
+                    log.save_access(written).map(|()| true)
+                } else {
+                    Ok(false)
+                }
             };
             match blocking(&log, store).await {
                 Ok(true) => {

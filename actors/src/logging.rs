@@ -162,7 +162,9 @@ mod tests {
     #[test]
     fn a_full_queue_drops_and_counts_its_oldest_lines() {
         let queue = Queue::default();
-        (0..7).for_each(|number| queue.push(vec![number; LIMIT / 4]));
+        for number in 0..7 {
+            queue.push(vec![number; LIMIT / 4]);
+        }
         assert_eq!(queue.state().dropped, 3);
         queue.flush(Duration::from_millis(1));
         let mut written = Vec::new();

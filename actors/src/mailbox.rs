@@ -267,7 +267,9 @@ impl MailboxRegistry {
 
     /// Delivers a batch to every role of a group, if this node has it.
     pub(crate) fn deliver_to_all(&self, group: GroupId, inputs: &[Input]) {
-        self.read().get(&group).into_iter().flatten().flatten().for_each(|mailbox| mailbox.deliver(inputs.to_vec(), 0));
+        for mailbox in self.read().get(&group).into_iter().flatten().flatten() {
+            mailbox.deliver(inputs.to_vec(), 0);
+        }
     }
 
     /// Begins or ends the quarantine of a group's replica; see [`Input::Quarantine`].

@@ -361,7 +361,9 @@ async fn assemble(
         view.changed().await;
     }
     let seeker = Seeker { identity: identity.clone(), links, security: security.clone() };
-    seeds.into_iter().for_each(|seed| tasks.spawn(seeker.clone().run(seed)));
+    for seed in seeds {
+        tasks.spawn(seeker.clone().run(seed));
+    }
     let groups = registry.groups().into_iter().filter(|group| !view.map().is_placement(*group)).count();
     let ingress = Ingress {
         registry,

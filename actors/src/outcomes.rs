@@ -42,7 +42,9 @@ impl Outcomes {
     // A response omits those that have simply committed.
     fn batch(&mut self, count: u32, items: impl ExactSizeIterator<Item = (TransferResult, bool)>) {
         self.committed += u64::from(count).saturating_sub(items.len() as u64);
-        items.for_each(|(result, replayed)| self.one(result, replayed));
+        for (result, replayed) in items {
+            self.one(result, replayed);
+        }
     }
 
     fn one(&mut self, result: TransferResult, replayed: bool) {

@@ -95,7 +95,9 @@ fn sweeps(runs: &[RunResult]) -> BTreeMap<String, Vec<(f64, f64)>> {
         }
     }
     sweeps.retain(|_, points| points.len() > 1);
-    sweeps.values_mut().for_each(|points| points.sort_by(|a, b| a.0.total_cmp(&b.0)));
+    for points in sweeps.values_mut() {
+        points.sort_by(|a, b| a.0.total_cmp(&b.0));
+    }
     sweeps
 }
 

@@ -315,9 +315,9 @@ impl Measured {
         if self.silent > 0 {
             let _ = write!(text, "\n{} had no response at the end", count(self.silent, "client"));
         }
-        findings.iter().for_each(|finding| {
+        for finding in findings.iter() {
             let _ = write!(text, "\n{finding}");
-        });
+        }
         text
     }
 }

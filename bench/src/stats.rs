@@ -168,7 +168,9 @@ impl Stats {
     /// The latencies of a kind, for any number of groups.
     pub(crate) fn of_kind(&self, kind: Kind) -> Histogram<u64> {
         let mut all = histogram();
-        self.latencies.iter().filter(|((own, _), _)| *own == kind).for_each(|(_, latencies)| all += latencies);
+        for (_, latencies) in self.latencies.iter().filter(|((own, _), _)| *own == kind) {
+            all += latencies;
+        }
         all
     }
 }
@@ -213,7 +215,9 @@ mod tests {
     fn a_sample_of_many_is_even_and_bounded() {
         let mut sample = Sample::default();
         let all = 7 * KEPT as u128;
-        (0..all).for_each(|id| sample.add(&Transfer { id: TransferId(id), ..Transfer::default() }));
+        for id in 0..all {
+            sample.add(&Transfer { id: TransferId(id), ..Transfer::default() });
+        }
         assert!((KEPT / 2..=KEPT).contains(&sample.kept.len()));
         let steps: Vec<u128> = sample.kept.windows(2).map(|pair| pair[1].id.0 - pair[0].id.0).collect();
         assert!(steps.iter().all(|step| *step == 8), "{:?}", &steps[..5]);

@@ -51,7 +51,9 @@ pub(crate) fn script(path: &str, mut run: impl FnMut(char, &str) -> Vec<String>)
         match (line.chars().next(), line.get(2..)) {
             (Some(mark @ ('>' | '+')), Some(command)) => {
                 show(line);
-                run(mark, command).iter().for_each(|line| show(line));
+                for line in run(mark, command).iter() {
+                    show(line);
+                }
             }
             (None | Some('#'), _) => show(line),
             _ => {}

@@ -81,7 +81,7 @@ fn report(
     let row = |(PlannedMove { account, from, to, .. }, stay): &(PlannedMove, Stay)| {
         vec![Cell::wide(account), Cell::text(from), Cell::text(to), Cell::text(stay.name()), Cell::text(stay)]
     };
-    let rows = Vec::from_iter(stays.iter().take(if is_json { usize::MAX } else { STAYS_SHOWN }).map(row));
+    let rows: Vec<_> = stays.iter().take(if is_json { usize::MAX } else { STAYS_SHOWN }).map(row).collect();
     if !rows.is_empty() {
         output::print(format, &["account", "from", "to", "skipped", "reason"], &rows)?;
     }

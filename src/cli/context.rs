@@ -79,19 +79,18 @@ impl Context {
         let endpoints = if globals.endpoints.is_empty() { settings.seeds(None) } else { globals.endpoints.clone() };
         let timeout = timeout(globals, &settings);
         let identity = identity(globals, &settings);
-        let connected = match verified {
-            true => connect(&settings, endpoints, identity, Some(timeout)).await,
-            false => {
-                Client::connect(Options { endpoints, cluster: None, deadline: Some(timeout), identity, token: None })
-                    .await
-            }
+        let connected = if verified {
+            connect(&settings, endpoints, identity, Some(timeout)).await
+        } else {
+            Client::connect(Options { endpoints, cluster: None, deadline: Some(timeout), identity, token: None }).await
         };
         let client = connected.map_err(|error| match error {
             ClientError::Waiting(_) => Failure::unavailable(error),
             ClientError::Unreachable(_) => {
-                let hint = match globals.endpoints.is_empty() {
-                    true => format!("the addresses are from {}; name others with --endpoints", settings.origin()),
-                    false => "the addresses (HOST:PORT) are from --endpoints or DRACHMA_ENDPOINTS".to_owned(),
+                let hint = if globals.endpoints.is_empty() {
+                    format!("the addresses are from {}; name others with --endpoints", settings.origin())
+                } else {
+                    "the addresses (HOST:PORT) are from --endpoints or DRACHMA_ENDPOINTS".to_owned()
                 };
                 Failure::unavailable(error).hint(format!("{hint}. `drachma up` starts a local cluster"))
             }

@@ -47,14 +47,15 @@ pub(crate) async fn run(
     let admin = &context.admin();
     let mut found = None;
     let outcome = Watch::new(1).run(async |watch| {
-        let following = found.insert(match options.direct {
-            true => Following::direct(admin, request).await?,
-            false => Following::submit(admin, request).await?,
+        let following = found.insert(if options.direct {
+            Following::direct(admin, request).await?
+        } else {
+            Following::submit(admin, request).await?
         });
         if following.is_repeated() {
             output::remark(format!("Following event {}, which is already open", following.event().number));
         }
-        let mut told = Vec::from_iter(following.event().steps.iter().map(|step| step.stage.has_ended()));
+        let mut told: Vec<_> = following.event().steps.iter().map(|step| step.stage.has_ended()).collect();
         following
             .follow(admin, if detach { Until::Started } else { Until::Ended }, |now| show(now, &mut told, watch))
             .await
@@ -100,12 +101,14 @@ fn show(following: &Following, told: &mut [bool], watch: &mut Watch) {
     if event.state.has_ended() {
         return;
     }
-    let mut parts = Vec::from_iter(several.then(|| format!("{} done", progress(event.done(), event.steps.len()))));
+    let mut parts: Vec<_> =
+        several.then(|| format!("{} done", progress(event.done(), event.steps.len()))).into_iter().collect();
     parts.extend((event.state == EventState::Paused).then(|| "paused".to_owned()));
     parts.extend(Some(detail(event, None)).filter(|text| !text.is_empty()));
-    match following.is_stale() {
-        true => parts.push("the placement group has no leader, so new steps wait".to_owned()),
-        false => parts.extend(following.waits().iter().take(SHOWN_STEPS).map(waiting)),
+    if following.is_stale() {
+        parts.push("the placement group has no leader, so new steps wait".to_owned())
+    } else {
+        parts.extend(following.waits().iter().take(SHOWN_STEPS).map(waiting))
     }
     parts.dedup();
     let name = following.number().map_or_else(String::new, |number| format!("event {number}: "));

@@ -9,9 +9,8 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 
 /// Parses a path to write to. Refuses a new one that looks like a remote location, such as `s3://vault` or `user@host:x`.
 pub(crate) fn local() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| match path.exists() {
-        true => Ok(path),
-        false => drachma_backup::check_local(&path.to_string_lossy()).map(|()| path),
+    PathBufValueParser::new().try_map(|path| {
+        if path.exists() { Ok(path) } else { drachma_backup::check_local(&path.to_string_lossy()).map(|()| path) }
     })
 }
 

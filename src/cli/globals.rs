@@ -38,13 +38,21 @@ impl Globals {
     pub(crate) fn arguments(&self) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = Vec::new();
         let mut add = |option: &str, value: OsString| arguments.extend([option.into(), value]);
-        self.config.iter().for_each(|config| add("--config", config.into()));
+        for config in self.config.iter() {
+            add("--config", config.into());
+        }
         if !self.endpoints.is_empty() {
             add("--endpoints", self.endpoints.join(",").into());
         }
-        self.identity.iter().for_each(|identity| add("--identity", identity.into()));
-        self.data.iter().for_each(|data| add("--data", data.into()));
-        self.timeout.iter().for_each(|timeout| add("--timeout", units::show(*timeout).into()));
+        for identity in self.identity.iter() {
+            add("--identity", identity.into());
+        }
+        for data in self.data.iter() {
+            add("--data", data.into());
+        }
+        for timeout in self.timeout.iter() {
+            add("--timeout", units::show(*timeout).into());
+        }
         add("--output", if self.output == Format::Json { "json" } else { "table" }.into());
         arguments
     }

@@ -104,7 +104,7 @@ pub(crate) fn shared_names(users: &AccessText) -> Option<String> {
 
 /// The warning if users can fill up accounts.
 pub(crate) fn unbounded_posters(all: &AccessText) -> Option<String> {
-    let users = Vec::from_iter(all.access().unbounded_posters().into_iter().map(UserName::as_str));
+    let users: Vec<_> = all.access().unbounded_posters().into_iter().map(UserName::as_str).collect();
     (!users.is_empty()).then(|| {
         format!(
             "{} can block an account for good, by paying a huge amount to and fro: add \
@@ -117,5 +117,7 @@ pub(crate) fn unbounded_posters(all: &AccessText) -> Option<String> {
 
 /// Prints the warning of shared names.
 pub(crate) fn warn_of_shared_names(users: &AccessText) {
-    shared_names(users).into_iter().for_each(|warning| output::remark(format!("warning: {warning}")));
+    for warning in shared_names(users) {
+        output::remark(format!("warning: {warning}"));
+    }
 }

@@ -73,10 +73,11 @@ pub(crate) async fn execute(context: &Context, plan: Plan, options: &ChangeOptio
             let result = events::result(step, ["changing", "changed"]);
             Some(change(goal).chain([Cell::text(result), events::took(step)]).collect())
         };
-        let rows = Vec::from_iter(event.goals().filter_map(row));
-        match events::has_begun(event) {
-            true => output::print(context.format, &["group", "add", "remove", "result", "ms"], &rows),
-            false => Ok(()),
+        let rows: Vec<_> = event.goals().filter_map(row).into_iter().collect();
+        if events::has_begun(event) {
+            output::print(context.format, &["group", "add", "remove", "result", "ms"], &rows)
+        } else {
+            Ok(())
         }
     })
     .await

@@ -46,9 +46,9 @@ pub(crate) fn object(outlook: &Outlook) -> Value {
         "overloaded": outlook.overloaded.map(|group| group.to_string()),
         "advice": outlook.advice.as_ref().map(|it| json!({ "commands": it.commands, "reason": it.reason })),
         "obstacle": outlook.obstacle,
-        "dead": Vec::from_iter(outlook.dead.iter().map(node)),
-        "failing": Vec::from_iter(outlook.failing.iter().map(node)),
-        "zone_majorities": Vec::from_iter(crowded),
+        "dead": outlook.dead.iter().map(node).collect::<Vec<_>>(),
+        "failing": outlook.failing.iter().map(node).collect::<Vec<_>>(),
+        "zone_majorities": crowded.into_iter().collect::<Vec<_>>(),
     })
 }
 

@@ -77,7 +77,7 @@ pub(crate) fn is_visible(character: char) -> bool {
         ' '..='~' => true,
         _ if character.is_control() => false,
         // After a letter, this leaves all visible characters unchanged, including combining marks.
-        _ => String::from_iter(['a', character]).escape_debug().nth(1) == Some(character),
+        _ => ['a', character].into_iter().collect::<String>().escape_debug().nth(1) == Some(character),
     }
 }
 
@@ -99,7 +99,9 @@ fn escaped(json: String) -> String {
         if is_visible(character) {
             text.push(character);
         } else {
-            character.encode_utf16(&mut [0; 2]).iter().for_each(|unit| text.push_str(&format!("\\u{unit:04x}")));
+            for unit in character.encode_utf16(&mut [0; 2]).iter() {
+                text.push_str(&format!("\\u{unit:04x}"));
+            }
         }
     }
     text

@@ -87,9 +87,10 @@ fn part_nodes(part: &str, topology: &Topology) -> Result<Vec<NodeId>, String> {
         return Ok(topology.nodes.iter().map(|node| node.id).collect());
     }
     if let Ok(id) = part.parse::<NodeId>() {
-        return match topology.nodes.iter().any(|node| node.id == id) {
-            true => Ok(vec![id]),
-            false => Err(format!("there is no node {id} in {}", topology.origin)),
+        return if topology.nodes.iter().any(|node| node.id == id) {
+            Ok(vec![id])
+        } else {
+            Err(format!("there is no node {id} in {}", topology.origin))
         };
     }
     match part.parse::<GroupId>().map(|id| (id, topology.groups.iter().find(|group| group.id == id))) {

@@ -236,8 +236,8 @@ impl<'a> Users<'a> {
 /// Whether a program accepts connections at one of the cluster's addresses. A client would keep trying until its deadline.
 async fn is_listening(settings: &Settings, globals: &Globals) -> bool {
     let endpoints = if globals.endpoints.is_empty() { settings.seeds(None) } else { globals.endpoints.clone() };
-    let mut calls =
-        JoinSet::from_iter(endpoints.into_iter().map(|address| timeout(PROBE, TcpStream::connect(address))));
+    let mut calls: JoinSet<_> =
+        endpoints.into_iter().map(|address| timeout(PROBE, TcpStream::connect(address))).collect();
     while let Some(call) = calls.join_next().await {
         if matches!(call, Ok(Ok(Ok(_)))) {
             return true;

@@ -36,14 +36,13 @@ const ZONES_TIMEOUT: Duration = Duration::from_secs(1);
 /// # Errors
 /// If standard output fails. The exit status is 3 if a group has no quorum, or has stopped writing.
 pub(crate) async fn status(context: &Context, actors: bool) -> Outcome {
-    let exit = match actors {
-        true => {
-            let admin = &context.admin();
-            let (rows, health) = tokio::join!(actor_rows(context), Health::take(admin));
-            output::print(context.format, &ACTORS, &rows)?;
-            report_outages(&health.groups, &health.reports, context.format)
-        }
-        false => show_replicas(context).await?,
+    let exit = if actors {
+        let admin = &context.admin();
+        let (rows, health) = tokio::join!(actor_rows(context), Health::take(admin));
+        output::print(context.format, &ACTORS, &rows)?;
+        report_outages(&health.groups, &health.reports, context.format)
+    } else {
+        show_replicas(context).await?
     };
     if let Some(file) = context.client.identity()
         && let Ok(own) = drachma_tls::Credentials::load(file)
@@ -112,7 +111,7 @@ async fn show_replicas(context: &Context) -> Outcome {
 fn erasure(nodes: &[(NodeId, Option<&NodeStatus>)]) -> Option<(u64, Vec<NodeId>)> {
     let before = |status: &Option<&NodeStatus>| Some((*status)?.erasure.as_ref()?.before.0).filter(|date| *date > 0);
     let date = nodes.iter().filter_map(|(_, status)| before(status)).min()?;
-    let others = Vec::from_iter(nodes.iter().filter(|(_, status)| before(status).is_none()).map(|(node, _)| *node));
+    let others: Vec<_> = nodes.iter().filter(|(_, status)| before(status).is_none()).map(|(node, _)| *node).collect();
     Some((date, others))
 }
 
@@ -140,10 +139,11 @@ async fn hints(context: &Context, groups: &[Group], up: &BTreeMap<NodeId, NodeSt
         groups.iter().flat_map(|group| &group.replicas).filter(is_dead).map(|it| it.node).collect();
     let is_replaceable = |node: NodeId| groups.iter().all(|group| !has(group, node) || group.leader().is_some());
     dead.retain(|node| replicas::absence(groups, *node) == Absence::Down && is_replaceable(*node));
-    let mut spares = Vec::from_iter(up.keys().copied().filter(|node| !groups.iter().any(|group| has(group, *node))));
-    let map = match !dead.is_empty() && spares.len() > 1 {
-        true => context.client.cluster_map(context.timeout.min(ZONES_TIMEOUT)).await.ok(),
-        false => None,
+    let mut spares: Vec<_> = up.keys().copied().filter(|node| !groups.iter().any(|group| has(group, *node))).collect();
+    let map = if !dead.is_empty() && spares.len() > 1 {
+        context.client.cluster_map(context.timeout.min(ZONES_TIMEOUT)).await.ok()
+    } else {
+        None
     };
     let is_apart = |one: NodeId, other: NodeId| map.as_ref().is_some_and(|map| map.zone(one) != map.zone(other));
     let hint = |node: NodeId| {
@@ -171,7 +171,7 @@ fn growth_hint(placement: &Group, up: impl Iterator<Item = NodeId>) -> Option<St
 
 /// A replica's part in a change of members, its lag if it does not vote, and what a witness has to keep.
 fn member_remarks(group: &Group, replica: &Replica) -> Vec<String> {
-    let mut remarks = Vec::from_iter(replica.standing.change());
+    let mut remarks: Vec<_> = replica.standing.change().into_iter().collect();
     if matches!(replica.standing, Standing::Joining(_) | Standing::Member(Role::ReadOnly)) {
         remarks.extend(group.lag(replica.node).filter(|lag| *lag > 0).map(|lag| format!("{lag} entries behind")));
     }

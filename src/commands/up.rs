@@ -81,7 +81,9 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
         cluster.move_joined()?;
     }
     if !matches!(old, OldData::Kept) {
-        cluster.settings().missing_read_only().for_each(|warning| output::remark(format!("warning: {warning}")));
+        for warning in cluster.settings().missing_read_only() {
+            output::remark(format!("warning: {warning}"));
+        }
         users::remark_on_first_users(cluster.settings(), &cluster.tls());
     }
     if let Some(warning) = cluster.settings().unused_http(true) {
@@ -293,14 +295,15 @@ fn first_steps(cluster: &LocalCluster, has_demo: bool, console: &str) -> Option<
     let file = file.strip_prefix(here).unwrap_or(&file).display().to_string();
     let quoted = crate::cli::text::quoted(&file);
     let token = format!("-H \"Authorization: Bearer $(cat {quoted})\"");
-    let request = match has_demo {
-        true => format!(
+    let request = if has_demo {
+        format!(
             "A first payment:\n  curl {url}/v1/transactions {token} \\\n    -H 'Idempotency-Key: first' -H 'Content-Type: \
              application/json' \\\n    -d '{},\n         {}'",
             r#"{"create":[{"ledger":"demo","name":"bank","rule":"none"},{"ledger":"demo","name":"alice"}]"#,
             r#""transfers":[{"ledger":"demo","from":"bank","to":"alice","amount":"5"}]}"#
-        ),
-        false => format!("A first request:\n  curl {url}/v1/whoami {token}"),
+        )
+    } else {
+        format!("A first request:\n  curl {url}/v1/whoami {token}")
     };
     Some(format!("HTTP API and console: {url} (sign in with the token in {file}, or run {console})\n{request}"))
 }

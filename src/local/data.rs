@@ -147,9 +147,10 @@ pub(crate) fn identity(settings: &Settings, node: NodeId) -> Identity {
 /// If a file operation fails.
 pub fn wipe(data: &Path, node: NodeId) -> Result<(), LocalError> {
     let directory = directory(data, node);
-    let removed = match is_mount_point(&directory) {
-        true => contents(&directory).and_then(|paths| paths.iter().try_for_each(|path| remove(path))),
-        false => std::fs::remove_dir_all(&directory),
+    let removed = if is_mount_point(&directory) {
+        contents(&directory).and_then(|paths| paths.iter().try_for_each(|path| remove(path)))
+    } else {
+        std::fs::remove_dir_all(&directory)
     };
     match removed {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -302,7 +303,9 @@ mod tests {
         let settings = Settings::sample().with_id(ClusterId(7));
         let missing = joined(&settings, &data, NodeId(1)).unwrap_err().to_string();
         assert!(missing.contains("is missing or empty"), "{missing}");
-        [1, 2].map(NodeId).into_iter().for_each(|node| format(&settings, &data, node).unwrap());
+        for node in [1, 2].map(NodeId) {
+            format(&settings, &data, node).unwrap();
+        }
 
         let edited = |from: &str, to: &str| Settings::parse(&SAMPLE.replace(from, to), "edited.toml").unwrap();
         assert_eq!(joined(&edited("", ""), &data, NodeId(1)).unwrap().warnings(), [""; 0]);

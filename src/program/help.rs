@@ -49,9 +49,10 @@ impl GroupedHelp for clap::Command {
                 long.push(format!("{header}{title}{note}:{header:#}\n{}", lines.join("\n")));
             }
         }
-        let example = match self.is_no_binary_name_set() {
-            true => String::new(),
-            false => format!("{header}Example:{header:#}\n{EXAMPLE}\n\n"),
+        let example = if self.is_no_binary_name_set() {
+            String::new()
+        } else {
+            format!("{header}Example:{header:#}\n{EXAMPLE}\n\n")
         };
         // clap has only one heading for subcommands, so the lists take the place of another part.
         self.before_help(format!("{header}Commands:{header:#}\n{}", short.join("\n")))

@@ -108,7 +108,9 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join(FILE);
         let mut history = History::open(&path).unwrap().0;
-        (0..LINES_LIMIT).for_each(|n| history.add(&format!("get {n}")).unwrap());
+        for n in 0..LINES_LIMIT {
+            history.add(&format!("get {n}")).unwrap();
+        }
         assert_eq!(History::open(&path).unwrap().1.len(), LINES_LIMIT);
         history.add("get last").unwrap();
         let kept = History::open(&path).unwrap().1;

@@ -23,7 +23,8 @@ use crate::support::{PATIENCE, Rig, Running, configuration, skip, text, transfer
 impl Rig {
     /// Pays 1 from each of these accounts of g1 to one of g2.
     fn pay_across(&self, accounts: std::ops::Range<u128>) {
-        let transfers = Vec::from_iter(accounts.map(|account| transfer(account, account, account + 1000, 1)));
+        let transfers: Vec<_> =
+            accounts.map(|account| transfer(account, account, account + 1000, 1)).into_iter().collect();
         let answers = self.block_on(self.client.transfers(&transfers, Some(PATIENCE)));
         assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
     }
@@ -55,7 +56,7 @@ fn metric(port: u16, name: &str) -> f64 {
 
 /// A command of the rig, run by another program.
 fn under(rig: &Rig, program: &[&str], line: &str) -> Command {
-    let inner = rig.command(&Vec::from_iter(line.split(' ')));
+    let inner = rig.command(&line.split(' ').collect::<Vec<_>>());
     let mut command = Command::new(program[0]);
     command.args(&program[1..]).arg(inner.get_program()).args(inner.get_args()).args(["--timeout", "30s"]);
     command.current_dir(&rig.scratch.0).stdin(Stdio::null());

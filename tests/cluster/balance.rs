@@ -18,7 +18,9 @@ fn start(test: &str, zones: &str) -> Rig {
     for (node, zone) in (1..).zip(zones.chars()) {
         writeln!(text, "[[node]]\nid = \"n{node}\"\nzone = \"{zone}\"").unwrap();
     }
-    (1..=2).for_each(|group| writeln!(text, "[[group]]\nid = \"g{group}\"\nnodes = [\"n1\", \"n2\", \"n3\"]").unwrap());
+    for group in 1..=2 {
+        writeln!(text, "[[group]]\nid = \"g{group}\"\nnodes = [\"n1\", \"n2\", \"n3\"]").unwrap();
+    }
     Rig::start_with(test, Settings::parse(&text, "the test").unwrap())
 }
 

@@ -21,7 +21,7 @@ fn parse<T: FromStr<Err: Debug>>(text: &str) -> T {
 /// Transfers in EUR, such as `alice bob 20.00, alice fees sweep`.
 fn pay(text: &str) -> Payment {
     Payment::of(text.split(", ").map(|leg| {
-        let words = Vec::from_iter(leg.split(' '));
+        let words: Vec<_> = leg.split(' ').collect();
         match words[2] {
             "sweep" => Leg::sweep("EUR", words[0], words[1]).unwrap(),
             amount => Leg::parse("EUR", words[0], words[1], amount).unwrap(),
@@ -95,7 +95,7 @@ impl Desk<'_> {
 
     /// Sends payments at the same time.
     fn race(&self, payments: impl IntoIterator<Item = (String, Payment)>) -> Vec<String> {
-        let payments = Vec::from_iter(payments.into_iter().map(|(name, payment)| (parse(&name), payment)));
+        let payments: Vec<_> = payments.into_iter().map(|(name, payment)| (parse(&name), payment)).collect();
         self.rig.block_on(self.books.pay_all(&payments, None)).iter().map(told).collect()
     }
 
@@ -150,10 +150,10 @@ fn payments_by_name() {
 /// Reports and sorted lists agree with the accounts, after all shards have moved.
 fn reports(desk @ Desk { rig, books }: &Desk<'_>, accounts: &[Account]) {
     let ledger = parse("EUR");
-    let mut expected = Vec::from_iter(accounts.iter().filter(|it| it.raw.id.is_named()));
+    let mut expected: Vec<_> = accounts.iter().filter(|it| it.raw.id.is_named()).collect();
     expected.sort_by_key(|it| it.name.to_string());
     let sorted = desk.all(async |paging| books.accounts_by_name(&ledger, None, None, paging, None).await);
-    assert_eq!(Vec::from_iter(&sorted), expected);
+    assert_eq!(sorted.iter().collect::<Vec<_>>(), expected);
     let end = desk.pay("after-the-period", &pay("bank till 1.00")).unwrap().at;
     let request = ReportRequest { until: Some(end), ..ReportRequest::new(By::Name(255)) };
     let report = rig.block_on(books.report(&ledger, &request, None)).unwrap();
@@ -180,8 +180,8 @@ fn concurrent_payments_and_holds_across_three_groups_travel_in_bundles() {
     // Every second name has its home with its payer.
     let name = |what, n: u32| if n.is_multiple_of(2) { format!("{what}-{n}") } else { format!("{what}-{n}@~{n}") };
     let held = |n| Payment { hold: Some(Hold::Forever), ..legs(n) };
-    let first = Vec::from_iter((1..=COUNT).flat_map(|n| [(name("pay", n), legs(n)), (name("hold", n), held(n))]));
-    let captures = Vec::from_iter((1..=COUNT).map(|n| (name("capture", n), capture(&name("hold", n), ""))));
+    let first: Vec<_> = (1..=COUNT).flat_map(|n| [(name("pay", n), legs(n)), (name("hold", n), held(n))]).collect();
+    let captures: Vec<_> = (1..=COUNT).map(|n| (name("capture", n), capture(&name("hold", n), ""))).collect();
     for payments in [first.clone(), captures, first] {
         let results = desk.race(payments);
         assert!(results.iter().all(|amounts| amounts == "1 2"), "{results:?}");
@@ -201,7 +201,7 @@ fn concurrent_payments_and_holds_across_three_groups_travel_in_bundles() {
             let bundles = commands.iter().filter(|command| matches!(command, Command::TxnBundle(_)));
             bundled.extend(bundles.flat_map(Command::steps).map(|step| step.kind()));
         }
-        assert_eq!(Vec::from_iter(bundled), ["Begin", "Decide", "Prepare", "Resolve"], "{group}");
+        assert_eq!(bundled.into_iter().collect::<Vec<_>>(), ["Begin", "Decide", "Prepare", "Resolve"], "{group}");
     }
 }
 
@@ -411,7 +411,7 @@ fn lists(desk @ Desk { rig, books }: &Desk<'_>) {
     let end = desk.pay("old", &Payment { effective_at: Some(Date(1000)), ..pay("payer c 10.00") }).unwrap().at;
     let found = desk.all(async |paging| books.search(paging.cursor.is_none().then_some("inv-88"), paging, None).await);
     assert_eq!(
-        (texts(BTreeSet::from_iter(found.iter().map(|it| &it.name))), found.len()),
+        (texts(found.iter().map(|it| &it.name).collect::<BTreeSet<_>>()), found.len()),
         ("inv-1 inv-2 inv-3".to_owned(), 3)
     );
 

@@ -61,10 +61,10 @@ fn b6_every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
     // After the opening accounts, the postings are exactly the acknowledged transfers.
     let opening = whole.iter().take_while(|it| it["timestamp"] == "0").count();
     let posted = |it: &Value| ["id", "debit", "credit", "amount"].map(|member| word(it, member)).join(" ");
-    let mut found = Vec::from_iter(postings(&whole[opening..]).map(posted));
+    let mut found: Vec<_> = postings(&whole[opening..]).map(posted).collect();
     let committed = answers.iter().filter(|it| it.status == Status::Committed).map(|it| it.transfer);
-    let mut expected =
-        Vec::from_iter(committed.map(|it| format!("{} {} {} {}", it.id, it.debit, it.credit, it.amount)));
+    let mut expected: Vec<_> =
+        committed.map(|it| format!("{} {} {} {}", it.id, it.debit, it.credit, it.amount)).into_iter().collect();
     found.sort_unstable();
     expected.sort_unstable();
     assert_eq!(found, expected);
@@ -77,7 +77,10 @@ fn b6_every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
 
     let account = word(postings(&whole).last().unwrap(), "credit");
     let own = postings(&whole).filter(|it| it["debit"] == account || it["credit"] == account);
-    assert_eq!(Vec::from_iter(postings(&read(&rig, &["--account", account]))), Vec::from_iter(own));
+    assert_eq!(
+        postings(&read(&rig, &["--account", account])).into_iter().collect::<Vec<_>>(),
+        own.into_iter().collect::<Vec<_>>()
+    );
     assert!(read(&rig, &["--ledger", "7"]).is_empty());
     rig.expect(2, &format!("changes --from {}", ChangeCursor::start(ClusterId(7))), "another cluster");
     rig.expect(2, &format!("changes --from {}-{:x}", &word(&whole[0], "cursor")[..32], u64::MAX), "not a cursor");
@@ -122,7 +125,7 @@ fn reading_ahead_gives_the_same_rows(rig: &Rig) {
         let mut changes = prepare(rig.block_on(rig.client.changes(start, ChangeFilter::LEDGER, None)).unwrap());
         changes.stop_at(Some(end.unwrap()));
         let windows = std::iter::from_fn(|| rig.block_on(changes.next(Some(PATIENCE))).unwrap());
-        Vec::from_iter(windows.flat_map(|window| window.rows))
+        windows.flat_map(|window| window.rows).into_iter().collect::<Vec<_>>()
     };
     assert!(rows(|changes| changes.window_bytes(32 << 10).read_ahead()) == rows(|changes| changes));
 }
@@ -142,5 +145,5 @@ fn it_waits_for_a_group_that_is_down(rig: &mut Rig, expected: &[Value]) {
     while !remarks.recv_timeout(PATIENCE).unwrap().contains("g3") {}
     rig.start_all();
     let output = reader.wait_with_output().unwrap();
-    assert!(output.status.success() && Vec::from_iter(text(&output.stdout).lines().map(parse)) == expected[1..]);
+    assert!(output.status.success() && text(&output.stdout).lines().map(parse).collect::<Vec<_>>() == expected[1..]);
 }

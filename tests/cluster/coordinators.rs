@@ -114,7 +114,9 @@ fn a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_fo
         }
     };
     refused(&rig);
-    rig.nodes().into_iter().for_each(|node| rig.cluster.kill(node).unwrap());
+    for node in rig.nodes() {
+        rig.cluster.kill(node).unwrap();
+    }
     rig.start_all();
     refused(&rig);
     sent.extend(cancelled.iter().map(|sending| (*sending, Status::Rejected(Reason::Cancelled))));

@@ -25,7 +25,9 @@ fn start(test: &str, groups: &[&[&str]]) -> Rig {
     let mut text =
         "[placement]\nmode = \"range\"\nshards = 2\n[data_set]\naccounts = 100\ninitial_balance = 10\n".to_owned();
     for (group, nodes) in (1..).zip(groups) {
-        nodes.iter().for_each(|node| writeln!(text, "[[node]]\nid = \"{node}\"").unwrap());
+        for node in nodes.iter() {
+            writeln!(text, "[[node]]\nid = \"{node}\"").unwrap();
+        }
         writeln!(text, "[[group]]\nid = \"g{group}\"\nnodes = {nodes:?}").unwrap();
     }
     Rig::start_with(test, Settings::parse(&text, "the test").unwrap())
@@ -54,13 +56,19 @@ fn a_group_that_has_lost_acknowledged_transfers_stops_and_names_who_has_them() {
     let mut rig = start("a_group_that_has_lost_acknowledged_transfers", &[&["n1", "n2", "n3"]]);
     rig.cluster.stop_all().unwrap();
     let copy = back_up(&rig, N1);
-    [N1, N2].into_iter().for_each(|node| rig.cluster.start(node).unwrap());
+    for node in [N1, N2] {
+        rig.cluster.start(node).unwrap();
+    }
     rig.await_leader(G1, None);
     // The second entry records on n2's disk that the first is chosen.
-    (0..2).for_each(|_| rig.expect(0, "transfer 1 2 1", "committed"));
+    for _ in 0..2 {
+        rig.expect(0, "transfer 1 2 1", "committed");
+    }
     rig.cluster.stop_all().unwrap();
     put_back(&rig, N1, &copy);
-    [N1, N3].into_iter().for_each(|node| rig.cluster.start(node).unwrap());
+    for node in [N1, N3] {
+        rig.cluster.start(node).unwrap();
+    }
     rig.await_leader(G1, None);
     rig.cluster.start(N2).unwrap();
     until("the group stops", || shows(&rig, "lacks writes known to n2"));

@@ -20,14 +20,16 @@ fn apart(name: &str) -> Rig {
     let rig = Rig::start(name, &text);
     let part = part_in_s0(&rig);
     let value = "x".repeat(60_000);
-    (0..8).for_each(|number| drop(rig.says(0, &format!("kv put {part}/{number} {value}"))));
+    for number in 0..8 {
+        drop(rig.says(0, &format!("kv put {part}/{number} {value}")));
+    }
     rig
 }
 
 impl Rig {
     /// The first line of JSON that a command prints; null if it fails.
     fn first(&self, line: &str) -> Value {
-        let output = self.cli(&Vec::from_iter(line.split(' ').chain(["--output", "json"])));
+        let output = self.cli(&line.split(' ').chain(["--output", "json"]).collect::<Vec<_>>());
         serde_json::from_str(text(&output.stdout).lines().next().unwrap_or("null")).unwrap()
     }
 

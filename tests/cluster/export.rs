@@ -15,7 +15,7 @@ use crate::support::{Rig, configuration, text};
 #[track_caller]
 fn rows(rig: &Rig, line: &str) -> Vec<Value> {
     let said = rig.says(0, &format!("{line} --output json"));
-    objects(&Vec::from_iter(said.lines().filter(|it| it.starts_with('{'))).join("\n"))
+    objects(&said.lines().filter(|it| it.starts_with('{')).collect::<Vec<_>>().join("\n"))
 }
 
 fn files(rig: &Rig, directory: &str) -> BTreeMap<String, String> {
@@ -25,12 +25,13 @@ fn files(rig: &Rig, directory: &str) -> BTreeMap<String, String> {
 
 /// These columns of the rows of ledger 978.
 fn columns(file: &str, names: &str) -> Vec<String> {
-    let line = |row: &Value| Vec::from_iter(names.split(' ').map(|name| row[name].as_str().unwrap_or("-"))).join(" ");
+    let line =
+        |row: &Value| names.split(' ').map(|name| row[name].as_str().unwrap_or("-")).collect::<Vec<_>>().join(" ");
     objects(file).iter().filter(|row| row["ledger"] == 978).map(line).collect()
 }
 
 fn printed(rig: &Rig, line: &str) -> String {
-    let output = rig.cli(&Vec::from_iter(line.split(' ').chain(["--timeout", "30s"])));
+    let output = rig.cli(&line.split(' ').chain(["--timeout", "30s"]).collect::<Vec<_>>());
     assert!(output.status.success(), "{line}: {}", text(&output.stderr));
     text(&output.stdout)
 }
@@ -184,7 +185,7 @@ fn refuses_bad_input(rig: &Rig, cursor: &str) {
     // This export cannot end by itself, so it is killed while it runs.
     let left = || {
         let names = fs::read_dir(&rig.scratch.0).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap());
-        Vec::from_iter(names.filter(|name| name.starts_with("bad")))
+        names.filter(|name| name.starts_with("bad")).into_iter().collect::<Vec<_>>()
     };
     assert!(left().is_empty(), "a failed export leaves nothing: {:?}", left());
     let mut export = rig.spawn(&format!("ledger export bad {unreached} --timeout 10m"));

@@ -292,7 +292,9 @@ fn silent_connections_keep_out_neither_a_restarted_node_nor_a_client() {
 
     // The leader needs one of them to continue.
     rig.cluster.kill_all(&followers).expect("killed");
-    followers.iter().for_each(|node| rig.cluster.start(*node).expect("started"));
+    for node in followers.iter() {
+        rig.cluster.start(*node).expect("started");
+    }
     let options = Options { endpoints: vec![address], ..rig.cluster.client_options(Some(PATIENCE)) };
     rig.block_on(async {
         let new = Client::connect(options).await.expect("a new client is accepted");

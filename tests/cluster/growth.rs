@@ -19,7 +19,9 @@ const G1: GroupId = GroupId(1);
 /// A cluster with these groups, whose other nodes have no replicas.
 fn start(test: &str, nodes: u16, groups: &[&str]) -> Rig {
     let mut text = "[placement]\nshards = 6\n[data_set]\naccounts = 9000\ninitial_balance = 1000\n".to_owned();
-    (1..=nodes).for_each(|node| writeln!(text, "[[node]]\nid = \"n{node}\"").unwrap());
+    for node in 1..=nodes {
+        writeln!(text, "[[node]]\nid = \"n{node}\"").unwrap();
+    }
     for (group, members) in (1..).zip(groups) {
         writeln!(text, "[[group]]\nid = \"g{group}\"\nnodes = {:?}", members.split(' ').collect::<Vec<_>>()).unwrap();
     }
@@ -198,7 +200,9 @@ fn a_group_is_relocated_under_load_and_survives_a_restart() {
     load.wait_committed(100);
     let all = rig.nodes();
     rig.cluster.kill_all(&all).unwrap();
-    all[3..].iter().for_each(|node| rig.cluster.start(*node).unwrap());
+    for node in all[3..].iter() {
+        rig.cluster.start(*node).unwrap();
+    }
     rig.finish(load, 3);
 }
 
@@ -269,7 +273,7 @@ fn groups_are_added_and_removed_under_load() {
     rig.expect(2, "shard move s0 g1", "there is no group g1; the groups are g2, g3");
     rig.finish(load, 3);
     assert_eq!(rig.says(0, "account list --ledger 1 --output json").matches('{').count(), 9000);
-    [
+    for line in [
         "status",
         "leader",
         "node ping",
@@ -279,9 +283,9 @@ fn groups_are_added_and_removed_under_load() {
         "log g3 --limit 5",
         "log committed g3",
         "shard list",
-    ]
-    .into_iter()
-    .for_each(|line| drop(rig.says(0, line)));
+    ] {
+        drop(rig.says(0, line));
+    }
 }
 
 #[test]

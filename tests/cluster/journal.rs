@@ -88,7 +88,9 @@ fn expected(journal: &[Entry]) -> Statements {
             let months = *month..if is_change { month + 1 } else { MONTHS };
             for (name, amount) in [(line, amount), (kind, amount), ("earnings", if is_change { -debit } else { 0 })] {
                 let row = all.entry(name.to_owned()).or_insert_with(|| vec![0; MONTHS]);
-                row[months.clone()].iter_mut().for_each(|sum| *sum += amount);
+                for sum in row[months.clone()].iter_mut() {
+                    *sum += amount;
+                }
             }
         }
     }
@@ -112,7 +114,7 @@ fn of_hledger(rig: &Rig, journal: &[Entry]) -> Option<Statements> {
         let mut kind = "";
         for row in text(&output.stdout).replace('"', "").lines().skip(2) {
             let (name, amounts) = row.split_once(',').unwrap();
-            let amounts = || Vec::from_iter(amounts.split(',').map(cents));
+            let amounts = || amounts.split(',').map(cents).collect::<Vec<_>>();
             if let Some((line, of_line)) = LINES.iter().find(|(line, _)| *line == name) {
                 kind = of_line;
                 all.insert((*line).to_owned(), amounts());
@@ -159,7 +161,7 @@ fn import(rig: &Rig, journal: &[Entry]) {
         let legs = legs.iter().map(|(from, to, cents)| Leg::parse("USD", from, to, &decimal(*cents)).unwrap());
         (format!("old:{index}").parse().unwrap(), Payment { effective_at: Some(moment(at)), ..Payment::of(legs) })
     };
-    for some in Vec::from_iter(journal.iter().enumerate().map(payment)).chunks(20) {
+    for some in journal.iter().enumerate().map(payment).collect::<Vec<_>>().chunks(20) {
         assert!(rig.block_on(books.pay_all(some, wait)).iter().all(Result::is_ok));
     }
     let lines = LINES.map(|(line, kind)| json!({"label": line, "type": kind, "match": format!("{line}:*")}));
@@ -169,7 +171,7 @@ fn import(rig: &Rig, journal: &[Entry]) {
 
 /// One node with this many groups.
 fn shape(groups: usize) -> String {
-    let groups = String::from_iter((1..=groups).map(|n| format!("[[group]]\nid = 'g{n}'\nnodes = ['n1']\n")));
+    let groups: String = (1..=groups).map(|n| format!("[[group]]\nid = 'g{n}'\nnodes = ['n1']\n")).collect();
     format!("[cluster]\nname = 'journal'\n[[node]]\nid = 'n1'\n{groups}[placement]\nshards = 24\n")
 }
 

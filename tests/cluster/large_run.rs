@@ -39,7 +39,7 @@ impl Model {
     }
 
     fn account_of(&mut self, group: u64, not: u64) -> u64 {
-        self.pick(&Vec::from_iter(self.balances.keys().copied().filter(|it| group_of(*it) == group && *it != not)))
+        self.pick(&self.balances.keys().copied().filter(|it| group_of(*it) == group && *it != not).collect::<Vec<_>>())
     }
 
     fn nodes_up(&self, group: u64) -> Vec<u64> {
@@ -129,7 +129,7 @@ impl Model {
 
     /// Rows for the groups that have a majority. They keep it.
     fn traffic(&mut self, rows: u64, percent_of_faults: u64) {
-        let groups = Vec::from_iter(GROUPS.into_iter().filter(|group| self.has_majority(*group)));
+        let groups: Vec<_> = GROUPS.into_iter().filter(|group| self.has_majority(*group)).collect();
         for _ in 0..rows {
             let group = self.pick(&groups);
             let other = self.pick(&groups);

@@ -37,12 +37,16 @@ fn a_write_that_was_accepted_at_level_any_is_lost_in_a_failover() {
         let moving = transfer(rig.rng.next_u128(), 1, 2, 1);
         sent.push((moving, rig.block_on(rig.client.transfer(moving, None)).status));
         let (leader, others) = followers(&mut rig);
-        others.iter().for_each(|node| rig.cluster.kill(*node).unwrap());
+        for node in others.iter() {
+            rig.cluster.kill(*node).unwrap();
+        }
         let moving = transfer(rig.rng.next_u128(), 1, 2, 1);
         let session = rig.client.session();
         let done = rig.block_on(session.transfer(moving, Level::Any, Some(Duration::from_millis(200)))).unwrap();
         rig.cluster.kill(leader).unwrap();
-        others.iter().for_each(|node| rig.cluster.start(*node).unwrap());
+        for node in others.iter() {
+            rig.cluster.start(*node).unwrap();
+        }
         for node in &others {
             rig.runtime.block_on(rig.cluster.wait_ready(*node, PATIENCE)).unwrap();
         }
@@ -165,13 +169,17 @@ fn a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds() {
     let is_fresh = || read(&rig).1.age.is_some_and(|age| age < Duration::from_secs(2));
     until("the follower has heard from the new leader", is_fresh);
     let processes = [leader, other].map(|node| rig.process(node));
-    processes.iter().for_each(|process| kill_process(*process, Signal::STOP).unwrap());
+    for process in processes.iter() {
+        kill_process(*process, Signal::STOP).unwrap();
+    }
     let cut = Instant::now();
     // The test needs the node to be disconnected for this long.
     std::thread::sleep(Duration::from_secs(3));
     let least = cut.elapsed();
     let (account, old) = read(&rig);
-    processes.iter().for_each(|process| kill_process(*process, Signal::CONT).unwrap());
+    for process in processes.iter() {
+        kill_process(*process, Signal::CONT).unwrap();
+    }
     let age = old.age.expect("it has known it before");
     println!("after {least:?}: {age:?}");
     assert!(age >= least && matches!(old.replies[..], [Reply::Account(_)]), "{old:?}");

@@ -49,7 +49,9 @@ fn transfers_and_moves_go_around_a_broken_link_between_leaders() {
     until("the placer has moved", || rig.cli(&["leader", "move", "g0", &placer]).status.success());
     let moved = rig.cli(&["shard", "move", "s0", "g2", "--timeout", "30s"]);
     assert!(moved.status.success(), "{moved:?}");
-    rig.nodes().into_iter().for_each(|node| inject(&rig, node, []));
+    for node in rig.nodes() {
+        inject(&rig, node, []);
+    }
     rig.assert_serves(4);
     rig.settled();
 }

@@ -66,7 +66,9 @@ impl Cgroups {
 
 impl Drop for Cgroups {
     fn drop(&mut self) {
-        self.0.iter().for_each(|path| drop(fs::remove_dir(path)));
+        for path in self.0.iter() {
+            drop(fs::remove_dir(path));
+        }
     }
 }
 
@@ -118,11 +120,13 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     while refused < REFUSED_ROUNDS {
         assert!(began.elapsed() < 10 * PATIENCE, "{what}: nothing is refused");
         let ids = (next + SIZE + 1..).step_by(SIZE as usize + 1);
-        let sent = Vec::from_iter((0..UNDER_WAY).map(|_| {
-            next += SIZE + 1;
-            send(&rig, next, (1..=SIZE).map(|it| operation(next + it)).collect(), deadline)
-        }));
-        let statuses = Vec::from_iter(sent.into_iter().map(|task| rig.block_on(task).unwrap()));
+        let sent: Vec<_> = (0..UNDER_WAY)
+            .map(|_| {
+                next += SIZE + 1;
+                send(&rig, next, (1..=SIZE).map(|it| operation(next + it)).collect(), deadline)
+            })
+            .collect();
+        let statuses: Vec<_> = sent.into_iter().map(|task| rig.block_on(task).unwrap()).collect();
         let is_rejected = |it: &Status| Some(*it) == reason.map(Status::Rejected);
         let is_expected = |it: &Status| !it.is_final() || *it == Status::Committed || is_rejected(it);
         assert!(statuses.iter().all(is_expected), "{what}: {statuses:?}");

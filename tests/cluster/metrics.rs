@@ -176,7 +176,9 @@ fn private(path: &Path) {
     let found = std::fs::symlink_metadata(path).unwrap();
     assert_eq!(found.mode() & 0o077, 0, "{} is open to others: {:o}", path.display(), found.mode());
     if found.is_dir() {
-        std::fs::read_dir(path).unwrap().for_each(|entry| private(&entry.unwrap().path()));
+        for entry in std::fs::read_dir(path).unwrap() {
+            private(&entry.unwrap().path());
+        }
     }
 }
 

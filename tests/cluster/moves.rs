@@ -78,7 +78,9 @@ fn shards_move_away_and_back_under_load_and_survive_a_restart() {
     assert_no_errors(&answers);
     rig.verify(&outcomes(&answers));
 
-    rig.groups().into_iter().for_each(|group| rig.kill_all(group));
+    for group in rig.groups() {
+        rig.kill_all(group);
+    }
     rig.verify(&outcomes(&answers));
     expected[2] = 2;
     expected[30] = 3;
@@ -97,7 +99,9 @@ fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     // At this rate, s0 takes minutes.
     let part = part_in_s0(&rig);
     let value = "x".repeat(60_000);
-    (0..8).for_each(|number| drop(rig.says(0, &format!("kv put {part}/{number} {value}"))));
+    for number in 0..8 {
+        drop(rig.says(0, &format!("kv put {part}/{number} {value}")));
+    }
     rig.says(0, "shard move s0-s3 g2 --rate 1KiB --detach");
     for group in [G1, GroupId(2)] {
         rig.await_copying();
@@ -117,7 +121,9 @@ fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     let answers = load.stop();
     assert_no_errors(&answers);
     assert_eq!(rig.owners()[..6], [2, 2, 2, 2, 2, 1]);
-    (0..8).for_each(|number| rig.expect(0, &format!("kv get {part}/{number}"), &value));
+    for number in 0..8 {
+        rig.expect(0, &format!("kv get {part}/{number}"), &value);
+    }
     rig.verify(&outcomes(&answers));
 }
 
@@ -158,7 +164,8 @@ fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_i
     assert_eq!((again.status, again.replayed), (Status::Committed, true));
     assert_eq!(rig.block_on(clients[2].transfer(paid(6), None)).status, cancelled.into());
     assert_eq!(page(&rig, &clients[3], cursor.clone(), 10), (vec![3, 4, 5], None));
-    let states = || Vec::from_iter(rig.block_on(clients[4].find(held.id, None)).unwrap().iter().map(|row| row.state));
+    let states =
+        || rig.block_on(clients[4].find(held.id, None)).unwrap().iter().map(|row| row.state).collect::<Vec<_>>();
     assert_eq!(states(), [Some(PendingState::Open)]);
     let Transfer { id: pending, debit, credit, .. } = held;
     let post = PostPending { id: TransferId(8), pending, debit, credit, ..PostPending::default() };
@@ -188,7 +195,9 @@ fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_i
 fn the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move() {
     let rig = Rig::by_range("the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move");
     let session = format!("--session {}", rig.cluster.data().join("session").display());
-    (1..=5).for_each(|id| rig.expect(0, &format!("transfer 1 2 1 --id {id} {session}"), "committed"));
+    for id in 1..=5 {
+        rig.expect(0, &format!("transfer 1 2 1 --id {id} {session}"), "committed");
+    }
     rig.expect(0, "txn cancel --id 6 --account 1", "cancelled");
     let held = transfer(7, 1, 2000, 3);
     rig.must_commit(hold(held));
@@ -214,7 +223,9 @@ fn removing_a_group_can_be_interrupted_and_repeated() {
     // At this rate, s0 takes minutes.
     let part = part_in_s0(&rig);
     let value = "x".repeat(60_000);
-    (0..8).for_each(|number| drop(rig.says(0, &format!("kv put {part}/{number} {value}"))));
+    for number in 0..8 {
+        drop(rig.says(0, &format!("kv put {part}/{number} {value}")));
+    }
     let removing = rig.spawn("group remove g1 --rate 1KiB");
     rig.await_copying();
     rig.expect(0, "performance", "g1: s0 to g");

@@ -25,7 +25,7 @@ fn prints(rig: &Rig, status: i32, line: &str, expected: Value) {
 #[track_caller]
 fn balances(rig: &Rig, accounts: &str, expected: &str) {
     let found = rows(rig, 0, &format!("balance {accounts} --ledger EUR"));
-    assert_eq!(Vec::from_iter(found.iter().map(|row| row["balance"].as_str().unwrap())).join(" "), expected);
+    assert_eq!(found.iter().map(|row| row["balance"].as_str().unwrap()).collect::<Vec<_>>().join(" "), expected);
 }
 
 fn write(rig: &Rig, name: &str, text: &str) {

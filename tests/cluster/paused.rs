@@ -61,7 +61,9 @@ fn through(line: &mut Line, group: GroupId, account: AccountId, times: usize) ->
 /// Sends this many reads, without waiting for the responses.
 fn ask(line: &mut Line, group: GroupId, account: AccountId, times: usize) {
     let read = || Call::Read(ReadCall { account, deadline: Span(PATIENCE.as_micros() as u64), epoch: Epoch(1) });
-    (1..=times as u64).for_each(|correlation| line.ask(correlation, group.0, read()));
+    for correlation in 1..=times as u64 {
+        line.ask(correlation, group.0, read());
+    }
 }
 
 fn answers(line: &mut Line, count: usize) -> Vec<Option<u128>> {

@@ -66,7 +66,9 @@ fn a_planted_double_makes_the_audit_fail_and_names_the_transfer() {
 #[test]
 fn a_planted_change_makes_the_audit_fail_and_names_the_transfer() {
     let said = planted("a_planted_change_makes_the_audit_fail_and_names_the_transfer", |transfers| {
-        transfers.iter_mut().filter(|transfer| transfer.id == LOST).for_each(|transfer| transfer.amount += 1);
+        for transfer in transfers.iter_mut().filter(|transfer| transfer.id == LOST) {
+            transfer.amount += 1;
+        }
     });
     assert!(said.contains("has posted transfer") && said.contains(&LOST.to_string()), "{said}");
 }
@@ -158,7 +160,9 @@ fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize 
     let (mut appender, header) = Appender::new(owner, u32::try_from(size + (1 << 20)).unwrap());
     let mut bytes = header.encode();
     bytes.resize(header.size as usize, 0);
-    entered.into_iter().for_each(|(group, incarnation)| appender.push_enter(group, incarnation).unwrap());
+    for (group, incarnation) in entered {
+        appender.push_enter(group, incarnation).unwrap();
+    }
     let mut changed = 0;
     for (of, mut record) in records {
         if of == group {

@@ -37,11 +37,13 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     rig.says(0, lost);
     let late = cursor(&rig);
     rig.cluster.kill_all(&NODES[..2]).unwrap();
-    NODES[..2].iter().for_each(|node| data::wipe(rig.cluster.data(), *node).unwrap());
+    for node in NODES[..2].iter() {
+        data::wipe(rig.cluster.data(), *node).unwrap();
+    }
 
     let survivor = data::directory(rig.cluster.data(), NODES[2]);
     let new = rig.scratch.0.join("new");
-    let files = || Vec::from_iter(content(&survivor).into_iter().filter(|(path, _)| !path.ends_with("lock")));
+    let files = || content(&survivor).into_iter().filter(|(path, _)| !path.ends_with("lock")).collect::<Vec<_>>();
     let before = files();
     rig.expect(2, recover, "--yes");
     assert!(files() == before && !new.exists(), "a refusal changes nothing");
@@ -49,7 +51,7 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     rig.says(0, "backup recover collect --data data new --yes");
     assert!(files().into_iter().filter(|(path, _)| !path.ends_with("collected")).eq(before));
     for start in ["node --id n3", "up --detach"] {
-        let words = Vec::from_iter(["--config", "data/cluster.toml"].into_iter().chain(start.split(' ')));
+        let words: Vec<_> = ["--config", "data/cluster.toml"].into_iter().chain(start.split(' ')).collect();
         rig.scratch.refused(&words, 2, &["must not start again", "docs/guides/recover.md"]);
     }
     rig.expect(2, "backup recover merge new", "NOT COLLECTED: n1, n2");
@@ -59,7 +61,9 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     // A merge does not need every block, so the first case damages all of them.
     for places in [0..head, head + 20..head + 21, rest.len()..rest.len() + 1] {
         let mut bytes = whole.clone();
-        places.step_by(32).for_each(|place| bytes[place] ^= 1);
+        for place in places.step_by(32) {
+            bytes[place] ^= 1;
+        }
         std::fs::write(new.join("n3.salvage"), bytes).unwrap();
         rig.expect(1, "backup recover merge new --yes", "n3.salvage is ");
     }
@@ -129,7 +133,7 @@ chaos = { allowed = true, small_tables = true }
 fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_lost_rows() {
     let mut rig = Rig::start("recover_damaged", SMALL);
     let pay = |rig: &Rig, ids: std::ops::Range<u128>| {
-        let sent = Vec::from_iter(ids.map(|id| transfer(1000 + id * 77 % 211, 1, 2, 1)));
+        let sent: Vec<_> = ids.map(|id| transfer(1000 + id * 77 % 211, 1, 2, 1)).into_iter().collect();
         assert!(
             rig.block_on(rig.client.transfers(&sent, Some(PATIENCE))).iter().all(|it| it.status == Status::Committed)
         );
@@ -173,9 +177,10 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
     for path in &history {
         flip(path, 9);
         let (out, said) = collect();
-        match said.contains("g1 on n1 has lost 64 rows of postings, from 20") {
-            true => lost.push((out, said)),
-            false => assert_eq!(payments(&out, ""), 100, "an index is rebuilt: {said}"),
+        if said.contains("g1 on n1 has lost 64 rows of postings, from 20") {
+            lost.push((out, said))
+        } else {
+            assert_eq!(payments(&out, ""), 100, "an index is rebuilt: {said}")
         }
         flip(path, 9);
     }
@@ -193,9 +198,13 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
     assert!(report["lost_rows"][0]["count"] == 64 && report["groups"][0]["state"] == "stopped at damage", "{report}");
 
     // Without the dates of the index, the backup must reach the snapshot.
-    history.iter().for_each(|path| flip(path, std::fs::metadata(path).unwrap().len() - 12));
+    for path in history.iter() {
+        flip(path, std::fs::metadata(path).unwrap().len() - 12);
+    }
     rig.expect(2, &format!("backup recover merge {} --backup late --yes", collect().0), "no backup has them");
-    history.iter().for_each(|path| flip(path, std::fs::metadata(path).unwrap().len() - 12));
+    for path in history.iter() {
+        flip(path, std::fs::metadata(path).unwrap().len() - 12);
+    }
 
     let marker = |path: &PathBuf| std::fs::read(path).unwrap().windows(12).position(|it| it == b"amid-the-log");
     let segments = files("segment");

@@ -120,7 +120,7 @@ impl Before {
         assert_eq!(page(rig, &clients[3], cursor, 3).0, [3, 4, 5]);
         let Transfer { id: pending, debit, credit, .. } = Before::held();
         let states =
-            || Vec::from_iter(rig.block_on(clients[4].find(pending, None)).unwrap().iter().map(|row| row.state));
+            || rig.block_on(clients[4].find(pending, None)).unwrap().iter().map(|row| row.state).collect::<Vec<_>>();
         assert_eq!(states(), [Some(PendingState::Open)]);
         let post = PostPending { id: TransferId(10_005), pending, debit, credit, ..PostPending::default() };
         assert_eq!(rig.block_on(clients[5].post(post, None)).status, Status::Committed);
@@ -253,9 +253,15 @@ fn a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group() 
     assert!(matches!(cancelled, Ok(Cancellation::AlreadyCommitted)), "{cancelled:?}");
 
     let others = [NodeId(1), NodeId(3)];
-    others.iter().for_each(|node| rig.cluster.kill(*node).unwrap());
-    (1..10).for_each(|number| assert_eq!(pay(&rig, &payer, number), (Status::Committed, false)));
-    others.iter().for_each(|node| rig.start_node(*node));
+    for node in others.iter() {
+        rig.cluster.kill(*node).unwrap();
+    }
+    for number in 1..10 {
+        assert_eq!(pay(&rig, &payer, number), (Status::Committed, false));
+    }
+    for node in others.iter() {
+        rig.start_node(*node);
+    }
     assert_eq!(rig.columns("balance 1 201", &["number", "balance"]), "1 9990, 201 10010");
     rig.expect(0, "cluster audit", "clean");
 }
@@ -305,7 +311,9 @@ fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
             let transfer = transfer(id, 5, 6, 1);
             async move { client.pend(Pend { transfer, timeout: None }, None).await.status }
         };
-        assert!(JoinSet::from_iter((1..=2049).map(pend)).join_all().await.iter().all(|it| *it == Status::Committed));
+        assert!(
+            (1..=2049).map(pend).collect::<JoinSet<_>>().join_all().await.iter().all(|it| *it == Status::Committed)
+        );
     });
     rig.expect(0, "account move 2 g3", "1 account moved");
     rig.write("plan", "1 g1 g2\n2 g1 g2\n3 g1 g2 s0\n5 g1 g2\n201 g1 g2");

@@ -35,7 +35,9 @@ fn interrupted(rig: &mut Rig, url: &str, cut: Timestamp) {
         Ok::<(), drachma_backup::Error>(())
     });
     let books = rig.block_on(replay).unwrap();
-    restore.tables(&books).into_iter().for_each(|tables| restore.seal(tables).unwrap());
+    for tables in restore.tables(&books) {
+        restore.seal(tables).unwrap();
+    }
     let map = rig.cluster.settings().shard_map();
     let leaders = [rig.leader(1), rig.leader(2)];
     let send = |shard: ShardId, message| {
@@ -94,7 +96,9 @@ fn b15_b16_three_groups_are_restored_into_two() {
         old.says(0, line);
     }
     old.says(0, "txn cancel cancelled");
-    PAYMENTS.iter().for_each(|(status, line)| drop(old.says(*status, line)));
+    for (status, line) in PAYMENTS.iter() {
+        drop(old.says(*status, line));
+    }
     let before = READS.map(|line| old.says(0, line));
     let late = "pay alice bank 7.00 --ledger EUR --name late";
     old.says(0, late);
@@ -140,7 +144,9 @@ fn b15_b16_three_groups_are_restored_into_two() {
     new.says(0, &format!("backup restore {url}"));
     new.expect(2, &format!("backup restore {url}"), "already restored");
 
-    PAYMENTS.iter().for_each(|(status, line)| drop(new.says(*status, line)));
+    for (status, line) in PAYMENTS.iter() {
+        drop(new.says(*status, line));
+    }
     new.expect(1, PAYMENTS[6].1, "cancelled");
     assert_eq!(READS.map(|line| new.says(0, line)), before, "nothing is lost, and no retry pays again");
     for line in [late, late, "txn release auth --name auth-end"] {

@@ -154,7 +154,7 @@ fn a_program_that_is_too_old_for_the_data_stops_no_node_and_gets_no_replica() {
         "node drain n1 --to n2",
         "node mark n2 --spare",
     ] {
-        let (_, said) = up.run(1, &Vec::from_iter(change.split(' ')));
+        let (_, said) = up.run(1, &change.split(' ').collect::<Vec<_>>());
         assert!(said.contains("is unknown to n2"), "{change}: {said}");
     }
     let log = std::fs::read_to_string(up.scratch.0.join("data/n2.log")).unwrap();

@@ -102,14 +102,18 @@ fn d8_every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced
     // Rows, attributes and ids: first in their pages, then as missing files.
     let damaged = history(&rig, NODES[0]);
     assert_eq!(damaged.len(), 3, "{damaged:?}");
-    damaged.iter().for_each(|path| flip(path, 9));
+    for path in damaged.iter() {
+        flip(path, 9);
+    }
     let is_whole = || {
         let files = history(&rig, NODES[0]);
         let is_new = |file: &PathBuf| damaged.iter().all(|old| old.file_name() != file.file_name());
         files.len() == 3 && files.iter().all(is_new) && rig.replica(NODES[0], 1).damage.open == 0
     };
     until("the history is repaired", is_whole);
-    history(&rig, NODES[0]).iter().for_each(|path| fs::remove_file(path).unwrap());
+    for path in history(&rig, NODES[0]).iter() {
+        fs::remove_file(path).unwrap();
+    }
     until("the history is back", is_whole);
     pay(&rig, true);
 
@@ -135,7 +139,9 @@ fn d8_every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced
     let members = [NODES[1], NODES[2], NodeId(4)];
     let rows = history(&rig, members[0]);
     let twin = directory(&rig, members[0]).join("twins/map");
-    rows.iter().for_each(|path| flip(path, 9));
+    for path in rows.iter() {
+        flip(path, 9);
+    }
     fs::remove_file(&twin).unwrap();
     let before = content(&directory(&rig, members[0]));
     let said = rig.says(1, &check);
@@ -151,7 +157,9 @@ fn d8_every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced
         }
     }
     rig.cluster.kill_all(&members).unwrap();
-    members.iter().flat_map(|node| history(&rig, *node)).for_each(|path| flip(&path, 9));
+    for path in members.iter().flat_map(|node| history(&rig, *node)) {
+        flip(&path, 9);
+    }
     rig.start_all();
     rig.await_output(HEALTH, |said| has_line(said, &["data_lost", "g1", "no replica has a good copy of rows"]));
     rig.expect(0, "balance 1", "1000");

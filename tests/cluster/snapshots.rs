@@ -266,9 +266,13 @@ fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_
     // Only the loss of all snapshots needs an operator.
     rig.cluster.stop(&nodes).unwrap();
     for (_, path) in nodes.iter().flat_map(|node| snapshots(&rig, *node)) {
-        [twin_of(&path), path].iter().for_each(|path| std::fs::write(path, "lost").unwrap());
+        for path in [twin_of(&path), path].iter() {
+            std::fs::write(path, "lost").unwrap();
+        }
     }
-    nodes.iter().for_each(|node| rig.cluster.start(*node).unwrap());
+    for node in nodes.iter() {
+        rig.cluster.start(*node).unwrap();
+    }
     rig.await_output("cluster health", |said| has_line(said, &["data_lost", "g1", "the snapshot"]));
 }
 

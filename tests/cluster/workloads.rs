@@ -81,7 +81,9 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
     let ends = rig.block_on(async { tokio::time::timeout(PATIENCE, ends).await });
     let (all, watched) = ends.expect("every operation has ended");
     watched.expect("the watcher saw complete states");
-    all.iter().for_each(|done| println!("{done:?}"));
+    for done in all.iter() {
+        println!("{done:?}");
+    }
     rig.block_on(async {
         look(&rig.client, &ring, &bank).await;
         sums(&rig.client, &branches).await.check().unwrap();
@@ -194,7 +196,9 @@ async fn open(
     let created = client.create_accounts(&bank.opening(), None).await;
     assert!(created.iter().all(|result| *result == Ok(CreateResult::Created)), "{created:?}");
     let funding: Vec<Transfer> = (0..bank.customers).flat_map(|customer| bank.funding(customer)).collect();
-    client.transfers(&funding, None).await.iter().for_each(|answer| committed(answer.status, answer));
+    for answer in client.transfers(&funding, None).await.iter() {
+        committed(answer.status, answer);
+    }
 }
 
 fn committed(status: Status, of: &impl Debug) {
@@ -210,7 +214,9 @@ async fn sums(client: &Client, branches: &tpcb::Settings) -> tpcb::Sums {
             let scan = Operation::Scan(Scan { from, to: None, limit: 1000 });
             let replies = client.query(&[scan], None).await.unwrap();
             let Reply::Rows(page) = &replies[0] else { panic!("{replies:?}") };
-            page.rows.iter().for_each(|(key, value)| sums.add(key, value).unwrap());
+            for (key, value) in page.rows.iter() {
+                sums.add(key, value).unwrap();
+            }
             next = page.next.clone();
         }
     }

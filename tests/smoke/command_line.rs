@@ -52,9 +52,9 @@ fn no_command_takes_a_remote_location_for_a_local_path() {
                     backup restore x --prepare,reshard export,reshard plan,access cert create --dir,run x --history,\
                     kv get k --session,cluster config check --data,man";
     for (commands, place) in [(of_backups, "s3:/vault"), (of_backups, "user@host:x"), (of_files, "s3://vault/x")] {
-        commands
-            .split(',')
-            .for_each(|it| refused(&scratch, &format!("{it} {place}"), 2, "looks like a remote location"));
+        for it in commands.split(',') {
+            refused(&scratch, &format!("{it} {place}"), 2, "looks like a remote location");
+        }
     }
     assert!(scratch.content().is_empty());
 }

@@ -99,7 +99,9 @@ fn cycles(mut imports: Imports) -> Imports {
             return imports;
         }
         imports.retain(|module, _| left.contains(module));
-        imports.values_mut().for_each(|of| of.retain(|module| left.contains(module)));
+        for of in imports.values_mut() {
+            of.retain(|module| left.contains(module));
+        }
     }
 }
 
@@ -232,7 +234,9 @@ fn crates_depend_only_on_what_is_below_them() {
         // The first `cargo run` builds no test tools.
         ("drachma", &["drachma-sim", "drachma-workload"]),
     ] {
-        forbidden.iter().for_each(|other| assert!(!uses(package, other), "{package} depends on {other}"));
+        for other in forbidden.iter() {
+            assert!(!uses(package, other), "{package} depends on {other}");
+        }
     }
 }
 

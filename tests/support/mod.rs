@@ -69,7 +69,9 @@ pub(crate) fn time_limit(tight: Duration) -> Duration {
 /// A configuration with this many nodes and these groups.
 pub(crate) fn configuration(nodes: u16, groups: &[&[u16]]) -> String {
     let mut text = "[cluster]\nname = \"bad-input\"\n".to_owned();
-    (1..=nodes).for_each(|n| text += &format!("[[node]]\nid = \"n{n}\"\n"));
+    for n in 1..=nodes {
+        text += &format!("[[node]]\nid = \"n{n}\"\n");
+    }
     for (index, members) in groups.iter().enumerate() {
         let members: Vec<String> = members.iter().map(|n| format!("\"n{n}\"")).collect();
         text += &format!("[[group]]\nid = \"g{}\"\nnodes = [{}]\n", index + 1, members.join(", "));

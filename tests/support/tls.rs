@@ -84,7 +84,9 @@ impl Rig {
             let file = self.identity(&name);
             files::write(&file, &edit(&name, std::fs::read_to_string(&file).unwrap())).unwrap();
         }
-        before.into_iter().for_each(|old| until("the identity is reloaded", || reloads(old.0) > old));
+        for old in before {
+            until("the identity is reloaded", || reloads(old.0) > old);
+        }
     }
 
     /// Stops a node gracefully, and starts it again.

@@ -106,7 +106,9 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
     let groups: Vec<Group> = facts.iter().map(|fact| Group { id: fact.group, nodes: fact.voters.clone() }).collect();
     let zones = zones(source, &raw)?;
     let mut founded = ClusterMap::founding(nodes.iter().map(|node| (node.id, node.address.clone())), facts);
-    founded.nodes.iter_mut().for_each(|fact| fact.zone = zones.get(&fact.node).cloned());
+    for fact in founded.nodes.iter_mut() {
+        fact.zone = zones.get(&fact.node).cloned();
+    }
     let founded = with_placement_group(source, &raw.placement, &nodes, founded)?;
     let accounts = accounts(source, &raw.data_set)?;
     let map = placement::map(source, &raw.placement, &groups, accounts)?;

@@ -124,7 +124,12 @@ impl LogSettings {
     pub fn filter(level: &str) -> Result<Targets, ParseError> {
         // `Targets` takes an empty item or level for `error`, and refuses the filters of spans, which nodes do not have.
         let items = level.split(',').map(|item| item.trim().trim_end_matches('='));
-        Vec::from_iter(items.filter(|item| !item.is_empty() && !item.contains(['[', ']']))).join(",").parse()
+        items
+            .filter(|item| !item.is_empty() && !item.contains(['[', ']']))
+            .into_iter()
+            .collect::<Vec<_>>()
+            .join(",")
+            .parse()
     }
 }
 
@@ -402,7 +407,9 @@ impl Settings {
         for (id, address) in addresses {
             let facts = self.founded.nodes.iter_mut().chain(&mut self.present.nodes).filter(|fact| fact.node == id);
             let listed = self.listed.iter_mut().filter(|node| node.id == id).map(|node| &mut node.address);
-            facts.map(|fact| &mut fact.address).chain(listed).for_each(|old| old.clone_from(&address));
+            for old in facts.map(|fact| &mut fact.address).chain(listed) {
+                old.clone_from(&address);
+            }
         }
         self.derived()
     }

@@ -12,7 +12,7 @@ impl Settings {
     /// If there are more groups than one node may have.
     pub fn single(mut self) -> Result<Settings, SettingsError> {
         self.listed.truncate(1);
-        let nodes = Vec::from_iter(self.listed.iter().map(|node| node.id));
+        let nodes: Vec<_> = self.listed.iter().map(|node| node.id).collect();
         let groups = self.founded.data_groups().map(|it| GroupFact::founding(it.group, nodes.clone(), Vec::new()));
         let addresses = self.listed.iter().map(|node| (node.id, node.address.clone()));
         self.founded = ClusterMap::founding(addresses, groups).with_placement_group();

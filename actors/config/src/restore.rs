@@ -77,7 +77,7 @@ impl Restore {
 
     /// Its table in `cluster.toml`, if it has one.
     pub(super) fn table(&self) -> String {
-        let mut cuts = Vec::from_iter(self.cuts().map(|cut| format!("\"{cut}\"")));
+        let mut cuts: Vec<_> = self.cuts().map(|cut| format!("\"{cut}\"")).into_iter().collect();
         let Some(cut) = cuts.pop() else { return String::new() };
         format!("\n[restore]\ncut = {cut}\nancestors = [{}]\nnonce = \"{}\"\n", cuts.join(", "), self.nonce)
     }

@@ -130,9 +130,12 @@ fn write_founding(
 fn write_nodes(out: &mut String, settings: &Settings, whole: bool) -> std::fmt::Result {
     let is_taken = |address: &String| settings.listed.iter().any(|node| node.address == *address);
     // A configured node may have the address of a first one that is gone, and addresses must differ.
-    let first = settings.founded.nodes.iter().map(|fact| match is_taken(&fact.address) {
-        true => (fact.node, format!("localhost:{}", fact.node.0)),
-        false => (fact.node, fact.address.clone()),
+    let first = settings.founded.nodes.iter().map(|fact| {
+        if is_taken(&fact.address) {
+            (fact.node, format!("localhost:{}", fact.node.0))
+        } else {
+            (fact.node, fact.address.clone())
+        }
     });
     let listed = settings.listed.iter().filter(|node| whole || settings.founded.node(node.id).is_some());
     let nodes: BTreeMap<_, _> = first.chain(listed.map(|node| (node.id, node.address.clone()))).collect();

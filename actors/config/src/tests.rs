@@ -168,7 +168,9 @@ fn any_account_can_be_created_unless_there_are_ranges() {
 fn there_are_more_shards_than_groups_and_groups_meet_at_the_same_accounts() {
     let settings = |groups: u16, accounts: u64, more: &str| {
         let mut text = format!("[[node]]\nid = \"n1\"\n[data_set]\naccounts = {accounts}\n[placement]\n{more}");
-        (1..=groups).for_each(|group| text += &format!("[[group]]\nid = \"g{group}\"\nnodes = [\"n1\"]\n"));
+        for group in 1..=groups {
+            text += &format!("[[group]]\nid = \"g{group}\"\nnodes = [\"n1\"]\n");
+        }
         Settings::parse(&text, "a").unwrap().shard_map()
     };
     for (groups, accounts, hash, range) in [(1, 30, 64, 30), (3, 9000, 64, 66), (3, 10, 64, 9), (64, 64, 64, 64)] {
@@ -206,9 +208,13 @@ fn a_configuration_without_nodes_or_groups_is_refused() {
 fn the_limits_hold_and_one_past_them_is_refused() {
     let cluster = |nodes: usize, groups: usize, members: usize| {
         let mut text = "[cluster]\nbase_port = 1000\n[placement]\nmode = \"hash\"\n".to_owned();
-        (1..=nodes).for_each(|n| text += &format!("[[node]]\nid = \"n{n}\"\n"));
+        for n in 1..=nodes {
+            text += &format!("[[node]]\nid = \"n{n}\"\n");
+        }
         let members: Vec<String> = (1..=members).map(|n| format!("\"n{n}\"")).collect();
-        (1..=groups).for_each(|g| text += &format!("[[group]]\nid = \"g{g}\"\nnodes = [{}]\n", members.join(",")));
+        for g in 1..=groups {
+            text += &format!("[[group]]\nid = \"g{g}\"\nnodes = [{}]\n", members.join(","));
+        }
         Settings::parse(&text, "a")
     };
     assert!(cluster(1000, 1, 3).is_ok());

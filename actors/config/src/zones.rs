@@ -11,9 +11,10 @@ use super::Settings;
 /// # Errors
 /// What is allowed.
 pub fn zone(text: &str) -> Result<String, String> {
-    match is_zone_name(text) {
-        true => Ok(text.to_owned()),
-        false => Err(format!("a zone must have 1 to {ZONE_LIMIT} letters, digits, `-`, `_` and `.`")),
+    if is_zone_name(text) {
+        Ok(text.to_owned())
+    } else {
+        Err(format!("a zone must have 1 to {ZONE_LIMIT} letters, digits, `-`, `_` and `.`"))
     }
 }
 

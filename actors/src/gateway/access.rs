@@ -117,7 +117,9 @@ impl GatewayActor {
         let log = self.log.clone();
         let text = denial.to_string();
         let by = by.clone();
-        self.about.security.iter().for_each(|security| security.deny([denial.clone()]));
+        for security in self.about.security.iter() {
+            security.deny([denial.clone()]);
+        }
         let saved = async move { blocking(&log, move |log| log.save_denial(text)).await };
         ctx.spawn(saved.into_actor(self).map(move |saved, gateway, _| {
             if saved.is_ok() {

@@ -61,7 +61,9 @@ fn map_of(node: &TestNode) -> ClusterMap {
 
 /// The map without the versions of its nodes, which depend on when they started.
 fn without_versions(mut map: ClusterMap) -> ClusterMap {
-    map.nodes.iter_mut().for_each(|fact| fact.version = 0);
+    for fact in map.nodes.iter_mut() {
+        fact.version = 0;
+    }
     map
 }
 

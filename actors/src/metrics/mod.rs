@@ -118,16 +118,22 @@ impl Writer<'_> {
 
     /// Writes a counter; its name gets the suffix `_total`.
     fn counters<'a>(&mut self, what: (&str, &str), rows: impl IntoIterator<Item = (Labels<'a>, f64)>) -> fmt::Result {
-        self.rows(what, MetricType::Counter, rows, |metric, (labels, value)| match labels.is_empty() {
-            true => metric.encode_counter::<NoLabelSet, f64, f64>(&value, None),
-            false => metric.encode_family(&labels)?.encode_counter::<NoLabelSet, f64, f64>(&value, None),
+        self.rows(what, MetricType::Counter, rows, |metric, (labels, value)| {
+            if labels.is_empty() {
+                metric.encode_counter::<NoLabelSet, f64, f64>(&value, None)
+            } else {
+                metric.encode_family(&labels)?.encode_counter::<NoLabelSet, f64, f64>(&value, None)
+            }
         })
     }
 
     fn gauges<'a>(&mut self, what: (&str, &str), rows: impl IntoIterator<Item = (Labels<'a>, f64)>) -> fmt::Result {
-        self.rows(what, MetricType::Gauge, rows, |metric, (labels, value)| match labels.is_empty() {
-            true => metric.encode_gauge(&value),
-            false => metric.encode_family(&labels)?.encode_gauge(&value),
+        self.rows(what, MetricType::Gauge, rows, |metric, (labels, value)| {
+            if labels.is_empty() {
+                metric.encode_gauge(&value)
+            } else {
+                metric.encode_family(&labels)?.encode_gauge(&value)
+            }
         })
     }
 
@@ -138,9 +144,10 @@ impl Writer<'_> {
     ) -> fmt::Result {
         self.rows(what, MetricType::Histogram, rows, |metric, (labels, times)| {
             let Times { sum, count, buckets } = times;
-            match labels.is_empty() {
-                true => metric.encode_histogram::<NoLabelSet>(sum, count, &buckets, None),
-                false => metric.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, count, &buckets, None),
+            if labels.is_empty() {
+                metric.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
+            } else {
+                metric.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
             }
         })
     }
@@ -200,9 +207,10 @@ impl Snapshot {
         writer.gauges(("certificate_expires_seconds", "Time until a certificate in use expires"), expires)?;
         for (name, help, value) in &self.counters {
             let value = [(Labels::new(), *value as f64)];
-            match name.ends_with("_open") {
-                true => writer.gauges((name, help), value)?,
-                false => writer.counters((name, help), value)?,
+            if name.ends_with("_open") {
+                writer.gauges((name, help), value)?
+            } else {
+                writer.counters((name, help), value)?
             }
         }
         let groups: Vec<String> = self.actors.iter().map(|actor| actor.group.to_string()).collect();

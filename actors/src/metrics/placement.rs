@@ -14,7 +14,7 @@ use super::{Writer, flag, seconds};
 use crate::group_view::GroupView;
 
 fn write(writer: &mut Writer<'_>, what: (&str, &str), rows: impl IntoIterator<Item = Row>) -> fmt::Result {
-    writer.gauges(what, borrowed(&Vec::from_iter(rows)))
+    writer.gauges(what, borrowed(&rows.into_iter().collect::<Vec<_>>()))
 }
 
 pub(super) fn all(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'_>) -> fmt::Result {

@@ -118,7 +118,9 @@ pub(super) fn all(
         if let (Some(_), Some(replica)) = (&view.leader, &view.replica) {
             let may_lead = fact.is_data() && fact.voters.contains(&node) && !fact.witnesses.contains(&node);
             let own = if may_lead { capacity } else { Capacity::ZERO };
-            near_limits(replica, own).into_iter().for_each(|text| found.add(&kinds::NEAR_LIMIT, text));
+            for text in near_limits(replica, own) {
+                found.add(&kinds::NEAR_LIMIT, text);
+            }
         }
         of_placer(view, &mut found);
         if view.leader.as_ref().is_some_and(|leader| leader.phase == LeaderPhase::Serving) {
@@ -139,7 +141,9 @@ fn of_node(vitals: &Vitals, found: &mut Findings) {
         }
         found.add(&kinds::DISK_LOW, format!("disk nearly full: {} of {} MiB free", free >> 20, total >> 20));
     }
-    vitals.memory.iter().for_each(|memory| of_memory(memory, found));
+    for memory in vitals.memory.iter() {
+        of_memory(memory, found);
+    }
     for (peer, _) in vitals.links.iter().filter(|(_, is_up)| !is_up) {
         found.add_for(*peer, &kinds::LINK_DOWN, format!("cannot reach {peer}"));
     }
@@ -251,7 +255,9 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
             format!("not copying the group: needs at least {lacks} MiB more disk space"),
         );
     }
-    leader.clocks.as_deref().into_iter().filter_map(wrong_clocks).for_each(|text| found.add(&kinds::WRONG_CLOCK, text));
+    for text in leader.clocks.as_deref().into_iter().filter_map(wrong_clocks) {
+        found.add(&kinds::WRONG_CLOCK, text);
+    }
     if leader.phase == LeaderPhase::Serving {
         of_leader(fact, leader, view, found);
     }

@@ -24,7 +24,9 @@ fn after(seconds: u64, change: impl Fn(&mut Vitals, &mut LeaderStatus, &mut Repl
     let mut problems = Problems::default();
     let views = [(GroupId(1), view)].into();
     let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]);
-    (0..=seconds).for_each(|second| problems.update(Time(second * SECOND), (NodeId(1), &map), &vitals, &views));
+    for second in 0..=seconds {
+        problems.update(Time(second * SECOND), (NodeId(1), &map), &vitals, &views);
+    }
     problems
 }
 
@@ -145,7 +147,7 @@ fn repaired_damage_is_a_warning_for_a_day() {
     let mut vitals = Vitals::default();
     vitals.damage.found = 1;
     let are_past = |problems: &Problems| {
-        Vec::from_iter(problems.lasting().iter().filter(|it| it.kind == "disk_damaged").map(|it| it.is_past))
+        problems.lasting().iter().filter(|it| it.kind == "disk_damaged").map(|it| it.is_past).collect::<Vec<_>>()
     };
     assert_eq!(are_past(&problems), [false]);
     for (second, expected) in [(1, &[true][..]), (86_399, &[true]), (86_400, &[])] {
@@ -170,7 +172,9 @@ fn a_placement_group_without_a_leader_is_a_problem_of_its_own_kind() {
         let views = [(GroupId(1), view(true)), (placement.group, view(has_leader))].into();
         let mut problems = Problems::default();
         let vitals = Vitals { links, ..Vitals::default() };
-        [0, 60].into_iter().for_each(|second| problems.update(Time(second * SECOND), (node, &map), &vitals, &views));
+        for second in [0, 60] {
+            problems.update(Time(second * SECOND), (node, &map), &vitals, &views);
+        }
         names(problems.lasting())
     };
     assert_eq!([true, false].map(|has_leader| found(voter, has_leader, Vec::new())), ["", "placement_down"]);

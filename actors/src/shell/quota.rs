@@ -37,7 +37,7 @@ mod tests {
     #[test]
     fn a_flood_is_counted_and_hides_no_other_event() {
         let mut quota = LogQuota::default();
-        let mut lines = |event, now| Vec::from_iter((0..20).filter_map(|_| quota.admit(event, now)));
+        let mut lines = |event, now| (0..20).filter_map(|_| quota.admit(event, now)).collect::<Vec<_>>();
         assert_eq!(lines(Event::IgnoreNotMember, Time(1)), [0; 5]);
         assert_eq!(lines(Event::IgnoreMalformed, Time(1)), [0; 5]);
         assert_eq!(lines(Event::Lead, Time(1)), [0; 20]);

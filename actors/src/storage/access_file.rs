@@ -57,7 +57,7 @@ impl AccessFile {
     /// the list again, and has lost its denials.
     pub(super) fn open(&self, is_expected: bool) -> Result<(Option<StoredAccess>, Vec<PathBuf>), StorageError> {
         match self.file.repair(|bytes| self.decode(bytes).map(drop))? {
-            Ok(found) => Ok((self.decode(&found.bytes).ok(), Vec::from_iter(found.damaged(false)))),
+            Ok(found) => Ok((self.decode(&found.bytes).ok(), found.damaged(false).into_iter().collect::<Vec<_>>())),
             Err(_) if !is_expected && !self.exists() => Ok((None, Vec::new())),
             Err(why) => {
                 tracing::error!(
@@ -84,7 +84,7 @@ impl AccessFile {
             return Ok(Vec::new());
         }
         let found = self.file.choose(paths.each_ref().map(|it| read(it)), |bytes| self.decode(bytes).map(drop))?;
-        Ok(found.map_or(paths.to_vec(), |found| Vec::from_iter(found.damaged(is_running))))
+        Ok(found.map_or(paths.to_vec(), |found| found.damaged(is_running).into_iter().collect::<Vec<_>>()))
     }
 
     /// Replaces both copies durably.

@@ -38,7 +38,9 @@ impl NodeDamage {
         let Files { open, repaired } = &*self.files();
         let mut status =
             DamageStatus { found: repaired + open.len() as u64, repaired: *repaired, ..DamageStatus::default() };
-        open.iter().for_each(|path| status.add(Hole::covered(path.display().to_string())));
+        for path in open.iter() {
+            status.add(Hole::covered(path.display().to_string()));
+        }
         status
     }
 

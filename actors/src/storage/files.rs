@@ -376,7 +376,11 @@ const FREE_PAUSE: Duration = Duration::from_millis(20);
 pub(super) fn remove_large_file(path: &Path) -> Result<(), StorageError> {
     static TO_CLOSE: LazyLock<SyncSender<File>> = LazyLock::new(|| {
         let (sender, files) = sync_channel(UNFREED_FILES);
-        let free = move || files.into_iter().map(drop).for_each(|()| std::thread::sleep(FREE_PAUSE));
+        let free = move || {
+            for () in files.into_iter().map(drop) {
+                std::thread::sleep(FREE_PAUSE);
+            }
+        };
         // Without the thread, sending fails, and the caller closes the file.
         let _ = std::thread::Builder::new().name("free-space".into()).spawn(free);
         sender

@@ -234,7 +234,7 @@ fn damaged_missing_and_unreadable_files_become_holes_and_are_linked_as_they_are(
             let mut ledger = load(&directory).unwrap();
             let outcome = |number| readable(|| ledger.view().outcome(TxnId::from(&transfer(number))));
             assert_eq!([outcome(0), outcome(64)], [Err(Unreadable), Ok(Some(Outcome::Committed))], "case {case}");
-            assert_eq!(Vec::from_iter(ledger.files().holes().into_iter().map(|(_, it)| it.rows)), vec![0..64; 1]);
+            assert_eq!(ledger.files().holes().into_iter().map(|(_, it)| it.rows).collect::<Vec<_>>(), vec![0..64; 1]);
             log.snapshot(G1, &mut ledger);
         }
     }

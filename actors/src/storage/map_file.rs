@@ -53,10 +53,7 @@ pub(super) fn choose(layout: &Layout, copies: [Option<Vec<u8>>; 2], owner: Owner
 /// Replaces the file atomically and durably, and then its twin if it shall have one.
 pub(super) fn write(layout: &Layout, owner: Owner, map: &ClusterMap, has_twin: bool) -> Result<(), StorageError> {
     let contents = to_vec(&(owner.cluster, owner.node, map.clone()));
-    match has_twin {
-        true => file(layout).write(&contents),
-        false => files::replace_file(&layout.map(), &MAP.encode(0, &contents)),
-    }
+    if has_twin { file(layout).write(&contents) } else { files::replace_file(&layout.map(), &MAP.encode(0, &contents)) }
 }
 
 pub(super) fn file(layout: &Layout) -> TwinFile {

@@ -33,7 +33,9 @@ fn a_missing_access_file_is_damage_if_the_map_names_a_list() {
     let file = AccessFile::new(&Layout::new(&directory.0), identity().cluster);
     assert!(file.open(true).unwrap().1.is_empty(), "a new directory has lost nothing");
     let copies = ["access", "twins/access"].map(|name| directory.0.join(name));
-    copies.iter().for_each(|path| fs::remove_file(path).unwrap());
+    for path in copies.iter() {
+        fs::remove_file(path).unwrap();
+    }
     assert_eq!(file.open(false).unwrap().0, None);
     assert_eq!(file.open(true).unwrap().1, copies);
     assert!(file.open(true).unwrap().1.is_empty());
@@ -56,12 +58,18 @@ fn from_level_2_on_either_copy_of_the_map_and_the_identity_is_enough() {
     let found = damaged_own_files(&directory.0, true, |path| fs::read(path).ok()).unwrap();
     assert!(damaged().is_empty() && found == [directory.0.join("twins/map")]);
     // A map without the level does not end the twins.
-    (0..2).for_each(|_| log.handle.save_map(&map(&[1, 2, 3])).unwrap());
+    for _ in 0..2 {
+        log.handle.save_map(&map(&[1, 2, 3])).unwrap();
+    }
     let both = ["map", "twins/map"].map(|name| directory.0.join(name));
-    both.iter().for_each(|path| flip(path, 30));
+    for path in both.iter() {
+        flip(path, 30);
+    }
     assert_eq!(damaged(), both);
     log.handle.repair_own_file(&both[0]).unwrap();
-    (0..3).for_each(|_| log.handle.save_map(&map(&[1, 2, 3])).unwrap());
+    for _ in 0..3 {
+        log.handle.save_map(&map(&[1, 2, 3])).unwrap();
+    }
     log.handle.crash();
 
     let other = Directory::new();
@@ -86,7 +94,9 @@ fn from_level_2_on_either_copy_of_the_map_and_the_identity_is_enough() {
     }
     fs::remove_dir_all(directory.0.join("twins")).unwrap();
     assert_eq!(directory.open().unwrap().log.damage.status().repaired, 2);
-    both.iter().for_each(|path| flip(path, 30));
+    for path in both.iter() {
+        flip(path, 30);
+    }
     assert!(matches!(directory.refusal(), StorageError::BadMap { .. }));
 }
 

@@ -29,9 +29,11 @@ pub fn damaged_own_files(
     let maps = map_file::file(&layout).paths();
     let (has_twin, has_list, mut damaged) =
         match map_file::choose(&layout, maps.each_ref().map(|it| read(it)), identity.owner) {
-            Ok(found) => {
-                (found.has_twin, found.contents.2.access.is_some(), Vec::from_iter(found.copies.damaged(is_running)))
-            }
+            Ok(found) => (
+                found.has_twin,
+                found.contents.2.access.is_some(),
+                found.copies.damaged(is_running).into_iter().collect::<Vec<_>>(),
+            ),
             Err(StorageError::BadMap { .. }) => {
                 let has_twin = maps[1].exists();
                 (has_twin, false, maps.into_iter().take(1 + usize::from(has_twin)).collect())
@@ -67,7 +69,7 @@ impl OwnFiles {
         if map.node(node).is_none() {
             return Err(StorageError::NotJoined { path: layout.data.clone(), node });
         }
-        let mut repaired = Vec::from_iter(copies.damaged(false));
+        let mut repaired: Vec<_> = copies.damaged(false).into_iter().collect();
         // A copy may have been renamed into place, but not synced, and the node is about to act on it.
         files::sync_directory(&layout.data)?;
         if has_twin {

@@ -185,7 +185,9 @@ impl ScrubHandle {
     /// The ages keep growing while the thread hangs in a read.
     pub(super) fn status(&self) -> ScrubStatus {
         let (mut status, at) = *lock(&self.status);
-        [&mut status.log, &mut status.history].into_iter().for_each(|pass| pass.age.0 += self.now().since(at).0);
+        for pass in [&mut status.log, &mut status.history] {
+            pass.age.0 += self.now().since(at).0;
+        }
         status
     }
 
@@ -235,7 +237,9 @@ fn report(finding: &Finding, begun: &BTreeMap<GroupId, Instant>, log: &LogHandle
             log.snapshots.report(group, slot, begun.get(&group).copied().unwrap_or_else(Instant::now))
         }
         DataFile::Promise(_) | DataFile::Summary | DataFile::Segment(_) => {
-            finding.of_log().into_iter().for_each(|file| log.report(file))
+            for file in finding.of_log() {
+                log.report(file);
+            }
         }
         DataFile::History(group, _, number) => sink(LogEvent::HistoryDamaged(group, number)),
     }

@@ -133,8 +133,16 @@ fn damage_at_the_start_or_the_end_of_any_file_is_found_in_a_running_and_in_a_sto
     let all = needed(&directory);
     let snapshot = directory.0.join("snapshots/g1-1.snapshot");
     let damaged: BTreeSet<PathBuf> = all[1..].iter().cloned().collect();
-    let flip_last = || damaged.iter().for_each(|path| flip(path, size(path) - 1));
-    let flip_first = || damaged.iter().for_each(|path| flip(path, if *path == snapshot { size(path) / 2 } else { 9 }));
+    let flip_last = || {
+        for path in damaged.iter() {
+            flip(path, size(path) - 1);
+        }
+    };
+    let flip_first = || {
+        for path in damaged.iter() {
+            flip(path, if *path == snapshot { size(path) / 2 } else { 9 });
+        }
+    };
     for change in [&flip_last as &dyn Fn(), &flip_first] {
         change();
         assert_eq!(paths(device.pass()), damaged);
@@ -148,7 +156,7 @@ fn damage_at_the_start_or_the_end_of_any_file_is_found_in_a_running_and_in_a_sto
 
     assert!(check(&directory.0, FORMAT).unwrap().damaged.is_empty());
     flip_last();
-    assert_eq!(BTreeSet::from_iter(check(&directory.0, FORMAT).unwrap().damaged.into_keys()), damaged);
+    assert_eq!(check(&directory.0, FORMAT).unwrap().damaged.into_keys().collect::<BTreeSet<_>>(), damaged);
     flip_last();
     // The log cannot be recovered, but the other files are checked all the same.
     let segment = directory.segment(1);

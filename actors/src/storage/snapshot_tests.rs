@@ -343,7 +343,9 @@ fn each_chunk_of_a_snapshot_comes_from_either_file() {
             put(path, &good);
         }
     }
-    [(0, 20), (1, HEADER + 30), (0, last)].into_iter().for_each(|(side, at)| flip(&paths[side], at));
+    for (side, at) in [(0, 20), (1, HEADER + 30), (0, last)] {
+        flip(&paths[side], at);
+    }
     assert_eq!(directory.read_twins(), (Some(7), Verdict { is_bad: [true, true], is_lost: false }));
     flip(&paths[1], last - 1);
     assert_eq!(directory.read_twins(), (None, Verdict { is_bad: [true, true], is_lost: true }));

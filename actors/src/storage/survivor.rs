@@ -28,10 +28,7 @@ const MARK: &str =
 /// If one has.
 pub fn refuse_collected(data: &Path) -> Result<(), StorageError> {
     let path = Layout::new(data).collected();
-    match path.try_exists().map_err(StorageError::io(&path))? {
-        true => Err(StorageError::Collected { path }),
-        false => Ok(()),
-    }
+    if path.try_exists().map_err(StorageError::io(&path))? { Err(StorageError::Collected { path }) } else { Ok(()) }
 }
 
 /// A locked data directory.

@@ -556,7 +556,9 @@ pub(super) fn second_format() -> (Directory, Log) {
     raised.groups[0].version = ReplicaId(1);
     assert!(!directory.0.join("summary").exists());
     log.handle.save_map(&raised).unwrap();
-    (0..9).for_each(|slot| log.append(G1, vec![accept(slot, slot, &[slot as u8 + 1; 1000])]));
+    for slot in 0..9 {
+        log.append(G1, vec![accept(slot, slot, &[slot as u8 + 1; 1000])]);
+    }
     (directory, log)
 }
 
@@ -599,7 +601,9 @@ fn a_prepared_segment_that_vanishes_is_made_again() {
             log = Log::start(directory.open().unwrap());
         }
         fs::remove_file(directory.segment(2)).unwrap();
-        (0..45).for_each(|_| write(&mut log));
+        for _ in 0..45 {
+            write(&mut log);
+        }
         log.handle.close();
         let recovered = &directory.open().unwrap().groups[&G1];
         assert_eq!((recovered.chosen, recovered.maybe_truncated), (Slot(slot - 1), false));
@@ -630,7 +634,7 @@ fn a_replica_that_may_have_lost_a_promise_is_moved_aside() {
     log.handle.close();
     fs::remove_file(directory.0.join("promises/g1")).unwrap();
     flip(&directory.segment(2), end_of(&directory.segment(2)) + 9);
-    assert_eq!(Vec::from_iter(directory.open().unwrap().groups.into_keys()), [G2]);
+    assert_eq!(directory.open().unwrap().groups.into_keys().collect::<Vec<_>>(), [G2]);
     let aside = fs::read_dir(directory.0.join("aside")).unwrap().next().unwrap().unwrap().path();
     assert_eq!(super::LogReader::open(&aside, FORMAT).unwrap().entries(G1, (Slot(0), Slot(9))).unwrap().len(), 9);
 }

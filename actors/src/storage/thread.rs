@@ -194,8 +194,12 @@ impl LogThread {
         }
         let current = store.damaged_segments();
         if *current != self.damaged {
-            current.difference(&self.damaged).for_each(|segment| damage.note_found(&layout.segment(*segment)));
-            self.damaged.difference(current).for_each(|segment| damage.note_repaired(&layout.segment(*segment)));
+            for segment in current.difference(&self.damaged) {
+                damage.note_found(&layout.segment(*segment));
+            }
+            for segment in self.damaged.difference(current) {
+                damage.note_repaired(&layout.segment(*segment));
+            }
             self.damaged.clone_from(current);
         }
     }
@@ -452,7 +456,9 @@ impl LogThread {
     fn close(mut self) -> Result<(), StorageError> {
         let store = &mut self.files.store;
         store.close()?;
-        store.take_summary().into_iter().for_each(|summary| store.device_mut().summarise(summary));
+        for summary in store.take_summary() {
+            store.device_mut().summarise(summary);
+        }
         store.device_mut().await_summary();
         open::forget_boot(&self.files.layout)
     }

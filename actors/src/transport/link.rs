@@ -279,7 +279,9 @@ impl Links {
         let of = |version: u8| frames.iter().filter(move |(it, _)| *it == version).map(|(_, frame)| frame);
         match self.peers.borrow().get(&node).filter(|peer| peer.outbox.is_attached()) {
             Some(peer) => {
-                of(peer.outbox.version()).for_each(|frame| self.put(node, peer, |out| out.extend_from_slice(frame)));
+                for frame in of(peer.outbox.version()) {
+                    self.put(node, peer, |out| out.extend_from_slice(frame));
+                }
             }
             None => self.counters.link_down_dropped.add(of(frame::NEWEST).count() as u64),
         }
@@ -317,7 +319,9 @@ impl Links {
                 addresses.remove(&identity.node);
                 let closed = links.close_others(&addresses, &*observer);
                 let wanted: Vec<NodeId> = links.early.borrow().keys().copied().collect();
-                wanted.iter().filter(|node| !addresses.contains_key(node)).for_each(|node| links.release_early(*node));
+                for node in wanted.iter().filter(|node| !addresses.contains_key(node)) {
+                    links.release_early(*node);
+                }
                 addresses.retain(|node, _| !links.peers.borrow().contains_key(node));
                 for (node, address) in addresses {
                     // The observer takes a closed link for down, until it hears otherwise.
@@ -353,7 +357,9 @@ impl Links {
         let is_idle = |node: &NodeId, peer: &mut Peer| {
             !peer.is_used.take() && !kept.contains(node) && peer.up.get() == Some(true) && peer.outbox.waiting() == 0
         };
-        self.peers.borrow_mut().extract_if(.., is_idle).for_each(|(_, peer)| peer.outbox.detach());
+        for (_, peer) in self.peers.borrow_mut().extract_if(.., is_idle) {
+            peer.outbox.detach();
+        }
     }
 
     fn open(

@@ -241,7 +241,9 @@ impl Places {
     /// Closes all connections of a node. Returns whether it had any.
     pub(crate) fn dismiss_peer(&self, node: NodeId, word: &Goodbye) -> bool {
         let row = self.taken.borrow_mut().peers.remove(&node).unwrap_or_default();
-        row.0.values().for_each(|place| place.dismiss(word));
+        for place in row.0.values() {
+            place.dismiss(word);
+        }
         !row.0.is_empty()
     }
 
@@ -362,7 +364,9 @@ mod tests {
     fn the_owner_with_the_most_places_gives_way_to_others_only() {
         let places = places(4);
         enter(&places, Admitted::Client, THERE, 1).unwrap();
-        (2..5).for_each(|now| drop(enter(&places, Admitted::Client, HERE, now).unwrap()));
+        for now in 2..5 {
+            drop(enter(&places, Admitted::Client, HERE, now).unwrap());
+        }
         assert!(enter(&places, Admitted::Client, HERE, 5).is_none());
         assert!(enter(&places, Admitted::Client, THERE, 6).is_some());
         assert_eq!(clients(&places), [1, 3, 4, 6]);
@@ -405,7 +409,9 @@ mod tests {
     fn the_oldest_connection_before_hello_gives_way() {
         let places = places(1);
         let first = arrive(&places, 1, HERE, 1);
-        (2..5).for_each(|now| drop(arrive(&places, now, THERE, now)));
+        for now in 2..5 {
+            drop(arrive(&places, now, THERE, now));
+        }
         let waiting: Vec<u64> = places.taken.borrow().before_hello.0.values().map(|place| place.connection).collect();
         assert_eq!(waiting, [3, 4]);
         assert!(first.outbox.waiting() > 0, "the refusal has a reason");

@@ -387,7 +387,9 @@ fn a_connection_that_has_said_hello_does_not_give_way_to_those_that_arrive_with_
     let node = TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), limits, Arc::new(factory));
     node.client().read(1, 1);
     let mut callers: Vec<Line> = (0..500).map(|_| node.caller()).collect();
-    callers.iter_mut().for_each(|caller| caller.hello(&client_hello()));
+    for caller in callers.iter_mut() {
+        caller.hello(&client_hello());
+    }
     drop(tell);
     for caller in &mut callers {
         assert!(matches!(caller.hear(), Heard::Welcome));
@@ -446,7 +448,9 @@ fn two_thousand_clients_that_never_read_do_not_disturb_another() {
     let deaf = (0..2_000).map(|_| {
         let mut client = node.caller();
         client.hello(&client_hello());
-        (0..20).for_each(|correlation| client.read(correlation, 16 * KIB));
+        for correlation in 0..20 {
+            client.read(correlation, 16 * KIB);
+        }
         client
     });
     let _deaf: Vec<Line> = deaf.collect();
@@ -470,9 +474,12 @@ fn a_client_with_too_much_unanswered_is_not_read() {
         let patient = acts(move |_, input, effects, _| {
             let Input::Request { origin, request, .. } = input else { return };
             tell.send(origin.correlation).unwrap();
-            match request.call == read(99) {
-                true => held.drain(..).chain([origin]).for_each(|origin| effects.reply(origin, sized(1))),
-                false => held.push(origin),
+            if request.call == read(99) {
+                for origin in held.drain(..).chain([origin]) {
+                    effects.reply(origin, sized(1));
+                }
+            } else {
+                held.push(origin)
             }
         });
         at(RoleKind::Leader, patient)
@@ -527,7 +534,9 @@ fn unfinished_frames_take_no_room_from_requests() {
     let node = TestNode::parrot(limits);
     let frame = command_frame(300 * KIB);
     let mut slow: Vec<Line> = (0..8).map(|_| node.client()).collect();
-    slow.iter_mut().for_each(|line| line.send(&frame[..200 * KIB]));
+    for line in slow.iter_mut() {
+        line.send(&frame[..200 * KIB]);
+    }
     let mut client = node.client();
     for correlation in 0..100 {
         client.request(correlation, 1, command(60 * KIB));

@@ -90,7 +90,9 @@ mod tests {
     #[test]
     fn a_node_that_always_gives_another_name_takes_no_more_memory() {
         let mut processes = Processes::default();
-        (0..100).for_each(|id| assert_ne!(processes.on_hello(NodeId(2), ProcessId(id), Time(0)), Twins));
+        for id in 0..100 {
+            assert_ne!(processes.on_hello(NodeId(2), ProcessId(id), Time(0)), Twins);
+        }
         assert_eq!(processes.0[&NodeId(2)].len(), REMEMBERED);
     }
 }

@@ -131,7 +131,7 @@ fn kinds(map: &ShardMap) -> ([Vec<Operation>; 2], Vec<(&'static str, Costly)>) {
         credit: AccountId(2),
         ..Transfer::default()
     };
-    let transfers = to_vec(&Vec::from_iter((0..BATCH_LIMIT).map(transfer)));
+    let transfers = to_vec(&(0..BATCH_LIMIT).map(transfer).collect::<Vec<_>>());
     let of = |kind, operations: Vec<Operation>| Costly::Transactions(kind, to_vec(&operations));
     let [batch, one, across] =
         [CommandKind::TransactionsAtOnce, CommandKind::Transaction, CommandKind::TransactionAcross];

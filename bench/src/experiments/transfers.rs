@@ -88,7 +88,9 @@ impl Load {
 
     /// Spreads the ids over all numbers, so that they cost as much as random ones. Otherwise they ascend.
     pub(crate) fn with_scattered_ids(mut self) -> Load {
-        self.transfers.iter_mut().for_each(|set| set.stride = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
+        for set in self.transfers.iter_mut() {
+            set.stride = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
+        }
         self
     }
 
@@ -181,14 +183,18 @@ async fn batches(client: Client, set: usize, until: u128, load: Shared) {
             (0..(until - transfers.last).min(BATCH_LIMIT as u128)).map(|_| transfers.next()).collect()
         };
         let answers = client.transfers(&batch, Some(ANSWER)).await;
-        batch.into_iter().zip(answers).for_each(|(transfer, answer)| load.borrow_mut().note(transfer, answer.status));
+        for (transfer, answer) in batch.into_iter().zip(answers) {
+            load.borrow_mut().note(transfer, answer.status);
+        }
     }
 }
 
 /// Writes a history of `count` transfers of the first set.
 pub(crate) async fn preload(client: &Client, count: u64, load: &Shared) {
     let mut tasks = JoinSet::new();
-    (0..PRELOADING).for_each(|_| drop(tasks.spawn_local(batches(client.clone(), 0, count.into(), load.clone()))));
+    for _ in 0..PRELOADING {
+        drop(tasks.spawn_local(batches(client.clone(), 0, count.into(), load.clone())));
+    }
     while tasks.join_next().await.is_some() {}
 }
 

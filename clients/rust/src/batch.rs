@@ -86,7 +86,9 @@ pub(crate) async fn transfers(inner: &Arc<Inner>, transfers: &[Transfer], deadli
         (Some(answer), _) => vec![answer],
         (None, sent) => {
             let mut answers = Box::pin(all(inner, transfers, deadline)).await;
-            answers.iter_mut().for_each(|answer| answer.attempts += sent.attempts);
+            for answer in answers.iter_mut() {
+                answer.attempts += sent.attempts;
+            }
             answers
         }
     }
@@ -236,7 +238,9 @@ async fn retry(
         let heard = retries.answer(&|deadline| Call::Command(ClientCommand { deadline, ..sent.clone() })).await;
         let attempts = retries.attempts() - counted;
         counted = retries.attempts();
-        items.iter_mut().for_each(|item| item.attempts += attempts);
+        for item in items.iter_mut() {
+            item.attempts += attempts;
+        }
         match heard {
             AttemptResult::Answer(Response::Transfers(done)) => match results(items.len(), &done) {
                 Some(results) => {
@@ -368,7 +372,7 @@ mod tests {
             }
         };
         let (results, ()) = tokio::join!(join_all(counted), send);
-        assert_eq!(results, Vec::from_iter((0..1000).map(Ok)));
+        assert_eq!(results, (0..1000).map(Ok).collect::<Vec<_>>());
         assert!(polls.get() < 2100, "{} polls", polls.get());
     }
 }

@@ -106,12 +106,16 @@ pub(crate) async fn linked(client: &Client, batch: &[Linked], deadline: Option<I
         match refusal(members, &transaction) {
             Some(Reason::LinkedEventChainOpen) => {
                 let status = Status::Rejected(Reason::LinkedEventChainOpen);
-                chain.for_each(|place| answers[place] = Answer { status, ..unknown });
+                for place in chain {
+                    answers[place] = Answer { status, ..unknown };
+                }
             }
             Some(reason) => {
                 let status = Status::from(Outcome::Rejected(reason));
                 let told = told(members, Answer { status, ..unknown });
-                chain.zip(told).for_each(|(place, answer)| answers[place] = answer);
+                for (place, answer) in chain.zip(told) {
+                    answers[place] = answer;
+                }
             }
             None => others.push((chain, transaction)),
         }
@@ -126,7 +130,9 @@ pub(crate) async fn linked(client: &Client, batch: &[Linked], deadline: Option<I
         done
     };
     let (single, chained) = tokio::join!(client.record_transfers(&transfers, deadline), chained);
-    plain.iter().zip(single).for_each(|((place, _), answer)| answers[*place] = answer);
+    for ((place, _), answer) in plain.iter().zip(single) {
+        answers[*place] = answer;
+    }
     for ((chain, _), done) in others.into_iter().zip(chained) {
         let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
         let members = &batch[chain.clone()];
@@ -138,7 +144,9 @@ pub(crate) async fn linked(client: &Client, batch: &[Linked], deadline: Option<I
                 told = because_of(place, members.len(), Answer { status: Status::IdConflict(Some(outcome)), ..answer });
             }
         }
-        chain.zip(told).for_each(|(place, answer)| answers[place] = answer);
+        for (place, answer) in chain.zip(told) {
+            answers[place] = answer;
+        }
     }
     answers
 }

@@ -65,7 +65,7 @@ pub enum ChangesError {
 }
 
 fn names(groups: &[GroupId]) -> String {
-    let names = Vec::from_iter(groups.iter().map(GroupId::to_string));
+    let names: Vec<_> = groups.iter().map(GroupId::to_string).collect();
     if names.is_empty() { "a move to end".to_owned() } else { names.join(", ") }
 }
 
@@ -338,7 +338,9 @@ impl Changes {
             let oldest = now.checked_sub(CONFIRMED_FOR).map_or(self.begun, |it| it.max(self.begun));
             let is_idle = window.until == window.since;
             let cut = within((!is_idle).then(|| now + CONFIRM_TIMEOUT), self.fetcher.cut(oldest)).await.transpose()?;
-            cut.into_iter().for_each(|cut| self.reading.reader.expect(cut));
+            for cut in cut {
+                self.reading.reader.expect(cut);
+            }
             window.is_current = cut.is_some_and(|cut| cut <= window.until);
         }
         Ok(self.held.take())

@@ -27,10 +27,7 @@ impl Entries {
     pub(crate) fn note(&self, address: &str, has_responded: bool) {
         let mut addresses = self.addresses();
         let known = addresses.iter().position(|it| it == address).map(|place| addresses.remove(place));
-        match has_responded {
-            true => addresses.insert(0, address.to_owned()),
-            false => addresses.extend(known),
-        }
+        if has_responded { addresses.insert(0, address.to_owned()) } else { addresses.extend(known) }
     }
 
     /// The entries to try.

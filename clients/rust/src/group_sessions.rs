@@ -182,7 +182,9 @@ async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Re
     let epoch = seen.epoch;
     let mut body = Vec::with_capacity(8 + items.len() * 16);
     encode_array_len(&mut body, items.len());
-    items.iter().for_each(|(_, account)| account.encode(&mut body));
+    for (_, account) in items.iter() {
+        account.encode(&mut body);
+    }
     let body = Bytes::from(body);
     let count = u32::try_from(items.len()).unwrap_or(u32::MAX);
     let all = |result: Created, node| Report {

@@ -90,11 +90,17 @@ mod tests {
     async fn the_delay_follows_the_latency_within_its_bounds() {
         let mut hedging = Hedging::new();
         assert_eq!(hedging.delay(), FIRST);
-        (0..50).for_each(|_| hedging.measured(Duration::from_micros(600)));
+        for _ in 0..50 {
+            hedging.measured(Duration::from_micros(600));
+        }
         assert_eq!(hedging.delay(), LEAST);
-        (0..50).for_each(|_| hedging.measured(Duration::from_millis(150)));
+        for _ in 0..50 {
+            hedging.measured(Duration::from_millis(150));
+        }
         assert!((150..200).contains(&hedging.delay().as_millis()), "{:?}", hedging.delay());
-        (0..50).for_each(|_| hedging.measured(Duration::from_secs(3)));
+        for _ in 0..50 {
+            hedging.measured(Duration::from_secs(3));
+        }
         assert_eq!(hedging.delay(), MOST);
     }
 

@@ -466,7 +466,9 @@ impl Client {
             None => Vec::new(),
         };
         let mut answers = batch::transfers(&self.inner, transfers, until).await;
-        begun.into_iter().zip(&answers).for_each(|(begun, answer)| begun.transferred(answer));
+        for (begun, answer) in begun.into_iter().zip(&answers) {
+            begun.transferred(answer);
+        }
         Box::pin(conflict::explain(&self.inner, transfers, &mut answers, until)).await;
         answers
     }

@@ -78,13 +78,15 @@ impl Client {
             Ok(OperatorAnswer::Cluster(page)) if page.map.check().is_ok() => Some((node, page.map)),
             _ => None,
         };
-        let (merged, sources) = ClusterMap::gather(&Vec::from_iter(nodes.into_iter().zip(answers).filter_map(valid)));
+        let (merged, sources) =
+            ClusterMap::gather(&nodes.into_iter().zip(answers).filter_map(valid).collect::<Vec<_>>());
         for node in sources {
             self.inner.router.learn_from(node).await;
         }
-        match merged.nodes.is_empty() {
-            true => Err(ClientError::Unreachable("cannot get the cluster map".to_owned())),
-            false => Ok(merged),
+        if merged.nodes.is_empty() {
+            Err(ClientError::Unreachable("cannot get the cluster map".to_owned()))
+        } else {
+            Ok(merged)
         }
     }
 

@@ -77,7 +77,7 @@ async fn drive(inner: &Inner, mut reporter: Reporter, until: Option<Instant>) ->
     let mut replicas = BTreeMap::<GroupId, NodeId>::new();
     loop {
         let route = inner.router.route([]);
-        let groups = Vec::from_iter(BTreeSet::from_iter(route.shards().owners.iter().copied()));
+        let groups: Vec<_> = route.shards().owners.iter().copied().collect::<BTreeSet<_>>().into_iter().collect();
         let mut step = reporter.begin(&groups);
         while step != Step::Remap {
             let Step::Ask(questions) = step else { return Ok(step) };
@@ -88,7 +88,7 @@ async fn drive(inner: &Inner, mut reporter: Reporter, until: Option<Instant>) ->
                 .iter()
                 .map(|(group, it)| ask(inner, &route, (*group, replicas.get(group).copied()), it, until));
             let mut answers = Vec::new();
-            let found = join_all(Vec::from_iter(asked)).await;
+            let found = join_all(asked.into_iter().collect::<Vec<_>>()).await;
             for ((group, _), found) in questions.iter().zip(found) {
                 let (answer, node) = found?.unzip();
                 replicas.extend(node.flatten().map(|node| (*group, node)));

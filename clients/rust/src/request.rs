@@ -81,7 +81,9 @@ pub(crate) fn command<'a, T: Encode + 'a>(
     let count = items.len();
     let mut body = Vec::with_capacity(8 + count * USUAL_BYTES);
     encode_array_len(&mut body, count);
-    items.for_each(|item| item.encode(&mut body));
+    for item in items {
+        item.encode(&mut body);
+    }
     ClientCommand {
         kind,
         session: None,
@@ -631,7 +633,9 @@ impl<'a> RetryLoop<'a> {
 
     /// Pauses for at least `wish`, and meanwhile finds out whether the data of a stuck request has moved.
     fn pause(&mut self, wish: Duration) {
-        self.routed.iter().filter(|_| self.is_stuck).for_each(|routed| self.router.want(routed));
+        for routed in self.routed.iter().filter(|_| self.is_stuck) {
+            self.router.want(routed);
+        }
         if self.is_stuck && self.looking.is_none() && self.router.may_look() {
             self.looking = Some(Box::pin(self.router.look(self.group)));
         }

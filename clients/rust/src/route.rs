@@ -83,7 +83,7 @@ impl Wanted {
         }
         self.accounts.retain(|account, _| !taken.contains(account));
         self.questions += 1;
-        Vec::from_iter(taken)
+        taken.into_iter().collect()
     }
 }
 

@@ -181,7 +181,7 @@ impl Router {
 
     /// Routes a request with these accounts.
     pub(crate) fn route(&self, accounts: impl IntoIterator<Item = AccountId>) -> Route {
-        let accounts = Vec::from_iter(accounts);
+        let accounts: Vec<_> = accounts.into_iter().collect();
         let state = self.state();
         let guests = accounts.iter().take_while(|_| state.has_guests).map(|account| account.anchor());
         let hosts = guests.filter_map(|account| Some((account, state.locations.host(account)?))).collect();
@@ -422,7 +422,9 @@ impl Router {
     /// node that was down may lead by now.
     pub(crate) fn poke(&self, groups: &BTreeSet<GroupId>) {
         let links = self.state().links_of(groups.iter());
-        links.iter().for_each(|link| link.poke());
+        for link in links.iter() {
+            link.poke();
+        }
     }
 
     /// The same for those groups that seemed unavailable at the last attempt.
@@ -431,7 +433,9 @@ impl Router {
             let state = self.state();
             state.links_of(groups.iter().filter(|group| state.routes.unavailable(**group)))
         };
-        links.iter().for_each(|link| link.poke());
+        for link in links.iter() {
+            link.poke();
+        }
     }
 
     /// Whether `group` seems unavailable from here.
@@ -547,8 +551,12 @@ impl Router {
         let version = state.version + u64::from(merged.map.epoch > old.map.epoch);
         state.losses.extend(owners.filter(|(before, now)| before != now).map(|(before, _)| (*before, version)));
         state.version = version;
-        merged.all_groups().for_each(|group| state.routes.set(group.group, &group.nodes, &group.witnesses));
-        merged.closed.iter().for_each(|group| state.routes.remove(*group));
+        for group in merged.all_groups() {
+            state.routes.set(group.group, &group.nodes, &group.witnesses);
+        }
+        for group in merged.closed.iter() {
+            state.routes.remove(*group);
+        }
         state.map = Arc::new(merged);
         self.lay_links(&mut state);
     }
@@ -568,7 +576,9 @@ impl Router {
         }
         let State { links, operator_links, routes, .. } = state;
         let voters = map.all_groups().flat_map(|group| &group.nodes);
-        voters.filter(|node| !links.contains_key(node)).for_each(|node| routes.link(*node, false));
+        for node in voters.filter(|node| !links.contains_key(node)) {
+            routes.link(*node, false);
+        }
         operator_links.retain(|node, link| links.get(node).is_some_and(|new| new.address() == link.address()));
     }
 
@@ -652,7 +662,9 @@ mod tests {
         };
         router.merge(after(0, 2), &[]);
         let seen = router.map().1;
-        [after(1, 1), first.clone()].into_iter().for_each(|map| router.merge(map, &[]));
+        for map in [after(1, 1), first.clone()] {
+            router.merge(map, &[]);
+        }
         assert_eq!(router.map().0.map.owners, [GroupId(2), GroupId(1)]);
         let has_lost = |group| router.has_lost(&BTreeSet::from([GroupId(group)]), seen);
         assert_eq!((has_lost(1), has_lost(2)), (false, true));

@@ -111,7 +111,11 @@ async fn read(inner: &Inner, reads: Vec<Operation>, until: Option<Instant>) -> R
         let answers = shares.iter().map(|(group, (_, share))| settled(inner, (*group, &route.routed), share, until));
         for ((indexes, _), answer) in shares.values().zip(join_all(answers).await) {
             match answer {
-                Ok(answer) => indexes.iter().zip(answer).for_each(|(index, it)| found[*index] = Some(it.reply)),
+                Ok(answer) => {
+                    for (index, it) in indexes.iter().zip(answer) {
+                        found[*index] = Some(it.reply);
+                    }
+                }
                 Err(miss) => missed = Some(miss),
             }
         }

@@ -178,8 +178,8 @@ impl Session {
         let map = self.inner().router.map().0;
         // The id 0 is invalid, and refused without sending the transfer.
         let is_sent = map.map.shard_of(transfer.debit).is_some() && transfer.id != TransferId(0);
-        let subjects =
-            Vec::from_iter([transfer.debit, transfer.credit].map(Subject::Account).into_iter().filter(|_| is_sent));
+        let subjects: Vec<_> =
+            [transfer.debit, transfer.credit].map(Subject::Account).into_iter().filter(|_| is_sent).collect();
         let write = OneGroup { kind: CommandKind::Transfers, body: Bytes::from(to_vec(&vec![transfer])) };
         let ended = self.write(&subjects, &write, level, until).await?;
         let Some((done, level_met)) = ended else {
@@ -346,7 +346,9 @@ impl Session {
     fn saw(&self, group: GroupId, slot: Slot, shards: impl IntoIterator<Item = ShardId>) {
         self.known(|token| {
             token.see(group, slot);
-            shards.into_iter().for_each(|shard| token.see_shard(shard, group));
+            for shard in shards {
+                token.see_shard(shard, group);
+            }
         });
     }
 
@@ -550,7 +552,11 @@ impl Session {
         };
         self.saw(group, told.slot, shards.iter().copied());
         if let Some(before) = before {
-            self.known(|token| shards.iter().for_each(|shard| token.settle(*shard, group, &before)));
+            self.known(|token| {
+                for shard in shards.iter() {
+                    token.settle(*shard, group, &before);
+                }
+            });
         }
         Ok(told)
     }

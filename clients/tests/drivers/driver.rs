@@ -164,7 +164,7 @@ async fn all<R, F: Future<Output = Result<Page<R>, Error>>>(page: impl Fn(Paging
 }
 
 fn read(rows: impl Iterator<Item = String>) -> Value {
-    json!({"outcome": "read", "rows": Vec::from_iter(rows)})
+    json!({"outcome": "read", "rows": rows.into_iter().collect::<Vec<_>>()})
 }
 
 async fn statement(books: &Books, ledger: &LedgerRef, account: &str) -> Result<Value, Error> {
@@ -230,7 +230,7 @@ async fn events(books: &Books, line: &Value) -> Result<Value, Error> {
     let account = parsed(&line["query"]["account"]);
     let pattern = parsed(&line["query"]["balances"]);
     let filter = books.change_filter(&ledger(line), account.as_ref(), None).await?;
-    let kinds = Vec::from_iter(items(&line["query"]["types"]).filter_map(parsed));
+    let kinds: Vec<_> = items(&line["query"]["types"]).filter_map(parsed).into_iter().collect();
     let mut stream = books.events(parsed(&line["from"]).unwrap(), filter, None).await.unwrap().only(&kinds);
     let mut events = Vec::new();
     while (events.len() as u64) < line["count"].as_u64().unwrap() {
@@ -240,7 +240,7 @@ async fn events(books: &Books, line: &Value) -> Result<Value, Error> {
         Some(pattern) => books.balances(&events, &pattern, None).await?,
         None => Vec::new(),
     };
-    let balances = BTreeSet::from_iter(accounts.iter().map(|it| format!("{} {}", it.name, it.balance)));
+    let balances: BTreeSet<_> = accounts.iter().map(|it| format!("{} {}", it.name, it.balance)).collect();
     let content = |what: &Happened| match what {
         Happened::Named(it) => format!("{} {}{}", it.name, cell(it.reference.as_ref()), amounts(&it.transfers)),
         Happened::Expired { transfer, title: Some(it), .. } => {
@@ -251,7 +251,7 @@ async fn events(books: &Books, line: &Value) -> Result<Value, Error> {
         Happened::PeriodClosed { .. } => "- -".to_owned(),
         other => format!("{other:?}"),
     };
-    let rows = Vec::from_iter(events.iter().map(|it| format!("{} {}", it.kind().name(), content(&it.what))));
+    let rows: Vec<_> = events.iter().map(|it| format!("{} {}", it.kind().name(), content(&it.what))).collect();
     Ok(json!({"outcome": "read", "rows": rows, "balances": balances, "cursor": stream.cursor().to_string()}))
 }
 
@@ -287,10 +287,14 @@ async fn report(books: &Books, ledger: &LedgerRef, query: &Value) -> Result<Valu
         recompute: query["recompute"] == true,
     };
     let report = books.report(ledger, &request, None).await?;
-    let rows = Vec::from_iter(report.lines.iter().map(|line| {
-        let Figures { opening, debits, credits, change, closing } = line.figures;
-        format!("{} {} {debits} {credits} {change} {}", line.label, cell(opening), cell(closing))
-    }));
+    let rows: Vec<_> = report
+        .lines
+        .iter()
+        .map(|line| {
+            let Figures { opening, debits, credits, change, closing } = line.figures;
+            format!("{} {} {debits} {credits} {change} {}", line.label, cell(opening), cell(closing))
+        })
+        .collect();
     let earnings = report.earnings.map(|it| it.change.to_string());
     Ok(json!({"outcome": "read", "rows": rows, "earnings": earnings, "complete": report.complete}))
 }
@@ -301,7 +305,7 @@ fn cell(value: Option<impl ToString>) -> String {
 
 /// Each with a blank before it.
 fn amounts(transfers: &[Line]) -> String {
-    Vec::from_iter(transfers.iter().map(|line| format!(" {}", line.amount))).concat()
+    transfers.iter().map(|line| format!(" {}", line.amount)).collect::<Vec<_>>().concat()
 }
 
 fn outcome(receipt: &Receipt) -> (&'static str, Option<String>) {

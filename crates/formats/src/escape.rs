@@ -57,7 +57,7 @@ mod tests {
         assert_eq!(escape("C:\\users \u{eb}", char::is_control), "C:\\users \u{eb}");
         let letters = ['\\', 'u', '{', '0', '}', '\0', '\u{9b}'];
         for number in 0..letters.len().pow(5) {
-            let text = String::from_iter((0..5).map(|at| letters[number / letters.len().pow(at) % letters.len()]));
+            let text: String = (0..5).map(|at| letters[number / letters.len().pow(at) % letters.len()]).collect();
             let escaped = escape(&text, char::is_control);
             assert!(!escaped.contains(char::is_control) && original(&escaped) == text, "{text:?}: {escaped}");
         }

@@ -141,9 +141,8 @@ fn line(text: &str, start: usize) -> Result<PlannedMove, Wrong> {
     };
     let account = AccountId::parse(word(0).1).ok_or_else(|| wrong(0, AccountId::EXPECTED))?;
     let is_open = word(1).1 == "-" && word(2).1 == "-";
-    let group = |place: usize, expected| match is_open {
-        true => Ok(OPEN),
-        false => GroupId::from_str(word(place).1).map_err(|_| wrong(place, expected)),
+    let group = |place: usize, expected| {
+        if is_open { Ok(OPEN) } else { GroupId::from_str(word(place).1).map_err(|_| wrong(place, expected)) }
     };
     let from = group(1, "the account's present group, such as g1")?;
     let to = group(2, "the account's new group, such as g2")?;

@@ -90,9 +90,10 @@ fn read_stream(name: &str, stream: impl Read, limit: usize) -> Result<String, Te
 /// If it is not UTF-8.
 pub fn decode(file: &str, mut bytes: Vec<u8>) -> Result<String, TextError> {
     if is_utf16(&bytes) {
-        let message = match bytes.starts_with(&[0, 0]) {
-            true => "expected UTF-8 text, found zero bytes",
-            false => "the file is UTF-16, as some Windows programs save text; save it as UTF-8",
+        let message = if bytes.starts_with(&[0, 0]) {
+            "expected UTF-8 text, found zero bytes"
+        } else {
+            "the file is UTF-16, as some Windows programs save text; save it as UTF-8"
         };
         return Err(TextError { file: file.to_owned(), at: None, message: message.to_owned() });
     }

@@ -169,7 +169,9 @@ mod tests {
     /// Numbered frames, one after the other.
     fn stream(count: u64) -> BytesMut {
         let mut out = BytesMut::new();
-        (0..count).for_each(|n| FrameCodec::new(0).encode((Kind::Request, n, &vec![n; 100]), &mut out).unwrap());
+        for n in 0..count {
+            FrameCodec::new(0).encode((Kind::Request, n, &vec![n; 100]), &mut out).unwrap();
+        }
         out
     }
 

@@ -55,9 +55,10 @@ impl Amount {
     /// # Errors
     /// What is wrong, if it is negative, does not fit the scale, or exceeds 128 bits.
     pub fn units(self, scale: u8) -> Result<u128, String> {
-        match self.is_negative {
-            true => Err(format!("{self} is negative; to pay the other way, swap the accounts")),
-            false => Ok(self.signed_units(scale)?.magnitude),
+        if self.is_negative {
+            Err(format!("{self} is negative; to pay the other way, swap the accounts"))
+        } else {
+            Ok(self.signed_units(scale)?.magnitude)
         }
     }
 

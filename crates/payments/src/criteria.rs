@@ -109,9 +109,12 @@ impl TransactionFilter {
     /// The least and the greatest amount, in smallest units.
     fn amounts(&self, ledger: Option<&Ledger>) -> Result<Option<(u128, u128)>, Error> {
         let scale = ledger.map_or(0, |it| it.scale);
-        let units = |amount: Amount| match amount.is_negative() {
-            true => Err(format!("{amount} is negative, but the amounts of transfers never are")),
-            false => amount.units(scale),
+        let units = |amount: Amount| {
+            if amount.is_negative() {
+                Err(format!("{amount} is negative, but the amounts of transfers never are"))
+            } else {
+                amount.units(scale)
+            }
         };
         let [min, max] = [self.min_amount, self.max_amount]
             .map(|amount| amount.map(units).transpose().map_err(|detail| Error::refused(Code::InvalidAmount, detail)));

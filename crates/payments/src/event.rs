@@ -376,7 +376,7 @@ impl EventBatch {
     /// Adds the events in the rows of one transaction, if it has any. `before` is a cursor after all earlier selected transactions.
     pub fn push(&mut self, before: ChangeCursor, rows: &[Change]) {
         let Some(first) = rows.first().filter(|first| first.at.timestamp > Timestamp(0)) else { return };
-        let selected = Vec::from_iter(rows.iter().map(|row| &row.what).filter(|row| self.filter.selects(row)));
+        let selected: Vec<_> = rows.iter().map(|row| &row.what).filter(|row| self.filter.selects(row)).collect();
         let own = self.transaction(first.txn, rows, &selected);
         let updates = self.updates(rows, own.as_ref());
         let drafts = transitions(&selected).into_iter().chain(updates).chain(own);

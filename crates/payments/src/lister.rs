@@ -198,7 +198,7 @@ impl Lister {
 
     fn on_cut(&mut self, answers: Vec<Response>) -> ListStep {
         let now = |answer| if let Response::Cut(CutAnswer::Now(now)) = answer { Some(now) } else { None };
-        let nows = Vec::from_iter(answers.into_iter().filter_map(now));
+        let nows: Vec<_> = answers.into_iter().filter_map(now).collect();
         let Some(cut) = cut_after(nows.iter(), self.whole.1) else { return ListStep::Remap };
         self.start = self.start.min(before(cut));
         self.searched = self.searched.min(before(cut));
@@ -262,7 +262,7 @@ impl Lister {
             let question = RecordsQuestion { epoch, since, until, filter, limit, position };
             Some((*id, Question::Replica(ChangesCall::Records(question))))
         };
-        let questions = Vec::from_iter(self.groups.iter().filter_map(question));
+        let questions: Vec<_> = self.groups.iter().filter_map(question).collect();
         self.phase = Phase::Records(questions.iter().map(|(group, _)| *group).collect(), until);
         ListStep::Ask(questions)
     }

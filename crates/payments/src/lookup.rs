@@ -104,7 +104,8 @@ impl Lookup {
         let stored = required(&self.name, reply)?;
         let subjects = stored.record.operations.iter().flat_map(|(_, it)| it.subjects());
         self.accounts = subjects.filter_map(|it| it?.account()).collect();
-        let slots = Vec::from_iter(stored.reversible().map(|(leg, step)| Slots::new(&self.name, leg, step)));
+        let slots: Vec<_> =
+            stored.reversible().map(|(leg, step)| Slots::new(&self.name, leg, step)).into_iter().collect();
         let phase = SlotScan::new(&slots).map_or(Phase::Holds, Phase::Slots);
         let (holds, titles, ledgers) = Default::default();
         self.found = Some((Found { stored, by, slots, holds, titles, ledgers }, phase));
@@ -142,8 +143,9 @@ impl Found {
         let reversals = self.reversals().filter_map(name_of).collect();
         // Each with the index of its transfer.
         let posted = |leg| self.reserved().zip(&self.holds).find(|it| it.0.leg == leg).map_or(0, |it| it.1.posted);
-        let captured = Vec::from_iter(self.stored.held().unwrap_or_default().iter().map(|it| (it.leg, posted(it.leg))));
-        let reversed = Vec::from_iter(self.slots.iter().map(|slots| (slots.leg, slots.reversed)));
+        let captured: Vec<_> =
+            self.stored.held().unwrap_or_default().iter().map(|it| (it.leg, posted(it.leg))).collect();
+        let reversed: Vec<_> = self.slots.iter().map(|slots| (slots.leg, slots.reversed)).collect();
 
         let receipt = self.stored.receipt(&self.ledgers, false);
         let [captured, reversed] = [captured, reversed].map(|units| {

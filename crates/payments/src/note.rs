@@ -58,7 +58,9 @@ pub(crate) struct Fields<'a>(pub(crate) &'a [&'a dyn Encode]);
 impl Encode for Fields<'_> {
     fn encode(&self, out: &mut Vec<u8>) {
         encode_array_len(out, self.0.len());
-        self.0.iter().for_each(|field| field.encode(out));
+        for field in self.0.iter() {
+            field.encode(out);
+        }
     }
 }
 
@@ -257,7 +259,7 @@ impl Encode for Note {
     fn encode(&self, out: &mut Vec<u8>) {
         let Note { digest, kind, steps, hold, reference, metadata, effective_at, is_doomed, culprit } = self;
         let (tag, of, _) = parts(kind);
-        let metadata = Vec::from_iter(metadata);
+        let metadata: Vec<_> = metadata.into_iter().collect();
         let digest = Bin(digest);
         let hold = seconds(*hold);
         Fields(&[&VERSION, &digest, &tag, &of, steps, &hold, reference, &metadata, effective_at, is_doomed, culprit])

@@ -287,9 +287,10 @@ impl Reporting {
     }
 
     fn ask_chart(&mut self) -> PeriodStep<Report> {
-        match self.request.needs_chart() {
-            true => Continue(PeriodQuestion::Keys(vec![Chart::key(self.ledger.number)])),
-            false => self.ask_sums(),
+        if self.request.needs_chart() {
+            Continue(PeriodQuestion::Keys(vec![Chart::key(self.ledger.number)]))
+        } else {
+            self.ask_sums()
         }
     }
 
@@ -320,7 +321,7 @@ fn between(values: &[Option<Value>], lines: usize) -> Option<BTreeMap<LineKey, L
     let mut totals = values.iter().map(|value| KeptTotals::from_value(value.as_ref()?, lines));
     let (KeptTotals(end), KeptTotals(start)) = (totals.next()??, totals.next().unwrap_or(Some(KeptTotals::default()))?);
     let of_line = |(key, during)| (key, LineSums { before: Turnover::default(), during });
-    let mut sums = BTreeMap::from_iter(end.into_iter().map(of_line));
+    let mut sums: BTreeMap<_, _> = end.into_iter().map(of_line).collect();
     for (key, before) in start {
         let line =
             sums.get_mut(&key).filter(|it| it.during.debits >= before.debits && it.during.credits >= before.credits)?;

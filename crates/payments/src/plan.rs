@@ -268,7 +268,7 @@ impl Plan {
             labels.extend(check.bound().and_then(|bound| bound.account.label(ledgers.terms(&bound.ledger).0)));
         }
         labels.extend(payment.update.iter().filter_map(|it| it.account.label(ledgers.terms(&it.ledger).0)));
-        self.labels = Vec::from_iter(labels);
+        self.labels = labels.into_iter().collect::<Vec<_>>();
         Ok(())
     }
 
@@ -277,7 +277,7 @@ impl Plan {
         let (tag, of, _) = parts(&self.note.kind);
         let amounts: Option<Vec<(u128, u8)>> = amounts.map(|amounts| amounts.iter().map(|it| it.shortest()).collect());
         let hold = seconds(payment.hold);
-        let metadata = Vec::from_iter(&payment.metadata);
+        let metadata: Vec<_> = payment.metadata.iter().collect();
         let Plan { creations, conditions, writes, .. } = self;
         let rest = [
             &tag as &dyn Encode,
@@ -300,8 +300,12 @@ impl Plan {
             let amount = Some(step.amount).filter(|_| !self.sweeps.contains(&(step.leg as usize)));
             Fields(&[&step.ledger, &step.from.id, &step.to.id, &amount, &step.code]).encode(&mut bytes);
         }
-        rest.iter().for_each(|field| field.encode(&mut bytes));
-        updates.iter().for_each(|updates| updates.encode(&mut bytes));
+        for field in rest.iter() {
+            field.encode(&mut bytes);
+        }
+        for updates in updates.iter() {
+            updates.encode(&mut bytes);
+        }
         sha256(&bytes)
     }
 
@@ -324,7 +328,9 @@ impl Plan {
     /// The transaction to send, and its note.
     pub(crate) fn transaction(&self, facts: &Facts) -> Result<(Transaction, Note), Error> {
         let mut note = self.note.clone();
-        note.steps.iter_mut().filter(|step| step.effect == Effect::Held).for_each(|step| step.slot = facts.slot);
+        for step in note.steps.iter_mut().filter(|step| step.effect == Effect::Held) {
+            step.slot = facts.slot;
+        }
         let doom =
             self.doom.or(self.reverse(&mut note.steps, &facts.slots)).or(self.sweep(&mut note.steps, &facts.swept)?);
         let mut transaction = Transaction::default();

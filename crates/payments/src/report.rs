@@ -78,7 +78,7 @@ impl ReportRequest {
             }
         };
         let index = |label: &str| {
-            let labels = Vec::from_iter(lines.iter().map(|it| it.label.as_str()).chain([UNASSIGNED]));
+            let labels: Vec<_> = lines.iter().map(|it| it.label.as_str()).chain([UNASSIGNED]).collect();
             let index = labels.iter().position(|it| *it == label).map(|index| index as u8);
             index
                 .ok_or_else(|| invalid(&format!("the chart has no such line; choose one of `{}`", labels.join("`, `"))))
@@ -174,7 +174,7 @@ impl Report {
             };
             ReportLine { label, kind, selector, figures: figures(*sums, kind) }
         };
-        let lines = Vec::from_iter(sums.iter().map(line));
+        let lines: Vec<_> = sums.iter().map(line).collect();
         let total = |has: &dyn Fn(Option<AccountType>) -> bool, sign| {
             let mut total = LineSums::default();
             for (_, sums) in lines.iter().zip(sums.values()).filter(|(line, _)| has(line.kind)) {

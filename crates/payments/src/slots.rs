@@ -83,7 +83,7 @@ pub(crate) struct SlotScan {
 impl SlotScan {
     /// `None` if no further slot could matter.
     pub(crate) fn new(all: &[Slots]) -> Option<SlotScan> {
-        let open = Vec::from_iter((0..all.len()).filter(|index| all[*index].is_open()));
+        let open: Vec<_> = (0..all.len()).filter(|index| all[*index].is_open()).collect();
         (!open.is_empty()).then_some(SlotScan { open, count: SLOTS_AT_ONCE.0 })
     }
 
@@ -102,7 +102,9 @@ impl SlotScan {
         self.open.retain(|index| {
             let slots = &mut all[*index];
             let end = slots.next + self.count;
-            windows.next().unwrap_or_default().iter().map_while(Option::as_ref).for_each(|used| slots.take(used));
+            for used in windows.next().unwrap_or_default().iter().map_while(Option::as_ref) {
+                slots.take(used);
+            }
             slots.next == end && slots.is_open()
         });
         self.count = (self.count * 4).min(SLOTS_AT_ONCE.1);

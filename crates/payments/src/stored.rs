@@ -145,7 +145,7 @@ impl Stored {
     /// Finds the names of accounts in its labels, each of which is hashed only once.
     fn names(&self) -> impl Fn(AccountId) -> AccountRef {
         let labels = self.record.labels.iter().flat_map(|label| label.accounts().map(move |id| (id, label)));
-        let labels = BTreeMap::from_iter(labels);
+        let labels: BTreeMap<_, _> = labels.into_iter().collect();
         move |id| AccountRef::of(id, labels.get(&id).copied())
     }
 

@@ -34,7 +34,7 @@ fn ledgers(names: &[&str]) -> Ledgers {
 /// Transfers in EUR, such as `alice bob 20.00, alice fees sweep`.
 fn legs(text: &str) -> Vec<Leg> {
     let leg = |text: &str| {
-        let words = Vec::from_iter(text.split(' '));
+        let words: Vec<_> = text.split(' ').collect();
         match words[2] {
             "sweep" => Leg::sweep("EUR", words[0], words[1]).unwrap(),
             amount => Leg::parse("EUR", words[0], words[1], amount).unwrap(),
@@ -106,10 +106,11 @@ fn receipt(stored: Stored) -> Receipt {
 fn shown(stored: Stored) -> String {
     let Receipt { outcome, transfers, culprit, .. } = receipt(stored);
     match outcome {
-        Outcome::Committed => {
-            Vec::from_iter(transfers.iter().map(|it| format!("{:?} {} {} {}", it.effect, it.from, it.to, it.amount)))
-                .join(", ")
-        }
+        Outcome::Committed => transfers
+            .iter()
+            .map(|it| format!("{:?} {} {} {}", it.effect, it.from, it.to, it.amount))
+            .collect::<Vec<_>>()
+            .join(", "),
         Outcome::Rejected(reason) => {
             let account = culprit.account.map(|it| it.to_string());
             [Some(reason.to_string()), culprit.field, account].into_iter().flatten().collect::<Vec<_>>().join(" ")
@@ -174,9 +175,9 @@ const AMOUNTS: [(&str, u8, Option<u128>); 21] = [
 fn h12_no_amount_is_guessed_or_rounded() {
     for (text, scale, units) in AMOUNTS {
         assert_eq!(text.parse().and_then(|it: Amount| it.units(scale)).ok(), units, "{text}");
-        units.iter().for_each(|units| {
+        for units in units.iter() {
             assert_eq!(parse::<Amount>(&Amount::of(*units, scale).to_string()).units(scale), Ok(*units))
-        });
+        }
     }
     assert_eq!([parse::<Amount>("-0.50"), parse("-0.00")].map(|it| it.to_string()), ["-0.50", "0.00"]);
     let shown = [(0, 0), (10, 0), (5, 3), (1205, 2), (u128::MAX, 38)]
@@ -330,7 +331,7 @@ fn h11_a_capture_ends_every_transfer_of_a_hold() {
         "Captured alice bob 15.00, Captured alice fees 1.00, Captured alice tip 0.00"
     );
     let partial = end(&capture("h", "12.00 0.00 0.00")).record.operations;
-    let ids = Vec::from_iter(held.record.operations.iter().map(|(_, it)| it.named().unwrap().id));
+    let ids: Vec<_> = held.record.operations.iter().map(|(_, it)| it.named().unwrap().id).collect();
     assert!(matches!(&partial[..], [(_, Operation::Post(post)), (_, Operation::Void(void))]
         if (post.pending, post.amount, void.pending) == (ids[0], Some(1200), ids[1])));
     assert_eq!(shown(end(&capture("h", "1.00 1.00 1.00"))), "exceeds_pending_amount /amounts/2");
@@ -349,7 +350,11 @@ fn h8_reversals_share_slots_and_never_exceed_their_payment() {
     let paid =
         made("p", &Payment { reference: Some("inv-88".to_owned()), ..pay("alice bob 20.00, alice fees 0.20") }, None);
     let after = |name, amounts, earlier: &[&Transaction]| {
-        sent(&plan(name, &reverse("p", amounts), Some(&paid)), |facts| earlier.iter().for_each(|it| see(facts, it)))
+        sent(&plan(name, &reverse("p", amounts), Some(&paid)), |facts| {
+            for it in earlier.iter() {
+                see(facts, it);
+            }
+        })
     };
     let first = after("r1", "15.00 0.00", &[]);
     let racing = after("r2", "15.00 0.00", &[]);
@@ -379,7 +384,11 @@ fn a_slot_that_holds_no_reversal_is_skipped() {
     }
     assert_eq!(shown(stored(&sent(&plan, |facts| facts.slots[0].count = REVERSALS_LIMIT))), "too_large /amounts/0");
     let cancelled = used(Outcome::Rejected(Reason::Cancelled), None);
-    let past = sent(&plan, |facts| (0..=REVERSALS_LIMIT).for_each(|_| facts.slots[0].take(&cancelled)));
+    let past = sent(&plan, |facts| {
+        for _ in 0..=REVERSALS_LIMIT {
+            facts.slots[0].take(&cancelled);
+        }
+    });
     assert_eq!(past.transfers().count(), 1, "no number of cancelled slots gets it rejected");
 }
 
@@ -497,7 +506,9 @@ fn the_vectors_are_current() {
         let transaction = sent(&plan, |facts| {
             facts.swept = vec![account("bob", Rule::NoOverdraft, 10_000, 2500)];
             facts.guards_sweeps = name == "seizure";
-            earlier.iter().filter(|_| payment.action.of().is_some()).for_each(|part| see(facts, part));
+            for part in earlier.iter().filter(|_| payment.action.of().is_some()) {
+                see(facts, part);
+            }
         });
         transactions.push(json!({ "name": name, "what": what, "hex": to_hex(&transaction) }));
         records.insert(name, stored(&transaction));

@@ -46,9 +46,12 @@ pub(crate) fn operations(payment: &Payment, steps: &[Step], ledgers: &Ledgers) -
         if updates.iter().any(|other| other.account == account) {
             return Err(invalid(format_args!("/update/{index}"), format!("{} is updated twice", it.account)));
         }
-        let overdraft_limit = it.overdraft_limit.map(|limit| match limit.is_negative() {
-            true => Err(format!("{limit} is negative; a limit is how far the balance may fall below zero")),
-            false => limit.units(scale),
+        let overdraft_limit = it.overdraft_limit.map(|limit| {
+            if limit.is_negative() {
+                Err(format!("{limit} is negative; a limit is how far the balance may fall below zero"))
+            } else {
+                limit.units(scale)
+            }
         });
         let overdraft_limit = overdraft_limit.transpose().map_err(|detail| {
             Error::refused(Code::InvalidAmount, detail).at(format_args!("/update/{index}/overdraft_limit"))
@@ -72,7 +75,7 @@ pub(crate) fn operations(payment: &Payment, steps: &[Step], ledgers: &Ledgers) -
 fn force(payment: &Payment, steps: &[Step], updates: &mut Vec<Update>) -> Result<(), Error> {
     let (derived, own) = steps.split_at(steps.len() - payment.transfers.len());
     let reversed = derived.iter().filter(|step| step.effect == Effect::Reversed);
-    let mut payers = BTreeMap::from_iter(reversed.map(|step| (step.from.id, false)));
+    let mut payers: BTreeMap<_, _> = reversed.map(|step| (step.from.id, false)).into_iter().collect();
     for (index, (leg, step)) in payment.transfers.iter().zip(own).enumerate() {
         if *payers.entry(step.from.id).or_insert(leg.force) != leg.force {
             let detail = format!("force all transfers from {} or none; a reversal is never forced", leg.from);

@@ -119,7 +119,9 @@ impl Words {
                     if about.parts.is_empty() {
                         words.part(about.text);
                     } else {
-                        about.parts.into_iter().for_each(|part| words.part(part));
+                        for part in about.parts {
+                            words.part(part);
+                        }
                     }
                 }
                 Err(error) => words.part(format!("no entry: {error}")),
@@ -186,7 +188,9 @@ impl Words {
             Content::Commands(commands) if commands.is_empty() => Words::new("time passes"),
             Content::Commands(commands) => {
                 let mut words = Words::default();
-                commands.iter().for_each(|command| words.add_command(command));
+                for command in commands.iter() {
+                    words.add_command(command);
+                }
                 words.titled(String::new())
             }
         }
@@ -207,7 +211,9 @@ impl Words {
             Command::Decide(decide) => self.add(decide.txn.id, format!("decide {}: {:?}", decide.txn, decide.verdict)),
             Command::Resolve(end) => self.add(end.txn.id, format!("resolve {}: {:?}", end.txn, end.verdict)),
             Command::Forget(forget) => {
-                forget.ended.iter().for_each(|(txn, _)| self.add(txn.id, format!("forget {txn}")));
+                for (txn, _) in forget.ended.iter() {
+                    self.add(txn.id, format!("forget {txn}"));
+                }
             }
             Command::Fence(fence) => self.part(format!("fence ledger {} before {}", fence.ledger, fence.before.0)),
             Command::Advance(to) => self.part(format!("advance to {}", to.0)),
@@ -216,9 +222,15 @@ impl Words {
             Command::Bundle(bundle) => {
                 let transfers: Vec<Transfer> = from_slice(&bundle.body).unwrap_or_default();
                 let text = |one: &Transfer| format!("{} of bundle {}", transfer(one), bundle.id);
-                transfers.iter().for_each(|one| self.add(one.id, text(one)));
+                for one in transfers.iter() {
+                    self.add(one.id, text(one));
+                }
             }
-            Command::TxnBundle(_) => command.steps().for_each(|step| self.add_command(&step)),
+            Command::TxnBundle(_) => {
+                for step in command.steps() {
+                    self.add_command(&step);
+                }
+            }
             Command::BundleEnd(end) => self.part(bundle_end(end)),
             Command::Move(command) => self.part(moves::command(command)),
             Command::Catalog(numbered) => self.part(format!("{:?}", numbered.1)),
@@ -232,7 +244,9 @@ impl Words {
             | CommandKind::TransfersAcross
             | CommandKind::TransfersAcrossAtOnce => {
                 let transfers: Vec<Transfer> = from_slice(&command.body).unwrap_or_default();
-                transfers.iter().for_each(|transfer| self.add(transfer.id, self::transfer(transfer)));
+                for transfer in transfers.iter() {
+                    self.add(transfer.id, self::transfer(transfer));
+                }
             }
             CommandKind::Transaction | CommandKind::TransactionAcross => match from_slice::<Transaction>(&command.body)
             {
@@ -241,7 +255,9 @@ impl Words {
             },
             CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce => {
                 let transactions: Vec<Transaction> = from_slice(&command.body).unwrap_or_default();
-                transactions.iter().for_each(|transaction| self.add(transaction.id, self::transaction(transaction)));
+                for transaction in transactions.iter() {
+                    self.add(transaction.id, self::transaction(transaction));
+                }
             }
             CommandKind::Register => self.part("new session".to_owned()),
             CommandKind::CreateAccounts => self.part(format!("{} new accounts", command.count)),
@@ -350,7 +366,9 @@ fn of_txn(message: &TxnMessage) -> Words {
             for (attempts, verb) in
                 [(&m.yes, "votes Yes on"), (&m.resolved, "has resolved"), (&m.waiting, "has queued")]
             {
-                attempts.iter().for_each(|(txn, _)| words.add(txn.id, format!("{} {verb} {txn}", m.group)));
+                for (txn, _) in attempts.iter() {
+                    words.add(txn.id, format!("{} {verb} {txn}", m.group));
+                }
             }
             words.titled(String::new())
         }
@@ -376,8 +394,16 @@ fn of_txn(message: &TxnMessage) -> Words {
 fn of_local(message: &LocalMessage) -> Words {
     let mut words = Words::default();
     match message {
-        LocalMessage::Propose(commands) => commands.iter().for_each(|command| words.add_command(command)),
-        LocalMessage::Events(events) => events.iter().for_each(|event| words.add_event(event)),
+        LocalMessage::Propose(commands) => {
+            for command in commands.iter() {
+                words.add_command(command);
+            }
+        }
+        LocalMessage::Events(events) => {
+            for event in events.iter() {
+                words.add_event(event);
+            }
+        }
         LocalMessage::HeartbeatSeen(heard) => return Words::new(format!("{} leads with {}", heard.node, heard.ballot)),
         LocalMessage::Serve(serve) => return Words::new(format!("under {}", serve.ballot)),
         LocalMessage::Promised(ballot) => return Words::new(ballot),
@@ -386,7 +412,9 @@ fn of_local(message: &LocalMessage) -> Words {
         }
         LocalMessage::Applied(to) => return Words::new(format!("{} of {} chosen", to.applied, to.chosen)),
         LocalMessage::Answers(answers) => {
-            answers.iter().for_each(|answer| words.part(format!("slot {}: {:?}", answer.command.slot, answer.result)));
+            for answer in answers.iter() {
+                words.part(format!("slot {}: {:?}", answer.command.slot, answer.result));
+            }
         }
         LocalMessage::Owners(owners) => return Words::new(moves::owners(owners)),
         LocalMessage::Guests(lists) => return Words::new(moves::guests(lists)),

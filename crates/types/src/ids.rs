@@ -283,9 +283,10 @@ impl MoveId {
 
 impl fmt::Display for MoveId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.is_of_accounts() {
-            true => write!(f, "accounts of order {} of {}#{}", self.order, self.source, self.slot),
-            false => write!(f, "{} {} of {}#{}", self.shard, self.term, self.source, self.slot),
+        if self.is_of_accounts() {
+            write!(f, "accounts of order {} of {}#{}", self.order, self.source, self.slot)
+        } else {
+            write!(f, "{} {} of {}#{}", self.shard, self.term, self.source, self.slot)
         }
     }
 }

@@ -57,7 +57,9 @@ impl Rng {
 
     /// Puts items into a random order.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
-        (1..items.len()).rev().for_each(|last| items.swap(last, self.below(last as u64 + 1) as usize));
+        for last in (1..items.len()).rev() {
+            items.swap(last, self.below(last as u64 + 1) as usize);
+        }
     }
 
     /// A separate stream, so that the draws of one component do not affect those of another.

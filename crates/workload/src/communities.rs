@@ -29,7 +29,7 @@ impl Communities {
     /// Forms the communities at random.
     pub fn new(settings: Settings, seed: u64) -> Communities {
         let mut rng = Rng::new(seed);
-        let mut members = Vec::from_iter(1..=settings.accounts);
+        let mut members: Vec<_> = (1..=settings.accounts).collect();
         rng.shuffle(&mut members);
         Communities { settings, members: members.into(), rng }
     }

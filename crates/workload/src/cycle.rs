@@ -146,7 +146,9 @@ mod tests {
         let settings = settings();
         let mut store = BTreeMap::new();
         let mut committed = 0;
-        settings.opening(3).iter().for_each(|piece| write(&mut store, piece));
+        for piece in settings.opening(3).iter() {
+            write(&mut store, piece);
+        }
         assert_eq!(check(&settings, &all(&settings, &store)), Ok(()));
         let mut clients: Vec<Cycle> = (0..4).map(|n| Cycle::new(settings.clone(), seed * 10 + n)).collect();
         let mut rng = Rng::new(seed);

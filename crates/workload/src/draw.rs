@@ -125,7 +125,9 @@ mod tests {
     fn shares(items: u64, draws: u64, mut draw: impl FnMut(&mut Rng) -> u64) -> Vec<f64> {
         let mut rng = Rng::new(5);
         let mut counts = vec![0u64; items as usize];
-        (0..draws).for_each(|_| counts[draw(&mut rng) as usize] += 1);
+        for _ in 0..draws {
+            counts[draw(&mut rng) as usize] += 1;
+        }
         counts.into_iter().map(|count| count as f64 * 100.0 / draws as f64).collect()
     }
 

@@ -178,7 +178,8 @@ impl<'a> Hostile<'a> {
             11 => {
                 let name = self.name();
                 let note = self.forged_note().into();
-                let conditions = Vec::from_iter(self.once_in(2).then_some(Condition::Never(Reason::Overflow)));
+                let conditions: Vec<_> =
+                    self.once_in(2).then_some(Condition::Never(Reason::Overflow)).into_iter().collect();
                 let transaction = Transaction::new(TransferId(0), conditions, Vec::new());
                 vec![Request::Transaction(transaction.named(Naming { name, ledgers: vec![LEDGER], note }))]
             }
@@ -290,7 +291,9 @@ impl<'a> Hostile<'a> {
         let kind = self.pick(&[1u8, 1, 2, 3, 4]);
         let mut array = |count, fields: &[&dyn Encode]| {
             encode_array_len(&mut note, count);
-            fields.iter().for_each(|field| field.encode(&mut note));
+            for field in fields.iter() {
+                field.encode(&mut note);
+            }
         };
         let digest = Value::new(&[0; 32][..]).expect("a short value");
         array(11, &[&1u8, &digest, &kind, &(kind > 1).then(|| self.name())]);
@@ -298,7 +301,9 @@ impl<'a> Hostile<'a> {
         array(8, &[&effect, &ledger, &"1", &"~0", &u128::MAX, &u16::MAX, &0u32, &0u32]);
         let metadata = vec![(text.clone(), text.clone())];
         let rest: [&dyn Encode; 6] = [&seconds, &text, &metadata, &Date(u64::MAX), &true, &culprit];
-        rest.iter().for_each(|field| field.encode(&mut note));
+        for field in rest.iter() {
+            field.encode(&mut note);
+        }
         note
     }
 
@@ -358,7 +363,7 @@ impl<'a> Hostile<'a> {
 
     /// An honest payment, and a request that takes the id of one of its transfers.
     fn with_theft(&mut self, payment: Transaction) -> Vec<Request> {
-        let legs = Vec::from_iter(payment.transfers().copied());
+        let legs: Vec<_> = payment.transfers().copied().into_iter().collect();
         let index = self.below(legs.len());
         let theft = self.theft(Transfer { id: payment.txn(self.map).posting(index), ..legs[index] });
         self.in_any_order(Request::Honest(payment), theft)
@@ -401,7 +406,9 @@ mod tests {
         let mut hostile = Hostile::new(&map, 1, &mut below);
         let mut requests = vec![hostile.opening()];
         let mut excesses = BTreeSet::new();
-        (0..300).for_each(|_| requests.extend(hostile.draw()));
+        for _ in 0..300 {
+            requests.extend(hostile.draw());
+        }
         while let Some(request) = requests.pop() {
             let (Request::Honest(transaction) | Request::Transaction(transaction)) = request else { continue };
             assert_eq!(transaction.fault(), None, "{transaction:?}");

@@ -331,7 +331,9 @@ mod tests {
         let all = settings.opening().into_iter();
         let mut bank: BTreeMap<AccountId, Account> =
             all.map(|new| (new.id, Account { id: new.id, flags: new.flags, ..Account::default() })).collect();
-        (0..settings.customers).flat_map(|customer| settings.funding(customer)).for_each(|t| post(&mut bank, &t));
+        for t in (0..settings.customers).flat_map(|customer| settings.funding(customer)) {
+            post(&mut bank, &t);
+        }
         bank
     }
 
@@ -356,7 +358,9 @@ mod tests {
             return Ended::Rejected(Reason::Condition);
         }
         let mut after = bank.clone();
-        transaction.transfers().for_each(|transfer| post(&mut after, transfer));
+        for transfer in transaction.transfers() {
+            post(&mut after, transfer);
+        }
         let limited = |account: &Account| account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
         if after.values().any(|account| limited(account) && account.balance().negative) {
             return Ended::Rejected(Reason::ExceedsCredits);

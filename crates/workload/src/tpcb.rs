@@ -175,7 +175,9 @@ mod tests {
         assert!(deltas.iter().all(|delta| delta.abs() <= LARGEST));
         let sums = |store: &BTreeMap<Key, i64>| {
             let mut sums = Sums::default();
-            store.iter().for_each(|(key, number)| sums.add(key, &Value::from(*number)).expect("a row"));
+            for (key, number) in store.iter() {
+                sums.add(key, &Value::from(*number)).expect("a row");
+            }
             sums
         };
         assert_eq!(sums(&store).check(), Ok(()));

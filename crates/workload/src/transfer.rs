@@ -416,7 +416,9 @@ mod tests {
         let hottest = |distribution| {
             let mut stream = transfers(Settings { distribution, ..Settings::default() });
             let mut counts = [0u32; 101];
-            (0..10_000).for_each(|_| counts[stream.account().0 as usize] += 1);
+            for _ in 0..10_000 {
+                counts[stream.account().0 as usize] += 1;
+            }
             let (account, count) = counts.into_iter().enumerate().max_by_key(|(_, count)| *count).unwrap();
             (account, count / 100)
         };

@@ -295,7 +295,9 @@ mod tests {
         let shares = |mix: Mix| {
             let mut client = Ycsb::new(settings(mix), 9);
             let mut counts = vec![0u64; 1000];
-            (0..200_000).for_each(|_| counts[client.record() as usize] += 1);
+            for _ in 0..200_000 {
+                counts[client.record() as usize] += 1;
+            }
             counts.into_iter().map(|count| count as f64 / 2_000.0).collect::<Vec<f64>>()
         };
         let scrambled = shares(Mix::A);

@@ -153,7 +153,9 @@ impl Cluster {
             if awake.is_empty() {
                 return;
             }
-            awake.into_iter().for_each(|to| self.step(to, Input::Turn));
+            for to in awake {
+                self.step(to, Input::Turn);
+            }
         }
     }
 }

@@ -236,7 +236,7 @@ fn holds_across(rounds: usize) -> usize {
             let transfer = Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() };
             Transaction::of_chain(vec![Operation::Pend(Pend { transfer, timeout: Some(Span::from_millis(600_000)) })])
         };
-        let all = Vec::from_iter((0..SINGLES).map(hold));
+        let all: Vec<_> = (0..SINGLES).map(hold).collect();
         let command =
             |some: &[Transaction]| command(CommandKind::TransactionsAcrossAtOnce, TOGETHER as u32, to_vec(some).into());
         cluster.request(GROUP, RoleKind::Coordinator, all.chunks(TOGETHER).map(command));

@@ -39,7 +39,7 @@ pub(crate) fn pay(rounds: usize, Shape { groups, legs, is_tagged }: Shape) -> us
         let group = all[party / 2 % groups];
         let names = (0..).map(|number: u32| format!("party-{party}:{number}").parse().expect("it is valid"));
         let names = names.filter(|name: &AccountRef| map.owner_of(name.id(LEDGER)) == Some(group));
-        let mut accounts = Vec::from_iter(names.take(PAYMENTS + 1));
+        let mut accounts: Vec<_> = names.take(PAYMENTS + 1).into_iter().collect();
         let bank = accounts.pop().expect("there are enough names");
         open(&mut cluster, group, &bank, &accounts);
         accounts
@@ -54,7 +54,7 @@ pub(crate) fn pay(rounds: usize, Shape { groups, legs, is_tagged }: Shape) -> us
         }
         plan(&format!("order-{order}"), party(0), &payment)
     };
-    let planned = Vec::from_iter((0..rounds.next_multiple_of(PLANNED) * PAYMENTS).map(payment));
+    let planned: Vec<_> = (0..rounds.next_multiple_of(PLANNED) * PAYMENTS).map(payment).collect();
     for round in planned.chunks(PAYMENTS).take(rounds) {
         commit(&mut cluster, GROUP, groups > 1, round);
     }
@@ -70,7 +70,7 @@ fn open(cluster: &mut Cluster, group: GroupId, bank: &AccountRef, accounts: &[Ac
         let payment = Payment { create: vec![new(account)], ..Payment::of([leg(bank, account, "1000000.00")]) };
         plan("open", account, &payment)
     };
-    commit(cluster, group, false, &Vec::from_iter(accounts.iter().map(deposit)));
+    commit(cluster, group, false, &accounts.iter().map(deposit).collect::<Vec<_>>());
 }
 
 fn leg(from: &AccountRef, to: &AccountRef, amount: &str) -> Leg {
@@ -87,9 +87,10 @@ fn plan(name: &str, home: &AccountRef, payment: &Payment) -> Transaction {
 }
 
 fn commit(cluster: &mut Cluster, group: GroupId, is_across: bool, transactions: &[Transaction]) {
-    let (role, kind) = match is_across {
-        true => (RoleKind::Coordinator, CommandKind::TransactionsAcrossAtOnce),
-        false => (RoleKind::Leader, CommandKind::TransactionsAtOnce),
+    let (role, kind) = if is_across {
+        (RoleKind::Coordinator, CommandKind::TransactionsAcrossAtOnce)
+    } else {
+        (RoleKind::Leader, CommandKind::TransactionsAtOnce)
     };
     let commands = transactions.chunks(TOGETHER).map(|some| command(kind, some.len() as u32, to_vec(some).into()));
     let expected = cluster.committed + commands.len();

@@ -82,11 +82,10 @@ fn unrest(observer: &Observer, (fact, state): Measured<'_>, situation: &Situatio
     }
     let is_unsteady = |node: &&NodeId| !observer.is_steady(**node, situation) || state.silent.contains_key(node);
     let node = fact.voters.iter().find(is_unsteady)?;
-    Some(match situation.maintenance.contains(node) {
-        true => format!("{node} of {} is in maintenance", fact.group),
-        false => {
-            format!("{node} of {} has not been up for {}", fact.group, rough(situation.policy.span(Setting::UpFor)))
-        }
+    Some(if situation.maintenance.contains(node) {
+        format!("{node} of {} is in maintenance", fact.group)
+    } else {
+        format!("{node} of {} has not been up for {}", fact.group, rough(situation.policy.span(Setting::UpFor)))
     })
 }
 
@@ -94,7 +93,9 @@ fn unrest(observer: &Observer, (fact, state): Measured<'_>, situation: &Situatio
 /// these counts, so they end.
 fn move_leader(observer: &Observer, groups: &[Measured<'_>], situation: &Situation<'_>) -> Option<Proposal> {
     let mut led: BTreeMap<NodeId, usize> = BTreeMap::new();
-    groups.iter().for_each(|(_, state)| *led.entry(state.leader).or_default() += 1);
+    for (_, state) in groups.iter() {
+        *led.entry(state.leader).or_default() += 1;
+    }
     let count = |node: NodeId| led.get(&node).copied().unwrap_or_default();
     let has_rested = |group: GroupId| {
         let rest = situation.policy.span(Setting::RestFor);

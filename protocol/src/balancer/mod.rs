@@ -90,7 +90,8 @@ impl Action {
             Action::MoveShards(moves) => {
                 let targets: BTreeSet<GroupId> = moves.iter().map(|(_, to)| *to).collect();
                 let shards = |target| moves.iter().filter(move |(_, to)| *to == target).map(|(it, _)| it.to_string());
-                let command = |to| format!("drachma shard move {} {to}", Vec::from_iter(shards(to)).join(","));
+                let command =
+                    |to| format!("drachma shard move {} {to}", shards(to).into_iter().collect::<Vec<_>>().join(","));
                 targets.into_iter().map(command).collect()
             }
             Action::MoveLeader(group, node) => vec![format!("drachma leader move {group} {node}")],

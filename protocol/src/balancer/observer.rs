@@ -91,7 +91,9 @@ impl Observer {
         if self.polled.is_some_and(|polled| now.since(polled) > report_timeout(policy)) {
             // The others may have been silent only because this node did not ask, or did not listen (hazard P13).
             self.groups.clear();
-            self.nodes.values_mut().for_each(|state| *state = NodeState { disk: state.disk, ..NodeState::new(now) });
+            for state in self.nodes.values_mut() {
+                *state = NodeState { disk: state.disk, ..NodeState::new(now) };
+            }
         }
         if situation.has_events {
             self.restart_periods();

@@ -181,7 +181,9 @@ impl Search {
             while let Some(member) = next.filter(|_| members.len() < room) {
                 members.push(member);
                 between += pull[member];
-                pull.iter_mut().zip(self.candidates[member].with).for_each(|(sum, weight)| *sum += weight);
+                for (sum, weight) in pull.iter_mut().zip(self.candidates[member].with) {
+                    *sum += weight;
+                }
                 for target in 0..self.targets.len() {
                     let step = self.step(&members, between, target);
                     if best.as_ref().is_none_or(|best| step.rank() > best.rank())

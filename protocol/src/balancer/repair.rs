@@ -50,9 +50,10 @@ pub(super) fn propose(observer: &Observer, situation: &Situation<'_>, outlook: &
         let has_waited =
             observer.node(dead).and_then(|it| it.was_replaced).is_none_or(|at| now.since(at) >= dead_after);
         let is_next = proposal.is_none() && has_waited && situation.replaced.values().all(|is_paused| *is_paused);
-        let (list, cause) = match all_dead.contains(&dead) {
-            true => (&mut outlook.dead, format!("silent for {}", rough(observer.silence(dead, now)))),
-            false => (&mut outlook.failing, "has a failing disk".to_owned()),
+        let (list, cause) = if all_dead.contains(&dead) {
+            (&mut outlook.dead, format!("silent for {}", rough(observer.silence(dead, now))))
+        } else {
+            (&mut outlook.failing, "has a failing disk".to_owned())
         };
         if let (Ok(Some(spare)), true) = (&spare, is_next) {
             let reason = format!("{dead} {cause}; spare {spare}");
@@ -108,13 +109,14 @@ fn choose_spare(
             && is_fit(observer, *spare, situation)
             && !groups_of(map, dead).any(|fact| fact.has(*spare))
     };
-    let mut spares =
-        Vec::from_iter(situation.spares.iter().copied().filter(|it| spares.contains(it) || may_continue(it)));
+    let mut spares: Vec<_> =
+        situation.spares.iter().copied().filter(|it| spares.contains(it) || may_continue(it)).collect();
     let free = |spare: &NodeId| observer.disk(*spare).map(|disk| disk.free);
     spares.sort_by_key(|spare| (!may_continue(spare), map.zone(*spare) != map.zone(dead), Reverse(free(spare))));
-    let none = match situation.spares.is_empty() {
-        true => "there is no spare".to_owned(),
-        false => format!("no spare is free, and has been up for {}", rough(situation.policy.span(Setting::UpFor))),
+    let none = if situation.spares.is_empty() {
+        "there is no spare".to_owned()
+    } else {
+        format!("no spare is free, and has been up for {}", rough(situation.policy.span(Setting::UpFor)))
     };
     spares.into_iter().map(check).reduce(|first, next| first.or_else(|why| next.or(Err(why)))).unwrap_or(Err(none))
 }

@@ -116,15 +116,20 @@ impl Cluster {
     /// Gives a share of 1,000 transfers per second to the present shards of a group. No transfer leaves its shard.
     fn heat(&mut self, group: GroupId, share: f64) {
         let hot = self.shards.shards_of(group);
-        let rate = |shard| match hot.contains(&ShardId(shard)) {
-            true => share / hot.len() as f64,
-            false => (1.0 - share) / (usize::from(SHARDS) - hot.len()) as f64,
+        let rate = |shard| {
+            if hot.contains(&ShardId(shard)) {
+                share / hot.len() as f64
+            } else {
+                (1.0 - share) / (usize::from(SHARDS) - hot.len()) as f64
+            }
         };
         self.traffic = (0..SHARDS).map(|shard| (shard, shard, 1_000.0 * rate(shard))).collect();
     }
 
     fn set_zones(&mut self, zones: &str) {
-        self.map.nodes.iter_mut().zip(zones.chars()).for_each(|(fact, zone)| fact.zone = Some(zone.to_string()));
+        for (fact, zone) in self.map.nodes.iter_mut().zip(zones.chars()) {
+            fact.zone = Some(zone.to_string());
+        }
     }
 
     /// A group's transfers, with its own shard first.
@@ -187,7 +192,7 @@ impl Cluster {
     }
 
     fn with<T>(&mut self, work: impl FnOnce(&mut Observer, &Situation<'_>) -> T) -> T {
-        let set = |nodes: &[NodeId]| BTreeSet::from_iter(nodes.iter().copied());
+        let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
         let situation = Situation {
             now: Time(self.seconds * SECOND),
             date: Date(self.seconds * SECOND),
@@ -219,7 +224,9 @@ impl Cluster {
             }
             let proposal;
             (self.outlook, proposal) = self.with(|observer, situation| assess(observer, situation));
-            proposal.into_iter().for_each(|proposal| self.execute(proposal));
+            for proposal in proposal {
+                self.execute(proposal);
+            }
         }
         self.done[before..].iter().map(|(_, proposal)| proposal.action.clone()).collect()
     }
@@ -240,7 +247,9 @@ impl Cluster {
             }
             Action::Replace { dead, spare } => {
                 let voters = self.map.groups.iter_mut().flat_map(|fact| &mut fact.voters);
-                voters.filter(|node| *node == dead).for_each(|node| *node = *spare);
+                for node in voters.filter(|node| *node == dead) {
+                    *node = *spare;
+                }
             }
         }
         self.observer.restart_periods();
@@ -292,9 +301,9 @@ fn a_group_with_80_percent_of_the_load_is_relieved_within_three_periods() {
 #[test]
 fn a_group_with_most_shards_is_relieved_although_partners_are_random() {
     let mut cluster = Cluster::new();
-    (0..SHARDS).for_each(|shard| {
+    for shard in 0..SHARDS {
         cluster.shards.owners[usize::from(shard)] = if shard < 50 { G1 } else { [G2, G3][usize::from(shard % 2)] }
-    });
+    }
     cluster.traffic = (0..SHARDS).flat_map(|one| (0..SHARDS).map(move |two| (one, two, 0.2))).collect();
     assert!(cluster.skew() > 1.9, "{}", cluster.skew());
     cluster.run(3 * MINUTE);
@@ -364,12 +373,16 @@ fn p8_bursts_idle_groups_and_small_gains_move_nothing() {
         assert_eq!(bursts.run(45), []);
     }
     let mut idle = Cluster::skewed();
-    idle.traffic.iter_mut().for_each(|it| it.2 /= 2.0);
+    for it in idle.traffic.iter_mut() {
+        it.2 /= 2.0;
+    }
     assert!(idle.run(5 * MINUTE).is_empty() && idle.outlook.overloaded.is_none());
     // All shards of g1 pay each other, so their transfers would cross groups.
     let mut tangled = Cluster::new();
     tangled.traffic = (0..22 * 22).map(|at| (at / 22 * 3, at % 22 * 3, 1.5)).collect();
-    tangled.map.groups.iter_mut().filter(|fact| fact.group == G3).for_each(|fact| fact.voters.truncate(1));
+    for fact in tangled.map.groups.iter_mut().filter(|fact| fact.group == G3) {
+        fact.voters.truncate(1);
+    }
     assert!(tangled.run(2 * MINUTE).is_empty() && tangled.outlook.overloaded == Some(G1));
 }
 
@@ -385,7 +398,9 @@ fn p8_a_hot_account_is_named_and_not_passed_around() {
 #[test]
 fn p9_only_load_counts_and_not_the_number_of_shards() {
     let mut cluster = Cluster::new();
-    (3..SHARDS).for_each(|shard| cluster.move_shard(ShardId(shard), G1));
+    for shard in 3..SHARDS {
+        cluster.move_shard(ShardId(shard), G1);
+    }
     cluster.traffic = vec![(0, 0, 300.0), (3, 3, 300.0), (1, 1, 600.0), (2, 2, 600.0)];
     assert_eq!(cluster.run(5 * MINUTE), []);
     // Two equally busy groups are relieved in turn, although neither step alone lowers the cluster's maximum.
@@ -508,7 +523,9 @@ fn a_dead_node_is_replaced_in_all_its_groups_after_dead_after() {
 fn a_spare_must_know_the_format_level_of_its_groups() {
     let repair = |level, old| {
         let mut cluster = Cluster::new();
-        cluster.map.groups.iter_mut().for_each(|fact| fact.level = level);
+        for fact in cluster.map.groups.iter_mut() {
+            fact.level = level;
+        }
         cluster.disks.insert(NodeId(10), 40);
         cluster.down = ids([6]);
         cluster.old = old;
@@ -657,7 +674,9 @@ fn a_repair_that_has_failed_halfway_continues_with_its_spare() {
     let mut cluster = Cluster::new();
     cluster.down = ids([6]);
     cluster.spares = ids([11]);
-    cluster.map.groups.iter_mut().filter(|fact| fact.group == G2).for_each(|fact| fact.voters = ids([4, 5, 11]));
+    for fact in cluster.map.groups.iter_mut().filter(|fact| fact.group == G2) {
+        fact.voters = ids([4, 5, 11]);
+    }
     assert_eq!(cluster.run(11 * MINUTE), [], "n11 is in use");
     cluster.unfinished.insert((NodeId(6), NodeId(11)));
     assert_eq!(cluster.run(5), replace(6, 11));

@@ -40,9 +40,10 @@ impl<T: Clone, const CHUNK: usize> Arena<T, CHUNK> {
     /// Removes the last row, which must exist.
     pub(crate) fn pop(&mut self) {
         self.len -= 1;
-        match self.len.is_multiple_of(CHUNK) {
-            true => drop(self.chunks.pop()),
-            false => drop(self.chunks[self.len / CHUNK].own().pop()),
+        if self.len.is_multiple_of(CHUNK) {
+            drop(self.chunks.pop())
+        } else {
+            drop(self.chunks[self.len / CHUNK].own().pop())
         }
     }
 
@@ -142,7 +143,9 @@ mod tests {
     #[test]
     fn a_picture_stays_as_it_was() {
         let mut arena: Arena<usize, 4> = Arena::new();
-        (0..6).for_each(|row| assert_eq!(arena.push(row), row));
+        for row in 0..6 {
+            assert_eq!(arena.push(row), row);
+        }
         let first = arena.freeze();
         *arena.at_mut(1) = 10;
         arena.push(6);
@@ -150,7 +153,9 @@ mod tests {
         *arena.at_mut(1) = 100;
         drop(arena.freeze());
         *arena.at_mut(5) = 50; // The frozen copy is gone, so nothing is copied.
-        (7..10).for_each(|row| assert_eq!(arena.push(row), row));
+        for row in 7..10 {
+            assert_eq!(arena.push(row), row);
+        }
         let rows = |frozen: &super::Frozen<usize, 4>| (0..frozen.len()).map(|row| *frozen.at(row)).collect::<Vec<_>>();
         assert_eq!(rows(&first), [0, 1, 2, 3, 4, 5]);
         assert_eq!(rows(&second), [0, 10, 2, 3, 4, 5, 6]);

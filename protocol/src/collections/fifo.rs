@@ -114,13 +114,15 @@ mod tests {
         for number in 7..1000 {
             assert_eq!(fifo.push(number, if number % 90 == 0 { SEGMENT_BYTES } else { 1 }), number);
             // It is empty at times, and has several segments at others.
-            (0..if number % 300 == 0 { fifo.len() } else { number as usize % 2 }).for_each(|_| fifo.drop_front());
+            for _ in 0..if number % 300 == 0 { fifo.len() } else { number as usize % 2 } {
+                fifo.drop_front();
+            }
             assert_eq!(fifo.front().copied(), fifo.numbers().next());
             if number % 70 == 0 {
                 copies.push((fifo.freeze(), fifo.numbers()));
             }
         }
-        assert!(copies.iter().all(|(copy, numbers)| rows(copy) == Vec::from_iter(numbers.clone())));
-        assert_eq!(rows(&fifo), Vec::from_iter(fifo.numbers()));
+        assert!(copies.iter().all(|(copy, numbers)| rows(copy) == numbers.clone().into_iter().collect::<Vec<_>>()));
+        assert_eq!(rows(&fifo), fifo.numbers().into_iter().collect::<Vec<_>>());
     }
 }

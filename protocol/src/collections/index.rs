@@ -46,7 +46,9 @@ impl<const BITS: u32> Part<BITS> {
         if self.len * 4 > self.lines.len() * Line::default().0.len() * 3 {
             let larger = vec![Line::default(); (self.lines.len() * 2).max(1)];
             let before = std::mem::replace(&mut self.lines, larger);
-            before.iter().flat_map(|line| line.0).filter(|word| *word != 0).for_each(|word| self.insert(word));
+            for word in before.iter().flat_map(|line| line.0).filter(|word| *word != 0) {
+                self.insert(word);
+            }
         }
     }
 }
@@ -150,7 +152,9 @@ mod tests {
     #[test]
     fn what_has_one_hash_is_told_apart() {
         let mut index = Index::<44>::new(5, 1);
-        (0..100).for_each(|row| index.insert(&1, row));
+        for row in 0..100 {
+            index.insert(&1, row);
+        }
         assert!((0..100).all(|row| index.find(&1, |at| at == row) == Some(row)));
         assert_eq!(index.find(&1, |_| false), None);
     }

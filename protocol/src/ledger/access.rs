@@ -177,7 +177,7 @@ impl<'a> Access<'a> {
     /// Checks the accounts whose ids a transaction uses.
     fn owners(self, txn: TxnId, transaction: &Transaction) -> Result<(), Barred> {
         let owner = transaction.name().map_or_else(|| transaction.writes().then_some(txn.first), raw_home);
-        let mut owners = Vec::from_iter(owner);
+        let mut owners: Vec<_> = owner.into_iter().collect();
         let mut created = Vec::new();
         for operation in &transaction.operations {
             if let Operation::Post(PostPending { credit, .. }) | Operation::Void(VoidPending { credit, .. }) = operation

@@ -28,7 +28,9 @@ impl Genesis {
     pub(crate) fn first_map(&self) -> ShardMap {
         let mut map = self.map.clone();
         let awaited = map.owners.iter_mut().filter(|owner| **owner == self.group && !self.ancestors.is_empty());
-        awaited.for_each(|owner| *owner = GroupId::NONE);
+        for owner in awaited {
+            *owner = GroupId::NONE;
+        }
         map
     }
 }

@@ -136,7 +136,9 @@ mod tests {
         let mut meter = Meter::new(1);
         take(&mut meter, 0);
         // Two shards take turns in each half of the time.
-        (0..200_000u32).for_each(|at| meter.count(|| Sample::Key(ShardId((at % 2 + at / 100_000 * 2) as u16))));
+        for at in 0..200_000u32 {
+            meter.count(|| Sample::Key(ShardId((at % 2 + at / 100_000 * 2) as u16)));
+        }
         let load = take(&mut meter, 1);
         assert!(load.operations == 200_000 && (400..PAIRS_LIMIT).contains(&load.pairs.len()));
         for shard in 0..4 {

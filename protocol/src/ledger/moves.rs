@@ -146,9 +146,10 @@ impl Moves {
 
     /// What an undecided move from this group takes along.
     pub(crate) fn cargo(&self, id: MoveId) -> Cargo<'_> {
-        match id.is_of_accounts() {
-            true => Cargo::Accounts(self.orders.get(id.order).map_or(&[], |order| &order.accounts)),
-            false => Cargo::Shard(id.shard),
+        if id.is_of_accounts() {
+            Cargo::Accounts(self.orders.get(id.order).map_or(&[], |order| &order.accounts))
+        } else {
+            Cargo::Shard(id.shard)
         }
     }
 
@@ -202,15 +203,21 @@ impl Moves {
     /// The order-independent digest of all records and copies.
     pub(crate) fn sum(&self) -> u128 {
         let mut sum = DigestSum::default();
-        self.records().iter().for_each(|record| sum.row(b'm', &[record]));
-        self.arrivals.values().for_each(|arrival| arrival.copy.digest(&mut sum));
+        for record in self.records().iter() {
+            sum.row(b'm', &[record]);
+        }
+        for arrival in self.arrivals.values() {
+            arrival.copy.digest(&mut sum);
+        }
         sum.total()
     }
 
     /// Captures the current records and copies.
     pub(crate) fn snapshot(&mut self) -> (Vec<MoveRecord>, CopiesSnapshot) {
         let mut copies = CopiesSnapshot::default();
-        self.arrivals.values_mut().for_each(|arrival| copies.add(&mut arrival.copy));
+        for arrival in self.arrivals.values_mut() {
+            copies.add(&mut arrival.copy);
+        }
         (self.records(), copies)
     }
 
@@ -257,11 +264,10 @@ impl Moves {
 
     fn load_departure(&mut self, shards: &mut Shards, departure: Departure) -> Result<bool, Fault> {
         let Departure { id, phase, .. } = departure;
-        let is_possible = match id.is_of_accounts() {
-            true => self.orders.get(id.order).is_some_and(|it| it.id == id && it.end.is_none()),
-            false => {
-                phase.is_decided() || (!self.is_leaving(id.shard) && moves::term(shards, id.shard) == Some(id.term))
-            }
+        let is_possible = if id.is_of_accounts() {
+            self.orders.get(id.order).is_some_and(|it| it.id == id && it.end.is_none())
+        } else {
+            phase.is_decided() || (!self.is_leaving(id.shard) && moves::term(shards, id.shard) == Some(id.term))
         };
         if !is_possible {
             return Err("a move without its order, or of a shard that is not here, or moves already");

@@ -198,7 +198,9 @@ mod tests {
         let snapshot = replies.snapshot();
         let mut loaded = Replies::new(2);
         let rows = snapshot.0.numbers().filter_map(|number| snapshot.0.get(number));
-        rows.for_each(|row| loaded.load(row.clone()).expect("a row"));
+        for row in rows {
+            loaded.load(row.clone()).expect("a row");
+        }
         assert_eq!((loaded.sum(), loaded.bytes), (replies.sum(), replies.bytes));
         loaded
     }

@@ -201,7 +201,7 @@ impl Restore {
                 fences: Arc::default(),
             }
         };
-        let mut all = Vec::from_iter((0..self.lanes.len() as u16).map(empty));
+        let mut all: Vec<_> = (0..self.lanes.len() as u16).map(empty).collect();
         let mut fences = Vec::new();
         for (account, has_posted) in accounts {
             let before = account.terms.closed_before;
@@ -220,7 +220,9 @@ impl Restore {
             all[usize::from(self.map.shard_of_key(key).0)].keys.push((key, value));
         }
         let fences = Arc::<[Fence]>::from(fences);
-        all.iter_mut().for_each(|tables| tables.fences = Arc::clone(&fences));
+        for tables in all.iter_mut() {
+            tables.fences = Arc::clone(&fences);
+        }
         all
     }
 
@@ -231,10 +233,13 @@ impl Restore {
     pub fn seal(&mut self, tables: ShardTables<'_>) -> Result<(), RestoreError> {
         let ShardTables { shard, accounts, holds, keys, outcome_sum, fences } = tables;
         let accounts = (0..).zip(accounts).map(|(at, (account, standing))| TableRow::Account((at, *account, standing)));
-        let holds = Vec::from_iter((0..).zip(holds).map(|(at, (pending, by))| {
-            let row = PendingRow { pending, look_at: pending.expires_at, by: self.users.number(by) };
-            TableRow::Pending((at, Some(row)))
-        }));
+        let holds: Vec<_> = (0..)
+            .zip(holds)
+            .map(|(at, (pending, by))| {
+                let row = PendingRow { pending, look_at: pending.expires_at, by: self.users.number(by) };
+                TableRow::Pending((at, Some(row)))
+            })
+            .collect();
         let keys = keys.into_iter().map(|(key, value)| TableRow::key(key, Some(value), UserNumber::NONE));
         // The changes of keys are not restored, and readers must learn of that gap (hazard B9).
         let dropped = TableRow::KeyChange(KeyChangeRow::Dropped((1, Timestamp(self.cut.0.saturating_sub(1)))));

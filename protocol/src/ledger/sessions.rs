@@ -285,9 +285,13 @@ impl Rows for SessionsSnapshot {
         };
         encode_array_len(out, 6);
         let head: [&dyn Encode; 5] = [session, owner, used, waiting, highest];
-        head.iter().for_each(|field| field.encode(out));
+        for field in head.iter() {
+            field.encode(out);
+        }
         encode_array_len(out, answers.len());
-        answers.iter().for_each(|answer| answer.encode(out));
+        for answer in answers.iter() {
+            answer.encode(out);
+        }
     }
 
     fn digest(&self, _part: usize, row: usize, sum: &mut DigestSum) {
@@ -352,6 +356,8 @@ fn hash(session: Session, sequence: u64, results: &[CreateResult]) -> u128 {
     session.encode(&mut row);
     sequence.encode(&mut row);
     encode_array_len(&mut row, results.len());
-    results.iter().for_each(|result| result.encode(&mut row));
+    for result in results.iter() {
+        result.encode(&mut row);
+    }
     xxhash_rust::xxh3::xxh3_128(&row)
 }

@@ -101,7 +101,9 @@ impl Users {
 
     /// Adds all users to a digest.
     pub(crate) fn digest(&self, sum: &mut DigestSum) {
-        self.snapshot().iter().for_each(|row| row.digest(sum));
+        for row in self.snapshot().iter() {
+            row.digest(sum);
+        }
     }
 
     /// Loads the next row of a snapshot.

@@ -200,7 +200,9 @@ impl Dates {
         let with = |(first, last): (Date, Date), date| (first.min(date), last.max(date));
         self.posted = with(self.posted, row.date());
         self.effective = with(self.effective, row.effective());
-        row.timestamp().into_iter().for_each(|timestamp| self.timestamps.add(timestamp));
+        for timestamp in row.timestamp() {
+            self.timestamps.add(timestamp);
+        }
     }
 
     fn overlap(&self, wanted: &RangeInclusive<Date>, dated: Dated) -> bool {
@@ -543,7 +545,9 @@ impl FlushedAttributes {
         let mut page = Vec::with_capacity(PAGE * size_of::<u64>());
         for attributes in attributes.chunks(PAGE) {
             page.clear();
-            attributes.iter().for_each(|attribute| page.extend_from_slice(&attribute.to_be_bytes()));
+            for attribute in attributes.iter() {
+                page.extend_from_slice(&attribute.to_be_bytes());
+            }
             writer.push(&page)?;
         }
         let fences: Vec<u64> = attributes.chunks(PAGE).map(|attributes| attributes[0]).collect();
@@ -614,7 +618,9 @@ mod tests {
 
     fn index() -> AttributeIndex {
         let mut index = AttributeIndex::new(3, RUN as usize);
-        (0..ROWS).for_each(|position| index.enter(position, Some(&Row(position))));
+        for position in 0..ROWS {
+            index.enter(position, Some(&Row(position)));
+        }
         index
     }
 

@@ -41,7 +41,9 @@ impl Filter {
     /// Adds an id, given its hash.
     pub(super) fn add(&mut self, hash: u64) {
         let at = self.block(hash);
-        self.blocks[at].0.iter_mut().zip(bits(hash)).for_each(|(word, bit)| *word |= bit);
+        for (word, bit) in self.blocks[at].0.iter_mut().zip(bits(hash)) {
+            *word |= bit;
+        }
     }
 
     /// Reads a word of the block for `hash`. Calling this for many hashes in a tight loop makes memory fetch their
@@ -85,7 +87,9 @@ mod tests {
         let hasher = FixedState::with_seed(1);
         let ids = 100_000u64;
         let mut filter = Filter::with_bits(12 * ids as usize);
-        (0..ids).for_each(|id| filter.add(hasher.hash_one(id)));
+        for id in 0..ids {
+            filter.add(hasher.hash_one(id));
+        }
         assert!((0..ids).all(|id| filter.may_have(hasher.hash_one(id))));
         let wrong = (ids..11 * ids).filter(|id| filter.may_have(hasher.hash_one(id))).count();
         assert!(wrong < 5_000, "{wrong} false positives in a million");

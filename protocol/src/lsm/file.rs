@@ -445,9 +445,10 @@ impl Pages {
         if head != checksum(&*self.file, number, content) {
             return None;
         }
-        match self.is_packed {
-            true => Some(Page(Arc::new(lz4_flex::block::decompress_size_prepended(content).ok()?), 0)),
-            false => Some(Page(Arc::new(bytes), HEAD)),
+        if self.is_packed {
+            Some(Page(Arc::new(lz4_flex::block::decompress_size_prepended(content).ok()?), 0))
+        } else {
+            Some(Page(Arc::new(bytes), HEAD))
         }
     }
 }
@@ -589,7 +590,9 @@ mod tests {
     fn written(pages: &[&[u8]], is_packed: bool) -> Pages {
         let mut device = MemoryDevice::default();
         let mut writer = PageWriter::new(&mut device, is_packed).unwrap();
-        pages.iter().for_each(|page| writer.push(page).unwrap());
+        for page in pages.iter() {
+            writer.push(page).unwrap();
+        }
         writer.finish(&7u64).unwrap()
     }
 

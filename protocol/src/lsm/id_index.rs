@@ -399,7 +399,9 @@ impl IdIndex {
             let first = ids.partition_point(|place| place.0.id < id);
             add(&mut ids[first..].iter().copied().take_while(|place| place.0.id == id));
         }
-        self.runs.iter().for_each(|run| add(&mut run.places_of(id)));
+        for run in self.runs.iter() {
+            add(&mut run.places_of(id));
+        }
         found.sort_unstable();
         found
     }
@@ -495,9 +497,10 @@ impl IdIndex {
         } else {
             return None;
         };
-        let is_packed = match runs.is_empty() {
-            true => std::mem::take(&mut self.packs_next),
-            false => runs.iter().any(|run| run.pages.is_packed()),
+        let is_packed = if runs.is_empty() {
+            std::mem::take(&mut self.packs_next)
+        } else {
+            runs.iter().any(|run| run.pages.is_packed())
         };
         let job = Job::new(Compaction { filters: self.filters.clone(), batches, runs, stale: None, is_packed });
         self.jobs[usize::from(job.what.is_long())] = Some(job.clone());
@@ -765,7 +768,7 @@ mod tests {
                 world.add(id(n), 1);
                 world.flush(0);
             }
-            let sizes = Vec::from_iter(world.index.runs.iter().map(|run| run.len / world.rows));
+            let sizes: Vec<_> = world.index.runs.iter().map(|run| run.len / world.rows).collect();
             assert!(sizes.iter().max() == Some(&LARGEST) && sizes.len() < 2 * RUNS, "{sizes:?}");
             for position in (0..world.ids.len()).step_by(17) {
                 assert_eq!(world.find(world.ids[position]), Some(position as u64));

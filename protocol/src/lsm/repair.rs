@@ -204,7 +204,9 @@ impl Runnable for Patch {
             Some(pages) => pages,
             None => self.write(device)?,
         };
-        (0..self.pages.len()).filter(|page| self.pages[*page].is_none()).for_each(|page| pages.note_hole(page));
+        for page in (0..self.pages.len()).filter(|page| self.pages[*page].is_none()) {
+            pages.note_hole(page);
+        }
         Ok(Arc::new(pages))
     }
 }

@@ -137,7 +137,9 @@ pub(super) fn encode_page<'a>(rows: impl Iterator<Item = &'a [u8]> + Clone, page
         end += row.len();
         page.extend_from_slice(&u16::try_from(end).expect("a row has less than 1 KiB").to_be_bytes());
     }
-    rows.for_each(|row| page.extend_from_slice(row));
+    for row in rows {
+        page.extend_from_slice(row);
+    }
 }
 
 /// Writes the file of a batch whose first row is at position `first`.
@@ -167,7 +169,9 @@ pub(super) fn row_of_page(page: &[u8], rows: usize, index: usize) -> &[u8] {
 pub(super) fn read_rows(pages: &Pages, rows: usize, mut each: impl FnMut(usize, &[u8])) {
     for first in (0..rows).step_by(PAGE) {
         let Some(page) = pages.uncached(first / PAGE) else { continue };
-        (0..PAGE).for_each(|row| each(first + row, row_of_page(&page, PAGE, row)));
+        for row in 0..PAGE {
+            each(first + row, row_of_page(&page, PAGE, row));
+        }
     }
 }
 
@@ -848,7 +852,9 @@ mod tests {
         }
         let mut bytes = Vec::new();
         let snapshot = log.snapshot();
-        (0..snapshot.len()).for_each(|row| snapshot.encode(row, &mut bytes));
+        for row in 0..snapshot.len() {
+            snapshot.encode(row, &mut bytes);
+        }
         let rest = snapshot.links.rows()..rows;
         assert_eq!(bytes, rest.flat_map(|at| to_vec(&row(at))).collect::<Vec<_>>());
     }
@@ -861,7 +867,9 @@ mod tests {
         links.read(links.rows() / 2, 1, &mut open, &mut read);
         assert_eq!(read, if links.rows() > 0 { to_vec(&row(links.rows() / 2)) } else { Vec::new() });
         let mut again = RowLog::open(&links, 1, &mut open).unwrap();
-        (again.len()..log.len()).for_each(|position| again.push(&row(position), position.into()));
+        for position in again.len()..log.len() {
+            again.push(&row(position), position.into());
+        }
         assert_eq!(again.sums(), log.sums());
         again
     }
@@ -870,12 +878,16 @@ mod tests {
     fn compressed_chunks_are_read_and_flushed_like_the_others() {
         let batch = (ROWS_PER_PART * CHUNKS) as u64;
         let mut log = RowLog::new(1, 1);
-        (0..batch - 1).for_each(|position| log.push(&row(position), position.into()));
+        for position in 0..batch - 1 {
+            log.push(&row(position), position.into());
+        }
         for _ in 0..2 {
             check(&log, batch - 1);
             assert_eq!((0..2 * CHUNKS).filter(|_| log.compress_chunk()).count(), CHUNKS - 1);
         }
-        (batch - 1..=batch).for_each(|position| log.push(&row(position), position.into()));
+        for position in batch - 1..=batch {
+            log.push(&row(position), position.into());
+        }
         assert!(!log.compress_chunk());
         log.next_task().unwrap().carry_out(&mut MemoryDevice::default()).unwrap();
         assert!(log.collect_finished());
@@ -895,7 +907,9 @@ mod tests {
                 check(&reopened(&log), position + 1);
             }
             if position % batch == batch / 2 {
-                flush.drain(..).for_each(|job| job.carry_out(&mut device).unwrap());
+                for job in flush.drain(..) {
+                    job.carry_out(&mut device).unwrap();
+                }
                 log.collect_finished();
                 flush.extend(std::iter::from_fn(|| log.next_task()));
                 // One batch, and the ids of the previous one.
@@ -904,7 +918,9 @@ mod tests {
         }
         assert_eq!((log.kept.flushed.len(), log.snapshot().links.batches.len()), (2, 1));
         assert!(!log.flush_lags());
-        (0..batch * (BEHIND as u64)).for_each(|position| log.push(&row(position), position.into()));
+        for position in 0..batch * (BEHIND as u64) {
+            log.push(&row(position), position.into());
+        }
         assert!(log.flush_lags());
     }
 }

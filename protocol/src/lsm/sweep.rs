@@ -315,7 +315,9 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
             }
             Some(Batch::Memory(chunks)) => {
                 let Some(first) = self.first_chunk(number) else { return false };
-                self.kept.full.range_mut(first..).zip(chunks).for_each(|(old, new)| *old = new.clone());
+                for (old, new) in self.kept.full.range_mut(first..).zip(chunks) {
+                    *old = new.clone();
+                }
                 self.packed_until = self.packed_until.max((number * CHUNKS * self.kept.chunk) as u64 + 1);
             }
         }
@@ -379,7 +381,9 @@ mod tests {
             if let Some(SweepStep::Run(task)) = log.sweep(u64::MAX, judge) {
                 tasks.push(task);
             }
-            (0..rng.below(3)).for_each(|_| push(log));
+            for _ in 0..rng.below(3) {
+                push(log);
+            }
             tasks.extend(log.next_task());
             if !tasks.is_empty() && rng.chance(70) {
                 tasks.swap_remove(rng.below(tasks.len() as u64) as usize).carry_out(device).unwrap();
@@ -392,7 +396,9 @@ mod tests {
     fn fetched(log: &RowLog<Row>, known: u64) -> RowLog<Row> {
         let mut other = RowLog::new(2, log.kept.chunk / super::super::ROWS_PER_PART);
         let snapshot = log.snapshot();
-        (0..known).for_each(|_| push(&mut other));
+        for _ in 0..known {
+            push(&mut other);
+        }
         other.keep_full_chunks();
         let mut open = |number| snapshot.files.iter().find(|file| file.number() == number).cloned();
         while other.len() < log.len() {
@@ -416,7 +422,9 @@ mod tests {
             let mut log = RowLog::new(1, 1);
             let mut rng = Rng::new(seed);
             let mut device = MemoryDevice::default();
-            (0..300 + 150 * seed).for_each(|_| push(&mut log));
+            for _ in 0..300 + 150 * seed {
+                push(&mut log);
+            }
             for is_removed in rules {
                 let end = log.len() / 4 * 4;
                 sweep(&mut log, is_removed, &mut rng, &mut device);
@@ -454,14 +462,18 @@ mod tests {
             let mut log = RowLog::new(1, 32);
             let mut rng = Rng::new(1);
             let mut device = MemoryDevice::default();
-            (0..2_049).for_each(|_| push(&mut log));
+            for _ in 0..2_049 {
+                push(&mut log);
+            }
             log.next_task().unwrap().carry_out(&mut device).unwrap();
             log.collect_finished();
             sweep(&mut log, is_removed, &mut rng, &mut device);
             let pages = &log.kept.flushed[0];
             let mut file = MemoryFile { number: pages.file().number(), bytes: vec![0; pages.bytes() as usize] };
             pages.file().read(0, &mut file.bytes);
-            hole.into_iter().for_each(|page| file.bytes[pages.ends()[page] as usize - 1] ^= 1);
+            for page in hole {
+                file.bytes[pages.ends()[page] as usize - 1] ^= 1;
+            }
             log.kept.flushed[0] = Arc::new(Pages::open::<u64>(Arc::new(file)).unwrap().0);
             log
         };
@@ -481,7 +493,9 @@ mod tests {
             let mut device = MemoryDevice::after(100);
             let (read, patch) = own.begin_repair(0);
             let (lend, copy) = peer.stored().lend(0);
-            [read, lend].iter().for_each(|task| task.carry_out(&mut device).unwrap());
+            for task in [read, lend].iter() {
+                task.carry_out(&mut device).unwrap();
+            }
             let mut patch = patch.get().unwrap().clone().unwrap();
             let copy = copy.get().unwrap().clone().unwrap();
             let swapped = [copy[1].clone(), copy[0].clone()];
@@ -502,7 +516,9 @@ mod tests {
         let mut device = MemoryDevice::default();
         let [mut log, merged] = [(); 2].map(|()| {
             let mut log: RowLog<Row> = RowLog::new(1, 1);
-            (0..200).for_each(|_| push(&mut log));
+            for _ in 0..200 {
+                push(&mut log);
+            }
             while let Some(task) = log.next_task() {
                 task.carry_out(&mut device).unwrap();
                 log.collect_finished();
@@ -532,7 +548,9 @@ mod tests {
         let mut log = RowLog::new(1, 8);
         let mut rng = Rng::new(1);
         let mut device = MemoryDevice::default();
-        (0..8_200).for_each(|_| push(&mut log));
+        for _ in 0..8_200 {
+            push(&mut log);
+        }
         while let Some(task) = log.next_task() {
             task.carry_out(&mut device).unwrap();
             log.collect_finished();

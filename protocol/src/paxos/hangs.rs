@@ -13,7 +13,9 @@ const N1: NodeId = NodeId(1);
 #[test]
 fn l7_a_leader_whose_history_hangs_on_its_disk_steps_down() {
     let mut group = Group::new(1);
-    ["quiet", "run 1000"].into_iter().for_each(|line| group.command(line));
+    for line in ["quiet", "run 1000"] {
+        group.command(line);
+    }
     // As long as some tasks finish, the disk is only slow.
     for part in 0..10 {
         group.tell_leader(N1, AppliedTo { awaits: Some(part), ..NOTHING_APPLIED });
@@ -34,8 +36,12 @@ fn l7_a_leader_that_waits_for_a_page_for_ever_is_followed() {
         group.hand_in(N1, RoleKind::Leader, Call::Command(commands(ids)));
         group.command("run 500");
     };
-    ["quiet", "run 1000"].into_iter().for_each(|line| group.command(line));
-    (0..8).for_each(|batch| send(&mut group, batch * 1_000 + 1..=(batch + 1) * 1_000));
+    for line in ["quiet", "run 1000"] {
+        group.command(line);
+    }
+    for batch in 0..8 {
+        send(&mut group, batch * 1_000 + 1..=(batch + 1) * 1_000);
+    }
     assert_eq!((group.answers().len(), group.leads(N1)), (8, true));
     group.command("history n1 hold");
     // The first rows are in files by now. The entry begins with ids that are not.
@@ -44,7 +50,9 @@ fn l7_a_leader_that_waits_for_a_page_for_ever_is_followed() {
     send(&mut group, 1..=1_000);
     group.command("run 1500");
     assert_eq!((group.leads(N1), group.leads(n2) || group.leads(n3)), (false, true));
-    ["history n1 go", "run 500"].into_iter().for_each(|line| group.command(line));
+    for line in ["history n1 go", "run 500"] {
+        group.command(line);
+    }
     let one = group.applied(N1);
     let other = group.applied(n2);
     assert_eq!(one, other, "the entry continued where it had stopped");

@@ -21,8 +21,12 @@ const N1: NodeId = NodeId(1);
 /// again after the turn.
 fn holds(most: usize, call: &Call) {
     let mut group = Group::new(1);
-    ["quiet", "run 1000"].into_iter().for_each(|line| group.command(line));
-    (0..most).for_each(|_| group.hand_in(N1, RoleKind::Leader, call.clone()));
+    for line in ["quiet", "run 1000"] {
+        group.command(line);
+    }
+    for _ in 0..most {
+        group.hand_in(N1, RoleKind::Leader, call.clone());
+    }
     assert_eq!(group.answers(), [], "{most} wait");
     group.hand_in(N1, RoleKind::Leader, call.clone());
     let answers = group.answers();
@@ -55,8 +59,12 @@ fn a_user_leaves_half_of_each_queue_of_a_leader_to_the_others() {
         (NodeId(2), Call::Leader(LeaderCall { silent: N1 })),
     ] {
         let mut group = Group::new(3);
-        ["quiet", "run 1000"].into_iter().for_each(|line| group.command(line));
-        (0..=32_768).for_each(|_| group.hand_in_by(node, RoleKind::Leader, call.clone(), greedy.clone()));
+        for line in ["quiet", "run 1000"] {
+            group.command(line);
+        }
+        for _ in 0..=32_768 {
+            group.hand_in_by(node, RoleKind::Leader, call.clone(), greedy.clone());
+        }
         assert_eq!(group.answers().len(), 1, "{call:?}");
         group.hand_in_by(node, RoleKind::Leader, call.clone(), modest.clone());
         assert_eq!(group.answers(), [], "{call:?}");
@@ -78,9 +86,13 @@ fn commands_that_wait_for_a_place_in_the_log_are_bounded() {
 #[test]
 fn nothing_is_proposed_while_the_own_replica_has_enough_to_apply() {
     let mut group = Group::new(1);
-    ["quiet", "run 1000"].into_iter().for_each(|line| group.command(line));
+    for line in ["quiet", "run 1000"] {
+        group.command(line);
+    }
     group.tell_leader(N1, AppliedTo { lags: true, ..NOTHING_APPLIED });
-    ["transfer n1 1", "run 1000"].into_iter().for_each(|line| group.command(line));
+    for line in ["transfer n1 1", "run 1000"] {
+        group.command(line);
+    }
     assert_eq!(group.answers(), []);
     group.tell_leader(N1, NOTHING_APPLIED);
     group.command("run 1000");
@@ -90,12 +102,16 @@ fn nothing_is_proposed_while_the_own_replica_has_enough_to_apply() {
 #[test]
 fn large_entries_that_have_waited_leave_one_after_the_other() {
     let mut group = Group::new(1);
-    ["quiet", "run 1000"].into_iter().for_each(|line| group.command(line));
+    for line in ["quiet", "run 1000"] {
+        group.command(line);
+    }
     let kind = CommandKind::Transfers;
     let deadline = Span::from_millis(1_000);
     let body = Bytes::from(vec![0xc1; 300 * 1024]);
     let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
-    (0..6).for_each(|_| group.hand_in(N1, RoleKind::Leader, Call::Command(command.clone())));
+    for _ in 0..6 {
+        group.hand_in(N1, RoleKind::Leader, Call::Command(command.clone()));
+    }
     group.command("run 1000");
     assert_eq!(group.answers().len(), 6);
     assert!(group.most_proposed < 301 * 1024, "{} bytes in one step", group.most_proposed);
@@ -103,7 +119,9 @@ fn large_entries_that_have_waited_leave_one_after_the_other() {
 
 /// The response to the last of 65 operators who make the same request, which cannot complete yet.
 fn the_65th(group: &mut Group, call: OperatorCall) -> OperatorAnswer {
-    (0..64).for_each(|_| group.hand_in(N1, RoleKind::Leader, Call::Operator(call.clone())));
+    for _ in 0..64 {
+        group.hand_in(N1, RoleKind::Leader, Call::Operator(call.clone()));
+    }
     assert_eq!(group.answers(), []);
     group.hand_in(N1, RoleKind::Leader, Call::Operator(call));
     match &group.answers()[..] {
@@ -115,7 +133,9 @@ fn the_65th(group: &mut Group, call: OperatorCall) -> OperatorAnswer {
 #[test]
 fn waiting_requests_of_operators_are_bounded() {
     let mut group = Group::new(3);
-    ["quiet", "run 1000"].into_iter().for_each(|line| group.command(line));
+    for line in ["quiet", "run 1000"] {
+        group.command(line);
+    }
     // Nothing is delivered, so no request completes.
     let target = Some(NodeId(2));
     let answer = the_65th(&mut group, OperatorCall::LeaderTransfer(LeaderTransferCall { target }));
@@ -125,9 +145,9 @@ fn waiting_requests_of_operators_are_bounded() {
     );
 
     let mut group = Group::new(3);
-    ["quiet", "run 1000", "crash n3", "wipe n3", "start n3", "run 300"]
-        .into_iter()
-        .for_each(|line| group.command(line));
+    for line in ["quiet", "run 1000", "crash n3", "wipe n3", "start n3", "run 300"] {
+        group.command(line);
+    }
     let answer = the_65th(&mut group, OperatorCall::ReplaceDisk(ReplaceDiskCall { node: NodeId(3) }));
     assert!(matches!(answer, OperatorAnswer::ReplaceDisk(done) if done.end == ReplaceDiskEnd::Busy), "{answer:?}");
 }

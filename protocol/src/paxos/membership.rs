@@ -260,7 +260,9 @@ mod tests {
         let lines = ["quiet", "run 300", "crash n1", "link n1 down", "time 5", "deliver n2 n3"];
         for is_behind in [false, true] {
             let mut group = Group::new(3);
-            lines.into_iter().chain(["deliver n3 n2", "deliver n2 n3 Prepare"]).for_each(|line| group.command(line));
+            for line in lines.into_iter().chain(["deliver n3 n2", "deliver n2 n3 Prepare"]) {
+                group.command(line);
+            }
             let applied = group.applied(n2);
             let chosen = if is_behind { applied.next() } else { applied };
             group.tell_leader(n2, AppliedTo { applied, chosen, ..NOTHING_APPLIED });

@@ -110,7 +110,9 @@ mod tests {
     #[test]
     fn replicas_are_forgotten_that_were_replaced_and_not_those_that_came_later() {
         let mut memory = Memory::default();
-        (1..=5).for_each(|replica| memory.note(ReplicaId(replica), (ballot(3), Slot(10))));
+        for replica in 1..=5 {
+            memory.note(ReplicaId(replica), (ballot(3), Slot(10)));
+        }
         let member = |replica| Member { replica: ReplicaId(replica), node: NodeId(1), incarnation: Incarnation(1) };
         memory.keep(&Members {
             last: ReplicaId(4),

@@ -144,7 +144,9 @@ impl Group {
             damage: false,
             most_proposed: 0,
         };
-        (1..=count).for_each(|node| group.create(NodeId(node), node > count - witnesses));
+        for node in 1..=count {
+            group.create(NodeId(node), node > count - witnesses);
+        }
         group
     }
 
@@ -203,7 +205,9 @@ impl Group {
             _ => 0,
         };
         self.most_proposed = self.most_proposed.max(effects.iter().map(bytes).sum());
-        effects.into_iter().for_each(|effect| self.carry_out(me, effect));
+        for effect in effects {
+            self.carry_out(me, effect);
+        }
     }
 
     fn carry_out(&mut self, me: Address, effect: Effect) {
@@ -414,21 +418,27 @@ impl Group {
     /// Delivers the queued messages that match, and completes writes. Returns the number of messages.
     fn deliver_some(&mut self, filter: &Filter<'_>) -> usize {
         let found = self.matching(filter);
-        found.iter().enumerate().for_each(|(done, index)| self.deliver(index - done));
+        for (done, index) in found.iter().enumerate() {
+            self.deliver(index - done);
+        }
         while self.disks() {}
         found.len()
     }
 
     /// Drops the queued messages that match.
     fn drop_some(&mut self, filter: &Filter<'_>) {
-        self.matching(filter).into_iter().rev().for_each(|index| drop(self.wires.remove(index)));
+        for index in self.matching(filter).into_iter().rev() {
+            drop(self.wires.remove(index));
+        }
     }
 
     /// Reverses the order of the queued messages that match.
     fn reverse(&mut self, filter: &Filter<'_>) {
         let found = self.matching(filter);
         let pairs = found.iter().zip(found.iter().rev()).take(found.len() / 2);
-        pairs.for_each(|(one, other)| self.wires.swap(*one, *other));
+        for (one, other) in pairs {
+            self.wires.swap(*one, *other);
+        }
     }
 
     fn tick(&mut self, deliver: bool) {
@@ -469,7 +479,9 @@ impl Group {
     fn hold_history(&mut self, node: NodeId, hold: bool) {
         let before = std::mem::replace(&mut self.node(node).disk.unread, hold.then(Vec::new));
         let me = Address { node, group: GROUP, role: RoleKind::Replica };
-        before.into_iter().flatten().for_each(|task| self.carry_out(me, Effect::RunTask(task)));
+        for task in before.into_iter().flatten() {
+            self.carry_out(me, Effect::RunTask(task));
+        }
     }
 
     /// Replaces the disk by an empty one.
@@ -510,7 +522,9 @@ impl Group {
     fn set_snapshots(&mut self, every: u64) {
         self.snapshot_every = every;
         let all: Vec<NodeId> = self.nodes.keys().copied().collect();
-        all.into_iter().for_each(|node| self.start(node));
+        for node in all {
+            self.start(node);
+        }
     }
 
     /// Shows the state of all nodes; `dates`: also their clocks.
@@ -547,7 +561,9 @@ impl Group {
                 ledger.view().totals().posted,
             ));
         }
-        lines.iter().for_each(|line| self.say(line));
+        for line in lines.iter() {
+            self.say(line);
+        }
     }
 
     /// Checks that all nodes agree on the entries in memory, in every scenario.

@@ -202,6 +202,8 @@ fn unlogged(
     reports: &Reports,
 ) -> Vec<super::Ask> {
     let mut event = event.clone();
-    stages.iter().for_each(|(index, stage)| event.steps[*index as usize].stage = stage.clone());
+    for (index, stage) in stages.iter() {
+        event.steps[*index as usize].stage = stage.clone();
+    }
     next_steps(&event, around, reports).asks
 }

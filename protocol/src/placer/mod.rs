@@ -162,7 +162,9 @@ impl Placer {
     /// Refuses all waiting orders. They may still take effect, and can be repeated.
     fn stop(&mut self, effects: &mut Effects) {
         let waiting = self.serving.take().into_iter().flat_map(|serving| serving.proposed.into_values().flatten());
-        waiting.for_each(|origin| effects.reply(origin, self.refusal()));
+        for origin in waiting {
+            effects.reply(origin, self.refusal());
+        }
     }
 
     fn on_local(&mut self, now: Time, message: LocalMessage, effects: &mut Effects) {
@@ -196,7 +198,9 @@ impl Placer {
         self.clock = (applied.date, now);
         let Some(serving) = self.serving.as_mut().filter(|_| !applied.results.is_empty()) else { return };
         for (number, result) in applied.results {
-            serving.proposed.remove(&number).flatten().into_iter().for_each(|origin| answer(origin, result, effects));
+            for origin in serving.proposed.remove(&number).flatten() {
+                answer(origin, result, effects);
+            }
         }
         let is_new = |number: &u64| before.event(*number).is_none();
         let all = self.catalog.open().chain(self.catalog.ended().rev().take(ORDERS_LIMIT)).map(|event| event.number);
@@ -231,7 +235,8 @@ impl Placer {
                 return on_order(serving, origin, list.map(|it| CatalogCommand::Access((it.into(), author))), effects);
             }
             OperatorCall::Events(call) => {
-                let mut events = Vec::from_iter(catalog.open().chain(catalog.ended().rev().take(call.ended as usize)));
+                let mut events: Vec<_> =
+                    catalog.open().chain(catalog.ended().rev().take(call.ended as usize)).into_iter().collect();
                 events.sort_by_key(|event| std::cmp::Reverse(event.number));
                 let events = events.into_iter().map(|event| serving.driver.summary(event)).collect();
                 OperatorAnswer::Events(EventsPage { events, date })
@@ -284,12 +289,18 @@ impl Placer {
         let situation = situation((now, date), &self.catalog, &self.map, &shards);
         // An order on its way to the log may be an event, or may switch the policies off.
         let (polls, event) = serving.policies.run(&situation, serving.proposed.is_empty());
-        polls.into_iter().for_each(|call| send(self.me, call, effects));
+        for call in polls {
+            send(self.me, call, effects);
+        }
         serving.held = serving.policies.observer.awaits(now);
         if is_free && serving.held.is_none() {
             let Work { advances, calls } = serving.driver.run(now, &self.catalog, &serving.policies.veto(&situation));
-            advances.into_iter().for_each(|advance| serving.propose(CatalogCommand::Advance(advance), None));
-            calls.into_iter().for_each(|call| send(self.me, call, effects));
+            for advance in advances {
+                serving.propose(CatalogCommand::Advance(advance), None);
+            }
+            for call in calls {
+                send(self.me, call, effects);
+            }
         }
         if let Some(request) = event {
             serving.propose(
@@ -332,7 +343,9 @@ impl Role for Placer {
             }
             Input::Request { origin, request, by } => self.on_request(now, origin, request, &by, effects),
             Input::Map(map) => {
-                self.serving.iter_mut().for_each(|serving| serving.driver.on_map(map.clone()));
+                for serving in self.serving.iter_mut() {
+                    serving.driver.on_map(map.clone());
+                }
                 self.map = map;
             }
             Input::Timer | Input::Turn => self.on_turn(now, effects),

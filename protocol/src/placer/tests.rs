@@ -164,7 +164,9 @@ impl World {
                 _ => {}
             }
         }
-        answers.into_iter().for_each(|answer| self.step(answer));
+        for answer in answers {
+            self.step(answer);
+        }
         match &mut self.stalled {
             Some(stalled) => stalled.extend(proposals),
             None if proposals.is_empty() => {}
@@ -351,7 +353,9 @@ fn moves_out_of_a_group_run_in_waves() {
     world.complete_moves();
     assert_eq!(world.moves.len(), MOVES_LIMIT);
     world.moves[0].phase = MovePhase::Copying;
-    (0..2).for_each(|_| world.complete_moves());
+    for _ in 0..2 {
+        world.complete_moves();
+    }
     world.expect(1, EventState::Done, "");
 }
 
@@ -428,7 +432,9 @@ fn p11_a_new_replica_needs_room_for_its_whole_group_but_an_account_does_not() {
 #[test]
 fn p14_only_a_forced_event_puts_a_majority_into_one_zone() {
     let mut world = World::new();
-    world.map.nodes.iter_mut().zip("abcdaa".chars()).for_each(|(fact, zone)| fact.zone = Some(zone.into()));
+    for (fact, zone) in world.map.nodes.iter_mut().zip("abcdaa".chars()) {
+        fact.zone = Some(zone.into());
+    }
     world.fail_over();
     let found = Goal::Found(GroupFact::founding(GroupId(3), nodes(&[4, 5, 6]), Vec::new()).into());
     world.submit(EventKind::ScaleUp, vec![found]);

@@ -426,7 +426,9 @@ impl Collector {
         writer.contents.stopped = self.has_stopped.then_some(self.step.slot);
         let mut lost = remains.rows(end, |row, stay, is_tail| writer.row(row, stay, is_tail, &mut emit))?;
         // Their index may be lost, too.
-        lost.iter_mut().for_each(|rows| rows.to = rows.to.min(Timestamp(self.files_end.0.saturating_sub(1))));
+        for rows in lost.iter_mut() {
+            rows.to = rows.to.min(Timestamp(self.files_end.0.saturating_sub(1)));
+        }
         writer.contents.is_at_hole = self.is_at_hole;
         writer.contents.lost = lost;
         writer.contents.elections = self.elections;
@@ -439,7 +441,7 @@ impl Collector {
             let number = writer.block(&block, &mut emit)?;
             writer.contents.accounts.push(number);
         }
-        let versions = BTreeMap::from_iter(keys.iter().map(|it| (it.shard, it.version)));
+        let versions: BTreeMap<_, _> = keys.iter().map(|it| (it.shard, it.version)).collect();
         writer.keys(keys, false, &mut emit)?;
         writer.keys(remains.keys(|shard, version| versions.get(&shard) != Some(&version)), true, &mut emit)?;
         writer.finish(&mut emit)

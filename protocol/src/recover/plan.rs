@@ -272,13 +272,17 @@ fn choose<'a>(
 /// survives: after a cancelled move, the shard has gone on elsewhere. And only in a healthy group: any other may have
 /// the copy of an earlier handover, which failed, and its mark says nothing of what the source has written since.
 fn uncovered(layout: &Layout, sources: &[Source<'_>], counts: impl Fn(&Source<'_>) -> bool) -> Vec<ShardId> {
-    let committed = BTreeSet::from_iter(sources.iter().flat_map(|it| &it.certain().departed));
-    let holdings = Vec::from_iter(sources.iter().filter(|it| counts(it)).flat_map(|source| {
-        source.holdings().filter(|it| it.arrival.is_none_or(|id| source.is_healthy && committed.contains(&id)))
-    }));
-    let guests = BTreeSet::from_iter(holdings.iter().flat_map(|it| &it.guests));
+    let committed: BTreeSet<_> = sources.iter().flat_map(|it| &it.certain().departed).collect();
+    let holdings: Vec<_> = sources
+        .iter()
+        .filter(|it| counts(it))
+        .flat_map(|source| {
+            source.holdings().filter(|it| it.arrival.is_none_or(|id| source.is_healthy && committed.contains(&id)))
+        })
+        .collect();
+    let guests: BTreeSet<_> = holdings.iter().flat_map(|it| &it.guests).collect();
     let complete = holdings.iter().filter(|it| it.away.iter().all(|account| guests.contains(account)));
-    let covered = BTreeSet::from_iter(complete.map(|it| it.shard));
+    let covered: BTreeSet<_> = complete.map(|it| it.shard).into_iter().collect();
     (0..layout.shards() as u16).map(ShardId).filter(|shard| !covered.contains(shard)).collect()
 }
 

@@ -56,7 +56,9 @@ impl Context<'_> {
 
     fn flush(&mut self, to: Address) {
         if let Some((mut steps, mut reply)) = self.shared.outbox.0.remove(&to) {
-            steps.take().and_then(message_of).into_iter().chain(reply.take()).for_each(|it| self.send_to(to, it));
+            for it in steps.take().and_then(message_of).into_iter().chain(reply.take()) {
+                self.send_to(to, it);
+            }
         }
     }
 

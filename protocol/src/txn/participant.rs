@@ -103,7 +103,7 @@ impl Serving {
         let left = latest.filter(|(key, entry)| key.1.home == from.group && !entry.resolving);
         // Two leaders may speak in turns for a moment, so inquiries keep their shortest interval.
         let earliest = |it: &Entry| if it.asked == 0 { cx.now } else { it.due.min(it.since + cx.shared.inquire_after) };
-        for (key, due) in Vec::from_iter(left.map(|(key, entry)| (*key, earliest(entry).max(cx.now)))) {
+        for (key, due) in left.map(|(key, entry)| (*key, earliest(entry).max(cx.now))).into_iter().collect::<Vec<_>>() {
             self.arm(key, due);
         }
         self.bundles.follow(from, cx);
@@ -218,7 +218,9 @@ impl Serving {
                 entry.tell(*key, cx);
             }
         }
-        leader.into_iter().for_each(|leader| self.bundles.on_redirect(from, leader, cx));
+        for leader in leader {
+            self.bundles.on_redirect(from, leader, cx);
+        }
     }
 
     fn on_due(&mut self, key: Key, cx: &mut Context<'_>) {
@@ -296,7 +298,9 @@ impl Service for Serving {
         let Serve { counter, in_doubt, bundles, .. } = serve;
         let mut serving = Serving { attempts: dense_map(cx.shared.limits.seed), ..Serving::default() };
         serving.bundles.recover(bundles, cx);
-        in_doubt.into_iter().for_each(|record| serving.recover(record, counter, cx));
+        for record in in_doubt {
+            serving.recover(record, counter, cx);
+        }
         serving
     }
 
@@ -358,7 +362,9 @@ impl Service for Serving {
                 ignore::<Serving>("a bundle that is not for this group", cx);
             }
             TxnMessage::TxnBundle(bundle) => {
-                bundle.steps().filter_map(message_of).for_each(|step| self.on_message(from, step, cx));
+                for step in bundle.steps().filter_map(message_of) {
+                    self.on_message(from, step, cx);
+                }
             }
             TxnMessage::Bundle(bundle) => {
                 self.bundles.on_bundle(from, bundle, &mut self.proposals, cx);

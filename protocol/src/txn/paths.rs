@@ -102,7 +102,9 @@ impl Context<'_> {
             // Any of them may lead, or be needed to see that the group has a majority.
             let leaders = &self.shared.leaders;
             let down: Vec<NodeId> = leaders.voters(to.group).filter(|node| leaders.paths.down.contains(node)).collect();
-            down.into_iter().for_each(|node| self.ping(Address { node, ..to }, false));
+            for node in down {
+                self.ping(Address { node, ..to }, false);
+            }
         }
     }
 
@@ -140,7 +142,11 @@ impl Context<'_> {
             path.relay = None;
             self.shared.leaders.review(to.node);
         }
-        let relays = if misses > 0 || (is_broken && relay.is_none()) { self.relays(to) } else { Vec::from_iter(relay) };
+        let relays = if misses > 0 || (is_broken && relay.is_none()) {
+            self.relays(to)
+        } else {
+            relay.into_iter().collect::<Vec<_>>()
+        };
         let ping = TxnMessage::Ping(Ping { group: self.shared.me.group, is_response: false });
         for relay in [None].into_iter().chain(relays.into_iter().map(Some)) {
             self.transmit(relay, to, ping.clone());

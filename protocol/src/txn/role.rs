@@ -298,7 +298,9 @@ impl<S: Service> GroupRole<S> {
     }
 
     fn on_groups(&mut self, groups: &[GroupFact], now: Time, effects: &mut Effects) {
-        groups.iter().filter(|fact| fact.is_data()).for_each(|fact| self.shared.leaders.update(fact));
+        for fact in groups.iter().filter(|fact| fact.is_data()) {
+            self.shared.leaders.update(fact);
+        }
         if let Phase::Serving(serving) = &mut self.phase {
             serving.on_groups(&mut Context { now, shared: &mut self.shared, effects });
         }

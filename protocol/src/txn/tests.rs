@@ -300,7 +300,9 @@ fn a_loaded_group_gets_no_copies() {
             let events = Input::Message { from, message: Message::Local(LocalMessage::Events(events)) };
             let mut effects = Effects::new(ends[side]);
             let all = std::mem::take(&mut inputs[side]).into_iter().chain([events, Input::Timer, Input::Turn]);
-            all.for_each(|input| roles[side].step(now, input, &mut effects));
+            for input in all {
+                roles[side].step(now, input, &mut effects);
+            }
             while let Some(effect) = effects.pop() {
                 match effect {
                     Effect::Send { message: message @ Message::Txn(_), .. } => {

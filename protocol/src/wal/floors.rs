@@ -51,7 +51,9 @@ impl Salvage {
             Record::Synchronise(synchronise) => synchronise.from,
             Record::Learn(learn) => {
                 self.choose(learn.start);
-                (0..learn.entries.len()).for_each(|at| self.push_chosen(learn.start.plus(at), position));
+                for at in 0..learn.entries.len() {
+                    self.push_chosen(learn.start.plus(at), position);
+                }
                 // The log has kept its later entries, unless it had others in these slots.
                 return self.open.release(record.chosen());
             }
@@ -64,7 +66,9 @@ impl Salvage {
             self.open = Index::starting_at(from);
         }
         self.open.truncate(from);
-        record.entries().iter().for_each(|_| self.open.push(position));
+        for _ in record.entries().iter() {
+            self.open.push(position);
+        }
         self.choose(record.chosen());
     }
 
@@ -169,7 +173,9 @@ impl Floors {
 
     /// Marks all logs as possibly truncated.
     pub(super) fn doubt(&mut self) {
-        self.groups.values_mut().filter_map(|group| group.log.as_mut()).for_each(|log| log.doubt(false));
+        for log in self.groups.values_mut().filter_map(|group| group.log.as_mut()) {
+            log.doubt(false);
+        }
     }
 
     /// Judges the groups with a break after their floor, and returns them. Everything up to `synced` was provably synced.
@@ -205,7 +211,9 @@ impl Group {
         let index = match position {
             Some(position) => {
                 let mut index = Index::starting_at(base.chosen);
-                base.tail.iter().for_each(|_| index.push(position));
+                for _ in base.tail.iter() {
+                    index.push(position);
+                }
                 index
             }
             None if salvage.open.len() == length => salvage.open,
@@ -231,7 +239,7 @@ mod tests {
         let chosen = log.base().chosen;
         let length = log.len();
         let from = Slot(chosen.0 + rng.below(length.0 - chosen.0 + 1));
-        let entries = Vec::from_iter((0..=rng.below(3)).map(|_| Bytes::from(vec![rng.below(2) as u8])));
+        let entries: Vec<_> = (0..=rng.below(3)).map(|_| Bytes::from(vec![rng.below(2) as u8])).collect();
         match rng.below(13) {
             0..5 => Record::Accept(AcceptRecord { slot: length, chosen, entry: entries[0].clone() }),
             5..7 => Record::Synchronise(SynchroniseRecord { ballot: Ballot::default(), from, entries, chosen }),

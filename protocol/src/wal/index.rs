@@ -122,7 +122,9 @@ mod tests {
         let at = |n: usize| Position { segment: n as u32 / 100, offset: 4096 + n as u32 };
         for length in [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 2 * CHUNK] {
             let mut index = Index::default();
-            (0..2 * CHUNK + 5).for_each(|n| index.push(at(n)));
+            for n in 0..2 * CHUNK + 5 {
+                index.push(at(n));
+            }
             index.truncate(Slot(length as u64));
             assert_eq!(index.len(), Slot(length as u64));
             assert_eq!(index.is_empty(), length == 0);
@@ -138,7 +140,9 @@ mod tests {
     fn truncating_beyond_the_end_removes_nothing() {
         for kept in 0..=2 * CHUNK {
             let mut index = Index::starting_at(Slot(3));
-            (0..kept).for_each(|n| index.push(Position { segment: 1, offset: n as u32 }));
+            for n in 0..kept {
+                index.push(Position { segment: 1, offset: n as u32 });
+            }
             for length in kept..4 * CHUNK {
                 index.truncate(Slot(3).plus(length));
                 assert_eq!(index.len(), Slot(3).plus(kept), "to {length}");
@@ -158,7 +162,9 @@ mod tests {
         let at = |n: usize| Position { segment: 1, offset: n as u32 };
         for start in [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 2 * CHUNK, 2 * CHUNK + 5, 3 * CHUNK] {
             let mut index = Index::default();
-            (0..2 * CHUNK + 5).for_each(|n| index.push(at(n)));
+            for n in 0..2 * CHUNK + 5 {
+                index.push(at(n));
+            }
             index.release(Slot(start as u64));
             index.release(Slot(0));
             let length = start.max(2 * CHUNK + 5);

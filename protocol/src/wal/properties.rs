@@ -214,7 +214,9 @@ impl World {
             synced: 0,
             restless: true,
         };
-        GROUPS.into_iter().for_each(|group| world.push_to(group));
+        for group in GROUPS {
+            world.push_to(group);
+        }
         world
     }
 
@@ -372,7 +374,9 @@ fn state_of(recovery: &Recovery) -> State {
 
 fn maybe_truncated(state: &State) -> State {
     let mut state = state.clone();
-    state.values_mut().for_each(|(_, recovered)| recovered.maybe_truncated = true);
+    for (_, recovered) in state.values_mut() {
+        recovered.maybe_truncated = true;
+    }
     state
 }
 
@@ -682,10 +686,8 @@ fn after_a_clean_stop_every_flipped_byte_of_a_record_is_refused() {
         for at in record.at.offset..record.end {
             let mut disk = world.disk.clone();
             disk[record.at.segment as usize - 1][at as usize] ^= 4;
-            let expected = match record.at == closing.at {
-                true => Taken::MaybeTruncated(world.records.len() - 1),
-                false => Taken::Refused,
-            };
+            let expected =
+                if record.at == closing.at { Taken::MaybeTruncated(world.records.len() - 1) } else { Taken::Refused };
             assert_eq!(taken(&world, &disk, "closed"), expected, "byte {at} of {record:?}");
         }
     }

@@ -397,9 +397,10 @@ impl Recoverer {
         }
         let is_beyond = (position, sequence, chain) != (self.position(), self.at.sequence, self.at.chain);
         if is_beyond {
-            match position.segment == self.at.segment {
-                true => self.damage.push(damage(self.at.segment, self.at.offset, Flaw::Record)),
-                false => self.gap = Some(position.segment),
+            if position.segment == self.at.segment {
+                self.damage.push(damage(self.at.segment, self.at.offset, Flaw::Record))
+            } else {
+                self.gap = Some(position.segment)
             }
             self.break_off(false);
             let at = &mut self.at;
@@ -594,7 +595,9 @@ impl Recoverer {
         let last_damaged = damage.iter().map(|damage| damage.segment).max();
         let is_summary_damaged = is_second && !self.has_summary;
         if let Some(segment) = last_damaged {
-            groups.values_mut().for_each(|log| log.note_damaged(segment));
+            for log in groups.values_mut() {
+                log.note_damaged(segment);
+            }
         }
         // Bytes that were skipped may be readable again some day, so nothing is written after them.
         let is_disturbed = is_second && (!is_complete || is_summary_damaged || last_damaged >= Some(at.segment));

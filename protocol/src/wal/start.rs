@@ -96,7 +96,9 @@ impl Start {
         };
         if found.is_summary_damaged {
             // Without it, the end of the log may have vanished without a trace.
-            recovery.appender.groups.values_mut().for_each(|log| log.doubt(false));
+            for log in recovery.appender.groups.values_mut() {
+                log.doubt(false);
+            }
         }
         let adopt = |(group, log): (&GroupId, &GroupLog)| Some((*group, newest_snapshot(*group, log, &files, &found)?));
         let snapshots = recovery.appender.groups().iter().filter_map(adopt).collect();
@@ -121,7 +123,9 @@ fn recover<D: Device>(
     for number in device.segments().map_err(StoreError::Device)? {
         device.read_segment(number, &mut bytes).map_err(StoreError::Device)?;
         if let Some(end) = end.filter(|end| end.segment == number) {
-            bytes.iter_mut().skip(end.offset as usize).for_each(|byte| *byte = 0);
+            for byte in bytes.iter_mut().skip(end.offset as usize) {
+                *byte = 0;
+            }
         }
         recoverer.segment(number, &bytes)?;
     }

@@ -87,7 +87,9 @@ impl GroupLog {
         let inside = record.from >= self.chosen && record.from <= self.len();
         check(inside, "a synchronisation begins outside the part of the log that may be replaced")?;
         self.truncate(record.from);
-        record.entries.iter().for_each(|entry| self.push(entry, position));
+        for entry in record.entries.iter() {
+            self.push(entry, position);
+        }
         self.accepted = record.ballot;
         self.reached = self.len();
         self.promise = self.promise.max(record.ballot);
@@ -104,13 +106,19 @@ impl GroupLog {
         let overlap = self.tail.len().min(record.entries.len());
         if self.tail.iter().zip(&record.entries).any(|(mine, chosen)| mine != chosen) {
             self.truncate(record.start);
-            record.entries.iter().for_each(|entry| self.push(entry, position));
+            for entry in record.entries.iter() {
+                self.push(entry, position);
+            }
         } else {
             // After a floor from the summary, this may be the only record of entries that the log has already.
             let mut run = Index::starting_at(record.start);
-            (0..self.index.start().distance_from(record.start).min(overlap)).for_each(|_| run.push(position));
+            for _ in 0..self.index.start().distance_from(record.start).min(overlap) {
+                run.push(position);
+            }
             self.earlier.extend((!run.is_empty()).then_some(run));
-            record.entries[overlap..].iter().for_each(|entry| self.push(entry, position));
+            for entry in record.entries[overlap..].iter() {
+                self.push(entry, position);
+            }
         }
         self.choose(record.start.plus(record.entries.len()))
     }
@@ -125,7 +133,9 @@ impl GroupLog {
         check(same, "a base contradicts the records before it")?;
         self.promise = base.promise;
         self.cut_index(self.chosen);
-        base.tail.iter().for_each(|_| self.index.push(position));
+        for _ in base.tail.iter() {
+            self.index.push(position);
+        }
         Ok(())
     }
 

@@ -315,7 +315,9 @@ fn request(body: Vec<u8>) -> Request {
 fn sizes_are_counted_exactly_where_the_encoding_changes_its_form() {
     for len in [0, 15, 16, 31, 32, 255, 256, 65_535, 65_536] {
         let values: [&dyn Encode; 3] = [&vec![true; len], &"x".repeat(len), &bytes::Bytes::from(vec![0; len])];
-        values.iter().for_each(|value| assert_eq!(value.encoded_len(), to_vec(value).len(), "{len}"));
+        for value in values.iter() {
+            assert_eq!(value.encoded_len(), to_vec(value).len(), "{len}");
+        }
     }
     for number in (0..128).flat_map(|bit| [(1u128 << bit) - 1, 1 << bit]) {
         assert_eq!(number.encoded_len(), to_vec(&number).len(), "{number}");

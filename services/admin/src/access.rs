@@ -57,7 +57,7 @@ impl Survey {
     /// If no majority of the voters has responded: the others may have a newer one.
     pub fn current(&self) -> Result<Option<AccessList>, Error> {
         let (group, voters) = self.placement.as_ref().ok_or(Error::NoPlacementGroup)?;
-        let pages = Vec::from_iter(self.pages().filter(|(node, _)| voters.contains(node)));
+        let pages: Vec<_> = self.pages().filter(|(node, _)| voters.contains(node)).into_iter().collect();
         if 2 * pages.len() <= voters.len() {
             return Err(Error::PlacementDown(*group));
         }
@@ -84,7 +84,7 @@ impl Survey {
     /// # Errors
     /// If that is not so.
     pub fn agreed(&self) -> Result<AccessList, Error> {
-        let lists = Vec::from_iter(self.pages().filter_map(|(node, page)| Some((node, list_of(page)?))));
+        let lists: Vec<_> = self.pages().filter_map(|(node, page)| Some((node, list_of(page)?))).into_iter().collect();
         match lists.first() {
             Some((_, first)) if 2 * lists.len() > self.nodes.len() && lists.iter().all(|(_, it)| it == first) => {
                 Ok(first.clone())
@@ -101,7 +101,7 @@ fn list_of(page: &AccessPage) -> Option<AccessList> {
 }
 
 async fn ask(admin: &Admin, nodes: Vec<NodeId>, with_text: bool) -> BTreeMap<NodeId, Option<AccessPage>> {
-    let mut pages = BTreeMap::from_iter(nodes.iter().map(|node| (*node, None)));
+    let mut pages: BTreeMap<_, _> = nodes.iter().map(|node| (*node, None)).collect();
     for (node, answer) in admin.ask_nodes(nodes, OperatorCall::Access(AccessCall { with_text })).await {
         if let OperatorAnswer::Access(page) = answer {
             pages.insert(node, Some(page));
@@ -118,7 +118,7 @@ pub(crate) async fn without_stale(admin: &Admin, nodes: Vec<NodeId>) -> Vec<Node
 /// Not only the nodes with the newest list: a node that claims one would become the only voter (hazard D21).
 fn up_to_date(pages: &BTreeMap<NodeId, Option<AccessPage>>) -> Vec<NodeId> {
     let rank = |page: &Option<AccessPage>| page.as_ref().and_then(|page| page.version).map(AccessVersion::rank);
-    let mut ranks = Vec::from_iter(pages.values().map(rank));
+    let mut ranks: Vec<_> = pages.values().map(rank).collect();
     ranks.sort_unstable();
     let floor = ranks.get(ranks.len().saturating_sub(1) / 2).copied().flatten();
     pages.iter().filter(|(_, page)| rank(page) >= floor).map(|(node, _)| *node).collect()
@@ -224,7 +224,7 @@ pub async fn deny(admin: &Admin, nodes: &[NodeId], denial: String) -> Result<Cov
     });
     let mut lacking = BTreeMap::new();
     let mut refusal = None;
-    for (node, response) in tokio::task::JoinSet::from_iter(asked).join_all().await {
+    for (node, response) in asked.into_iter().collect::<tokio::task::JoinSet<_>>().join_all().await {
         let error = match response {
             Ok(Response::Operator(OperatorAnswer::Access(_))) => continue,
             Ok(Response::Operator(OperatorAnswer::AccessRefused(it))) => Some(Error::AccessRefused(it.why)),

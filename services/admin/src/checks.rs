@@ -46,7 +46,7 @@ pub(crate) fn hosted(map: &ClusterMap, node: NodeId) -> impl Iterator<Item = Gro
 
 /// Those of these nodes that respond.
 pub(crate) async fn responding(admin: &Admin, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    node::statuses_of(admin, Vec::from_iter(nodes.clone())).await.into_keys().collect()
+    node::statuses_of(admin, nodes.clone().into_iter().collect::<Vec<_>>()).await.into_keys().collect()
 }
 
 /// The highest format level of an open group. A node that knows it can take any replica.
@@ -56,7 +56,7 @@ pub(crate) fn highest_level(map: &ClusterMap) -> u8 {
 
 /// Those of these nodes that respond, and are not too old for any group.
 pub(crate) async fn eligible(admin: &Admin, map: &ClusterMap, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    let statuses = node::statuses_of(admin, Vec::from_iter(nodes.clone())).await;
+    let statuses = node::statuses_of(admin, nodes.clone().into_iter().collect::<Vec<_>>()).await;
     let level = highest_level(map);
     statuses.into_iter().filter(|(_, status)| status.known_level >= level).map(|(node, _)| node).collect()
 }
@@ -72,9 +72,10 @@ pub(crate) async fn upgraded(admin: &Admin, nodes: &[NodeId], level: u8) -> Resu
 pub(crate) async fn majority(admin: &Admin, map: &ClusterMap, group: GroupId) -> Result<BTreeSet<NodeId>, Error> {
     let nodes = present(map);
     let up = responding(admin, &nodes).await;
-    match Quorum::new(nodes.len()).is_quorum(up.len()) {
-        true => Ok(up),
-        false => Err(Error::NoMajority { group, up: up.len(), nodes: nodes.len() }),
+    if Quorum::new(nodes.len()).is_quorum(up.len()) {
+        Ok(up)
+    } else {
+        Err(Error::NoMajority { group, up: up.len(), nodes: nodes.len() })
     }
 }
 
@@ -86,7 +87,7 @@ pub(crate) async fn can_host(admin: &Admin, map: &ClusterMap, new: &[(NodeId, u8
     if let Some(node) = nodes.iter().find(|node| count(**node) > GROUPS_PER_NODE_LIMIT) {
         return Err(Error::NodeFull(*node));
     }
-    let statuses = node::statuses_of(admin, Vec::from_iter(nodes.clone())).await;
+    let statuses = node::statuses_of(admin, nodes.clone().into_iter().collect::<Vec<_>>()).await;
     if let Some(node) = nodes.iter().find(|node| !statuses.contains_key(node)) {
         return Err(Error::NewMemberSilent(*node));
     }

@@ -165,9 +165,10 @@ impl Reports {
             group.members.is_some() && replicas.any(|it| it.status.as_ref().is_some_and(|status| status.length.0 == 0))
         };
         let ready: Vec<NodeId> = voters(group).filter(|node| is_ready(node) && !is_blank(node)).collect();
-        Some(match suffice(group, &ready) {
-            true => format!("no quorum: {} are up, but have no leader in common", list(&ready)),
-            false => format!("no quorum: {}", count(group, &ready)),
+        Some(if suffice(group, &ready) {
+            format!("no quorum: {} are up, but have no leader in common", list(&ready))
+        } else {
+            format!("no quorum: {}", count(group, &ready))
         })
     }
 

@@ -63,7 +63,9 @@ impl Survey {
         let omitted = pages.values().map(|page| page.total.saturating_sub(page.rows.len() as u64)).sum();
         let mut parts: BTreeMap<TxnId, Vec<(GroupId, InDoubtRow)>> = BTreeMap::new();
         for (group, page) in pages {
-            page.rows.into_iter().for_each(|row| parts.entry(row.txn).or_default().push((group, row)));
+            for row in page.rows {
+                parts.entry(row.txn).or_default().push((group, row));
+            }
         }
         let mut transactions: Vec<_> = parts.into_values().filter_map(|rows| merge(&rows, &serves)).collect();
         transactions.sort_by_key(|it| it.since);
@@ -77,9 +79,12 @@ fn merge(rows: &[(GroupId, InDoubtRow)], serves: impl Fn(GroupId) -> bool) -> Op
     let held_by: Vec<GroupId> = rows.iter().filter(|(_, row)| !row.waiting).map(|(group, _)| *group).collect();
     // The home holds its own part until it decides. After that, a group that does not serve cannot learn the decision.
     let is_undecided = rows.iter().any(|(group, _)| *group == home);
-    let is_awaited = |group: &&GroupId| match is_undecided {
-        true => !held_by.contains(group) || !serves(**group),
-        false => held_by.contains(group) && !serves(**group),
+    let is_awaited = |group: &&GroupId| {
+        if is_undecided {
+            !held_by.contains(group) || !serves(**group)
+        } else {
+            held_by.contains(group) && !serves(**group)
+        }
     };
     let mut waits_for: Vec<GroupId> = oldest.groups.iter().filter(is_awaited).copied().collect();
     waits_for.dedup();
@@ -111,7 +116,7 @@ mod tests {
             let pages = holders.iter().map(|group| (GroupId(*group), page.clone())).collect();
             let survey = Survey::of(pages, |group| group.0 != down);
             assert_eq!((survey.transactions.len(), survey.omitted), (1, 0));
-            Vec::from_iter(survey.transactions[0].waits_for.iter().map(|group| group.0))
+            survey.transactions[0].waits_for.iter().map(|group| group.0).collect::<Vec<_>>()
         };
         assert_eq!(waits_for(&[2, 3], 1), [1], "the home is down");
         assert_eq!(waits_for(&[1, 2], 3), [3], "a vote is missing");

@@ -148,8 +148,9 @@ pub async fn sync(admin: &Admin, node: NodeId, from: NodeId) -> Result<(), Error
 
 /// Sends an order to the cluster maps of several nodes; returns the results of those that respond.
 pub(crate) async fn order_all(admin: &Admin, nodes: &BTreeSet<NodeId>, order: ClusterOrder) -> Vec<ClusterResult> {
-    let answers =
-        admin.ask_nodes(Vec::from_iter(nodes.clone()), OperatorCall::ChangeCluster(ClusterCall { order })).await;
+    let answers = admin
+        .ask_nodes(nodes.clone().into_iter().collect::<Vec<_>>(), OperatorCall::ChangeCluster(ClusterCall { order }))
+        .await;
     let result = |(_, answer)| if let OperatorAnswer::ChangeCluster(done) = answer { Some(done.result) } else { None };
     answers.into_iter().filter_map(result).collect()
 }

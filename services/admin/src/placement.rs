@@ -134,7 +134,7 @@ impl Reset {
         let free = (FIRST_SUCCESSOR..GroupId::NONE.0).map(GroupId).find(|group| map.group(*group).is_none());
         let group = free.expect("a map has fewer groups than there are ids");
         let up = checks::majority(admin, &map, group).await?;
-        let eligible = Vec::from_iter(checks::eligible(admin, &map, &up).await);
+        let eligible: Vec<_> = checks::eligible(admin, &map, &up).await.into_iter().collect();
         let mut founders = map.placement_founders(&eligible);
         // A leader with a stale access list refuses the successor's first one.
         let current = map.placement_founders(&access::without_stale(admin, eligible).await);

@@ -204,7 +204,7 @@ pub(crate) async fn led(admin: &Admin, group: GroupId) -> Result<LeaderView, Err
 
 /// The groups that have a replica on one of these nodes, the placement group last.
 pub(crate) async fn groups_of(admin: &Admin, map: &ClusterMap, nodes: &[NodeId]) -> Result<Vec<LeaderView>, Error> {
-    let hosted = Vec::from_iter(map.groups_on(nodes).map(|fact| fact.group));
+    let hosted: Vec<_> = map.groups_on(nodes).map(|fact| fact.group).into_iter().collect();
     let mut groups = Vec::new();
     for group in hosted {
         groups.push(led(admin, group).await?);

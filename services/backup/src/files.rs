@@ -112,10 +112,12 @@ mod tests {
         let barrier = Barrier::new(4);
         let path = |round: usize| directory.path().join(round.to_string());
         let write = |writer: u8| {
-            Vec::from_iter((0..30).map(|round| {
-                barrier.wait();
-                (create_with(&path(round), &[writer], no_link).ok(), fs::read(path(round)).ok())
-            }))
+            (0..30)
+                .map(|round| {
+                    barrier.wait();
+                    (create_with(&path(round), &[writer], no_link).ok(), fs::read(path(round)).ok())
+                })
+                .collect::<Vec<_>>()
         };
         let seen =
             std::thread::scope(|scope| [0, 1, 2, 3].map(|it| scope.spawn(move || write(it))).map(|it| it.join()));

@@ -231,7 +231,9 @@ impl Backup {
             has_keys = parts.tip.has_keys_at(cut);
         }
         let lost = (!has_keys).then(|| books.lost.clone());
-        lost.iter().for_each(|lost| books.keys.retain(|key, _| !lost.has(key)));
+        for lost in lost.iter() {
+            books.keys.retain(|key, _| !lost.has(key));
+        }
         Ok((books, lost))
     }
 }

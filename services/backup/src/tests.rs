@@ -100,7 +100,7 @@ async fn windows_begin_at_any_timestamp() {
         while let Some(window) = windows.next().await.unwrap() {
             found.extend(window.rows.iter().map(|row| row.at.timestamp.0));
         }
-        assert_eq!(found, Vec::from_iter([10, 20, 30].into_iter().filter(|at| *at >= since)));
+        assert_eq!(found, [10, 20, 30].into_iter().filter(|at| *at >= since).collect::<Vec<_>>());
     }
 }
 
@@ -151,7 +151,9 @@ async fn b12_a_patrol_misses_any_object_until_it_is_back_and_looks_at_a_page_a_r
     let last = 2 * PAGE + 9;
     let founding = directory.path().join("founding");
     let aside = directory.path().join("aside");
-    (4..=last).for_each(|number| fs::hard_link(object(&directory, 1), object(&directory, number)).unwrap());
+    for number in 4..=last {
+        fs::hard_link(object(&directory, 1), object(&directory, number)).unwrap();
+    }
     let mut patrol = Patrol::new(&backup);
     // Both ends are missed at once, wherever the pages are.
     for (path, rounds) in [
@@ -278,13 +280,15 @@ async fn values_of_one_timestamp_that_exceed_a_part_become_a_gap_in_the_keys() {
 async fn ledger_rows_of_one_timestamp_may_exceed_a_part_on_a_machine_with_the_memory_for_it() {
     // LZ4 looks back 64 KiB, so it cannot shorten the object.
     let mut rng = Rng::new(1);
-    let record = Bytes::from_iter((0..1 << 20).map(|_| rng.next_u64() as u8));
-    let rows = Vec::from_iter((1..=70).map(|id| {
-        let id = paid(5, id, 1).txn;
-        let record = Some(record.clone());
-        let decided = Decided { id, outcome: Outcome::Committed, digest: None, blame: None, record };
-        row(5, id.id.0, Changed::Outcome(decided.into()))
-    }));
+    let record: Bytes = (0..1 << 20).map(|_| rng.next_u64() as u8).collect();
+    let rows: Vec<_> = (1..=70)
+        .map(|id| {
+            let id = paid(5, id, 1).txn;
+            let record = Some(record.clone());
+            let decided = Decided { id, outcome: Outcome::Committed, digest: None, blame: None, record };
+            row(5, id.id.0, Changed::Outcome(decided.into()))
+        })
+        .collect();
     let window = Window { until: Timestamp(6), rows: rows.clone(), ..Window::default() };
     let (_directory, mut backup) = written(&[window.into()]).await;
 
@@ -318,7 +322,7 @@ async fn a_gap_in_some_keys_leaves_the_others_restorable_at_every_cut() {
     let keys = async |cut| {
         let (books, lost) =
             backup.replay_without_lost_keys::<Error>(Timestamp(cut), async |_, _| Ok(())).await.unwrap();
-        (Vec::from_iter(books.keys), lost.map(|lost| lost.to_string()))
+        (books.keys.into_iter().collect::<Vec<_>>(), lost.map(|lost| lost.to_string()))
     };
     for (cut, value) in [(11, "1"), (13, "2"), (20, "2"), (24, "2")] {
         assert_eq!(keys(cut).await, (vec![good(value)], Some("`evil`".to_owned())), "{cut}");
@@ -343,7 +347,7 @@ async fn b24_a_scan_replaces_all_keys_and_cuts_in_the_gap_are_refused() {
     assert_eq!(backup.verify().await.unwrap().periods, [(FIRST, Timestamp(10)), (Timestamp(25), Timestamp(30))]);
     let keys = async |cut, without_keys| {
         let books = backup.replay::<Error>(Timestamp(cut), without_keys, async |_, _| Ok(())).await;
-        books.map(|books| Vec::from_iter(books.keys))
+        books.map(|books| books.keys.into_iter().collect::<Vec<_>>())
     };
     assert_eq!(keys(10, false).await.unwrap(), [pair("deleted in the gap", "1")]);
     for cut in 11..25 {

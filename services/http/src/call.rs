@@ -356,7 +356,7 @@ mod tests {
             ("wait=soon", 5),
             ("await=9", 5),
         ] {
-            let headers = HeaderMap::from_iter([(PREFER, HeaderValue::from_static(prefer))]);
+            let headers: HeaderMap = [(PREFER, HeaderValue::from_static(prefer))].into_iter().collect();
             assert_eq!(wait(&headers).as_secs(), seconds, "{prefer}");
         }
         assert_eq!(wait(&HeaderMap::new()).as_secs(), 5);

@@ -53,7 +53,9 @@ fn document() -> Value {
     document["components"]["parameters"] = shared_parameters();
     document["components"]["headers"] = shared_headers();
     for (path, operations) in object(&mut document["paths"]) {
-        object(operations).values_mut().for_each(|operation| complete(path, operation));
+        for operation in object(operations).values_mut() {
+            complete(path, operation);
+        }
     }
     document["components"]["responses"] = PROBLEMS.iter().map(|it| (it.1, problem_response(it.0, it.2))).collect();
 
@@ -190,7 +192,13 @@ fn complete(path: &str, operation: &mut Value) {
 /// Inlines scalars, and removes the `null` that `utoipa` allows for every `Option`: only a required member can be null.
 fn simplify(value: &mut Value, scalars: &Map<String, Value>, may_be_null: bool) {
     let members = match value {
-        Value::Array(items) => return items.iter_mut().for_each(|item| simplify(item, scalars, false)),
+        Value::Array(items) => {
+            return {
+                for item in items.iter_mut() {
+                    simplify(item, scalars, false);
+                }
+            };
+        }
         Value::Object(members) => members,
         _ => return,
     };
@@ -214,7 +222,9 @@ fn simplify(value: &mut Value, scalars: &Map<String, Value>, may_be_null: bool) 
     for (name, member) in members {
         match member {
             Value::Object(properties) if name == "properties" => {
-                properties.iter_mut().for_each(|(name, it)| simplify(it, scalars, required.contains(&json!(name))));
+                for (name, it) in properties.iter_mut() {
+                    simplify(it, scalars, required.contains(&json!(name)));
+                }
             }
             _ => simplify(member, scalars, false),
         }

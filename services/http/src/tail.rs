@@ -139,7 +139,9 @@ impl Tail {
                 // Any other error may be about one poll only, so each finds out for itself.
                 let why =
                     || if let ChangesError::Waiting(_) = error { Wake::Stalled(error.clone()) } else { Wake::Read };
-                std::mem::take(&mut self.polls().waiting).into_values().for_each(|poll| poll.end(why()));
+                for poll in std::mem::take(&mut self.polls().waiting).into_values() {
+                    poll.end(why());
+                }
                 sleep(PAUSE).await;
             }
         }
@@ -192,7 +194,9 @@ impl Polls {
             *current_at = (window.is_current && window.until >= cursor.timestamp).then_some(now).or(*current_at);
             false
         };
-        self.waiting.extract_if(.., is_woken).for_each(|(_, poll)| poll.end(Wake::Read));
+        for (_, poll) in self.waiting.extract_if(.., is_woken) {
+            poll.end(Wake::Read);
+        }
     }
 }
 

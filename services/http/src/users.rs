@@ -176,7 +176,10 @@ mod tests {
         let users = Users::new(Options::from(Vec::<String>::new()), Access::Tokens(Arc::new(rights)), 0);
         let session = |token: &Token| {
             let header = HeaderValue::try_from(format!("Bearer {}", token.as_str())).unwrap();
-            users.authenticate(&HeaderMap::from_iter([(AUTHORIZATION, header)])).ok().map(|(session, _)| session)
+            users
+                .authenticate(&[(AUTHORIZATION, header)].into_iter().collect::<HeaderMap>())
+                .ok()
+                .map(|(session, _)| session)
         };
         assert!(Arc::ptr_eq(&session(&token).unwrap(), &session(&token).unwrap()));
         assert!(session(&Token::generate().unwrap()).is_none());

@@ -119,11 +119,10 @@ type Created = (Vec<PathBuf>, String);
 fn create(directory: &Directory, settings: &Settings) -> Result<Created, FileError> {
     let nodes: Vec<NodeId> = settings.nodes().iter().map(|node| node.id).collect();
     let created = directory.complete(&nodes, settings.restored_users().map(|users| users.text.as_str()))?;
-    let mut advice = match created.is_empty() {
-        true => "Nothing is missing. `drachma access cert renew` replaces certificates".to_owned(),
-        false => {
-            "Copy access.toml and its own file to each node. Keep ca.key on a machine that runs no node".to_owned()
-        }
+    let mut advice = if created.is_empty() {
+        "Nothing is missing. `drachma access cert renew` replaces certificates".to_owned()
+    } else {
+        "Copy access.toml and its own file to each node. Keep ca.key on a machine that runs no node".to_owned()
     };
     if settings.tls_mode() == TlsMode::Off {
         advice += &format!("\nTLS is still off: set `mode` in [tls] of {}", settings.origin());

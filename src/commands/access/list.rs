@@ -172,7 +172,7 @@ async fn status(admin: &Admin, format: Format) -> Outcome {
             Cell::list(&rescuers),
         ]
     };
-    let rows = Vec::from_iter(survey.nodes.iter().map(row));
+    let rows: Vec<_> = survey.nodes.iter().map(row).collect();
     output::print(format, &["node", "list", "state", "revoked_directly", "rescue"], &rows)?;
     let is_good = survey.nodes.values().all(|page| ["newest", "no list"].contains(&state(page)));
     Ok(if is_good { Exit::Done } else { Exit::Unavailable })

@@ -59,7 +59,11 @@ pub(crate) fn token(args: TokenArgs, globals: &Globals) -> Outcome {
             }
             TokenCommand::List => {
                 let users = Users::find(&directory, globals).await?.read().await?;
-                output::print(globals.output, &["user", "id"], &Vec::from_iter(users.access().tokens().map(row)))?;
+                output::print(
+                    globals.output,
+                    &["user", "id"],
+                    &users.access().tokens().map(row).into_iter().collect::<Vec<_>>(),
+                )?;
                 Ok(Exit::Done)
             }
             TokenCommand::Revoke { id } => revoke(&directory, &id, globals).await,

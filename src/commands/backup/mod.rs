@@ -192,8 +192,8 @@ fn print(backup: &Backup, verified: &Verified, saved: &KnownUsers, format: Forma
         ]);
     }
     if format == Format::Json {
-        let ledgers = Vec::from_iter(rows.iter().map(|row| output::Object(headers.iter().zip(row).collect())));
-        let periods = Vec::from_iter(periods.iter().map(|it| json!({ "from": cursor(it.0), "to": cursor(it.1) })));
+        let ledgers: Vec<_> = rows.iter().map(|row| output::Object(headers.iter().zip(row).collect())).collect();
+        let periods: Vec<_> = periods.iter().map(|it| json!({ "from": cursor(it.0), "to": cursor(it.1) })).collect();
         output::json_line(&json!({
             "cluster": backup.cluster().to_string(), "objects": objects, "transactions": transactions, "checks": checks,
             "checked": checked.map(cursor), "cursor": cursor(end), "hash": hash, "ledgers": ledgers, "periods": periods,

@@ -215,11 +215,14 @@ async fn replay(
         }
         each(transaction, books).await.map_err(Stopped)
     };
-    let replayed = match args.without_lost_keys {
-        true => backup.replay_without_lost_keys(cut, each).await,
-        false => backup.replay(cut, args.without_keys, each).await.map(|books| (books, None)),
+    let replayed = if args.without_lost_keys {
+        backup.replay_without_lost_keys(cut, each).await
+    } else {
+        backup.replay(cut, args.without_keys, each).await.map(|books| (books, None))
     };
-    progress.iter().for_each(|(bar, _)| bar.end());
+    for (bar, _) in progress.iter() {
+        bar.end();
+    }
     let (mut books, lost) = replayed.map_err(|Stopped(failure)| failure)?;
     if let planted @ 1.. = books.remove_planted_keys() {
         output::remark(format!(
@@ -394,7 +397,7 @@ impl Sender {
     async fn push(&mut self, restore: &mut Restore) -> Result<(), Failure> {
         self.queue.extend(self.copies.lacking(restore).map_err(hindered)?);
         while self.queue.len() >= WAVE {
-            let wave = Vec::from_iter(self.queue.drain(..WAVE));
+            let wave: Vec<_> = self.queue.drain(..WAVE).collect();
             let next = self.attempt(wave).await;
             self.complete_before(Some(next)).await?;
         }
@@ -404,7 +407,7 @@ impl Sender {
     /// Waits until the wave before `next` has taken effect. The cluster then works on `next` while the command makes another.
     async fn complete_before(&mut self, next: Option<Attempt>) -> Result<(), Failure> {
         let Some(earlier) = std::mem::replace(&mut self.under_way, next) else { return Ok(()) };
-        let mut again = Vec::from_iter(self.failures(earlier).await?.into_iter().map(|(message, _)| message));
+        let mut again: Vec<_> = self.failures(earlier).await?.into_iter().map(|(message, _)| message).collect();
         if !again.is_empty() {
             // A piece has no effect before its predecessor, and would only time out.
             again.extend(self.under_way.take().into_iter().flat_map(|next| next.messages));

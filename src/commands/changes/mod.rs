@@ -155,12 +155,11 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
     let filter = args.with_keys(args.selection.resolve(context).await?);
     let from = waits.cursor(context, args.from).await?;
     let mut stream = loop {
-        let opened = match args.named {
-            true => context.books.events(from, filter.clone(), deadline).await.map(|it| Stream::Events(Box::new(it))),
-            false => {
-                let changes = context.client.changes(from, filter.clone(), deadline).await;
-                changes.map(|it| Stream::Rows(Box::new(it.read_ahead())))
-            }
+        let opened = if args.named {
+            context.books.events(from, filter.clone(), deadline).await.map(|it| Stream::Events(Box::new(it)))
+        } else {
+            let changes = context.client.changes(from, filter.clone(), deadline).await;
+            changes.map(|it| Stream::Rows(Box::new(it.read_ahead())))
         };
         match opened {
             Ok(stream) => break stream,

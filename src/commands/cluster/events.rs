@@ -83,12 +83,12 @@ fn print(context: &Context, events: &[EventSummary]) -> Outcome {
             row.extend([event.submitted, event.changed].map(Cell::moment));
         } else {
             let parts = [&event.subject, &event.reason, &event.detail].map(String::as_str);
-            row.push(Cell::Text(Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("; ")));
+            row.push(Cell::Text(parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")));
         }
         row
     };
     let headers = [&EVENTS[..], if is_json { &FIELDS } else { &[] }].concat();
-    output::print(context.format, &headers, &Vec::from_iter(events.iter().map(row)))?;
+    output::print(context.format, &headers, &events.iter().map(row).collect::<Vec<_>>())?;
     Ok(Exit::Done)
 }
 
@@ -114,6 +114,6 @@ fn show(context: &Context, following: &Following) -> Outcome {
     if context.format == Format::Table {
         output::line("")?;
     }
-    output::print(context.format, &STEPS, &Vec::from_iter((0..).zip(event.goals()).map(row)))?;
+    output::print(context.format, &STEPS, &(0..).zip(event.goals()).map(row).collect::<Vec<_>>())?;
     Ok(Exit::Done)
 }

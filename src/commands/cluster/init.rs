@@ -265,9 +265,10 @@ impl Run {
         let why = explain(&refusal, &self.settings, &self.source);
         match refusal {
             Refusal::Recorded(id) => {
-                let how = match self.record.0 == Path::new(self.settings.origin()) {
-                    true => "remove `id` from the configuration".to_owned(),
-                    false => format!("add --replace {id}"),
+                let how = if self.record.0 == Path::new(self.settings.origin()) {
+                    "remove `id` from the configuration".to_owned()
+                } else {
+                    format!("add --replace {id}")
                 };
                 Failure::failed(why).hint(format!(
                     "mount the nodes' volumes. If the data is lost, see docs/guides/restore.md. Only for a new, empty \

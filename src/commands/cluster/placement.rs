@@ -75,7 +75,7 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
     let configuration = page.configuration.clone().unwrap_or_default();
     let open = configuration.groups.iter().filter(|fact| fact.stage == GroupStage::Open);
     let mut columns = GROUPS.to_vec();
-    let mut rows = Vec::from_iter(open.clone().map(|fact| group_row(fact, &configuration)));
+    let mut rows: Vec<_> = open.clone().map(|fact| group_row(fact, &configuration)).into_iter().collect();
     // The load belongs to the present.
     let is_newest = configuration.number == page.newest;
     if is_newest {
@@ -85,7 +85,7 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
         }
     }
     let marked = |wanted| {
-        Vec::from_iter(page.marks.iter().filter(|(_, mark)| *mark == wanted).map(|(node, _)| node.to_string()))
+        page.marks.iter().filter(|(_, mark)| *mark == wanted).map(|(node, _)| node.to_string()).collect::<Vec<_>>()
     };
     let spares = marked(Mark::Spare);
     let maintenance = marked(Mark::Maintenance);
@@ -93,7 +93,8 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
         let object = |headers: &[&str], row: &[Cell]| serde_json::from_str(&output::object(headers, row)).ok();
         let groups: Vec<Option<serde_json::Value>> = rows.iter().map(|row| object(&columns, row)).collect();
         let date: Option<serde_json::Value> = object(&["date"], &[Cell::moment(configuration.date)]);
-        let settings = BTreeMap::from_iter(settings().map(|name| (name.name(), value(name, &page.policy))));
+        let settings: BTreeMap<_, _> =
+            settings().map(|name| (name.name(), value(name, &page.policy))).into_iter().collect();
         output::json_line(&json!({
             "configuration": configuration.number, "date": date.map(|object| object["date"].clone()),
             "oldest": page.oldest.max(1), "newest": page.newest, "groups": groups,
@@ -105,11 +106,14 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
     output::line(headline(page, configuration.number))?;
     output::print(context.format, &columns, &rows)?;
     // A spare keeps its mark after a repair, but cannot serve for another.
-    let spare = |(node, _): &(NodeId, Mark)| match is_newest && open.clone().any(|fact| fact.has(*node)) {
-        true => format!("{node} (in use)"),
-        false => node.to_string(),
+    let spare = |(node, _): &(NodeId, Mark)| {
+        if is_newest && open.clone().any(|fact| fact.has(*node)) {
+            format!("{node} (in use)")
+        } else {
+            node.to_string()
+        }
     };
-    let spares = Vec::from_iter(page.marks.iter().filter(|(_, mark)| *mark == Mark::Spare).map(spare));
+    let spares: Vec<_> = page.marks.iter().filter(|(_, mark)| *mark == Mark::Spare).map(spare).collect();
     for (title, nodes) in [("Spares", spares), ("In maintenance", maintenance)] {
         if !nodes.is_empty() {
             output::line(format!("{title}: {}", output::list(nodes)))?;
@@ -131,9 +135,12 @@ fn headline(page: &PlacementPage, number: u64) -> String {
 }
 
 fn group_row(fact: &GroupFact, configuration: &Configuration) -> Vec<Cell> {
-    let shards = Vec::from_iter(
-        configuration.owners.iter().filter(|ownership| ownership.owner == fact.group).map(|ownership| ownership.shard),
-    );
+    let shards: Vec<_> = configuration
+        .owners
+        .iter()
+        .filter(|ownership| ownership.owner == fact.group)
+        .map(|ownership| ownership.shard)
+        .collect();
     vec![
         Cell::text(fact.group),
         Cell::list(fact.voters.iter().filter(|node| !fact.witnesses.contains(node))),
@@ -165,7 +172,8 @@ async fn set(context: &Context, values: &[(Setting, u64)]) -> Outcome {
         let [now, default] = [&policy, &Policy::default()].map(|policy| Cell::Text(value(name, policy)));
         vec![Cell::text(name.name()), now, default]
     };
-    let rows = Vec::from_iter(settings().filter(|name| values.is_empty() || last(*name).is_some()).map(row));
+    let rows: Vec<_> =
+        settings().filter(|name| values.is_empty() || last(*name).is_some()).map(row).into_iter().collect();
     output::print(context.format, &["setting", "value", "default"], &rows)?;
     Ok(Exit::Done)
 }

@@ -67,9 +67,10 @@ fn rows(survey: &Survey) -> Vec<Vec<Cell>> {
         None => vec![Cell::text(node), Cell::None, Cell::None, Cell::None, Cell::text("down")],
     });
     let groups = survey.groups.iter().map(|(id, group)| {
-        let remark = match group.behind.is_empty() {
-            true => Cell::None,
-            false => Cell::text(format!("no snapshot of this level reported by {}", output::list(&group.behind))),
+        let remark = if group.behind.is_empty() {
+            Cell::None
+        } else {
+            Cell::text(format!("no snapshot of this level reported by {}", output::list(&group.behind)))
         };
         vec![Cell::None, Cell::text(id), Cell::None, Cell::number(group.level), remark]
     });

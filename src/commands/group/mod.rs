@@ -171,7 +171,9 @@ async fn add(context: &Context, place: &Place, is_empty: bool, options: MoveOpti
     let exists = addition.exists;
     let nodes = output::list(addition.nodes());
     if options.dry_run {
-        addition.crowding().iter().for_each(|why| output::remark(format!("warning: {why}; that needs --force")));
+        for why in addition.crowding().iter() {
+            output::remark(format!("warning: {why}; that needs --force"));
+        }
         output::remark(format!("Dry run: {group} {} on {nodes}", if exists { "exists" } else { "would be created" }));
         return Ok(Exit::Done);
     }

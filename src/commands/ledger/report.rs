@@ -284,7 +284,7 @@ pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Pa
             code.map_or(Cell::None, Cell::number),
         ]
     });
-    Ok(output::print(context.format, &["label", "type", "match", "code"], &Vec::from_iter(rows))?)
+    Ok(output::print(context.format, &["label", "type", "match", "code"], &rows.into_iter().collect::<Vec<_>>())?)
 }
 
 /// Closes a ledger's periods before a date, and keeps their totals.
@@ -306,9 +306,10 @@ pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, glob
         ),
         error => error.into(),
     })?;
-    let kept = match no_totals {
-        true => Ok(false),
-        false => context.books.keep_totals(&ledger, globals.timeout.or(Some(REPORT_TIMEOUT))).await,
+    let kept = if no_totals {
+        Ok(false)
+    } else {
+        context.books.keep_totals(&ledger, globals.timeout.or(Some(REPORT_TIMEOUT))).await
     };
     let totals_kept = kept == Ok(true);
     if context.format == Format::Json {

@@ -54,9 +54,10 @@ pub(crate) fn log(directory: &Path, args: &LogArgs, format: Format) -> Outcome {
             }
         }
     }
-    match is_empty && args.from > 0 {
-        true => Err(Failure::failed(format!("no log has entries from slot {} on", args.from))),
-        false => Ok(Exit::Done),
+    if is_empty && args.from > 0 {
+        Err(Failure::failed(format!("no log has entries from slot {} on", args.from)))
+    } else {
+        Ok(Exit::Done)
     }
 }
 

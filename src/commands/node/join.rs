@@ -204,12 +204,10 @@ impl Applicant<'_> {
             files::read(&file, Protection::Secret)?;
         }
         let identity = self.identity_file().map_or(Identity::None, Identity::File);
-        Ok(match self.is_configured() {
-            true => connect(self.settings, endpoints, identity, Some(timeout)).await,
-            false => {
-                Client::connect(Options { endpoints, cluster: None, deadline: Some(timeout), identity, token: None })
-                    .await
-            }
+        Ok(if self.is_configured() {
+            connect(self.settings, endpoints, identity, Some(timeout)).await
+        } else {
+            Client::connect(Options { endpoints, cluster: None, deadline: Some(timeout), identity, token: None }).await
         })
     }
 
@@ -272,16 +270,17 @@ impl Applicant<'_> {
 
 /// A node keeps its address until it is removed, even if it is dead.
 fn address_taken(node: NodeId, other: NodeId, address: &str, map: &ClusterMap) -> Failure {
-    let advice = match map.data_groups().any(|group| group.has(other)) {
-        true => format!(
+    let advice = if map.data_groups().any(|group| group.has(other)) {
+        format!(
             "if this machine takes the place of {other}, keep that id: run this command with `--id {other}` and the \
              certificate of {other}, and then `drachma group member replace-disk {other}`. Otherwise give {node} another --address; once it runs, `drachma group member \
              replace {other} {node}` and `drachma node remove {other}` retire {other}"
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "if {other} is gone for good, run `drachma node remove {other}`, and repeat this command. Otherwise give {node} another \
              --address"
-        ),
+        )
     };
     Failure::usage(format!("{other} already has the address {address}, and keeps it while it is down")).hint(advice)
 }

@@ -121,7 +121,7 @@ async fn sync(context: &Context, node: NodeId, from: NodeId) -> Outcome {
 async fn set_mark(context: &Context, nodes: &[NodeId], mark: Option<Mark>) -> Outcome {
     placement::mark(&context.admin(), nodes, mark).await?;
     let word = mark.map(|mark| if mark == Mark::Spare { "spare" } else { "maintenance" });
-    let rows = Vec::from_iter(nodes.iter().map(|node| vec![Cell::text(node), Cell::maybe(word)]));
+    let rows: Vec<_> = nodes.iter().map(|node| vec![Cell::text(node), Cell::maybe(word)]).collect();
     output::print(context.format, &["node", "mark"], &rows)?;
     Ok(Exit::Done)
 }

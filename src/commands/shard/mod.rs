@@ -83,7 +83,9 @@ async fn list(context: &Context, moving: bool) -> Outcome {
     headers.extend(PROGRESS.iter().filter(|_| is_json));
     if !is_json && matches!(survey.map().layout, Layout::Hash(_)) {
         headers.remove(3);
-        rows.iter_mut().for_each(|row| drop(row.remove(3)));
+        for row in rows.iter_mut() {
+            drop(row.remove(3));
+        }
     }
     output::print(context.format, &headers, &rows)?;
     groups(context).into_iter().try_for_each(|group| survey.leader(group).map(drop).ok_or(Error::NoLeader(group)))?;

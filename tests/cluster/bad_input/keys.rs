@@ -190,7 +190,7 @@ fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
     let call =
         |count: usize, body| Call::Command(raw_command(CommandKind::TransactionsAcrossAtOnce, count as u32, body));
     let whole = |all: Vec<Transaction>| call(all.len(), to_vec(&all));
-    let payments = |count: usize| Vec::from_iter((1..=count as u128).map(|n| of(n, vec![pay(n, 1000 + n, 1)])));
+    let payments = |count: usize| (1..=count as u128).map(|n| of(n, vec![pay(n, 1000 + n, 1)])).collect::<Vec<_>>();
     let beside = |operations| whole([payments(1), vec![of(2, operations)]].concat());
     let sized = |bytes| vec![pay(900, 1900, 1), put("k", &"v".repeat(bytes))];
     let fits = (0..).take_while(|bytes| of(2, sized(*bytes)).is_small()).last().unwrap();

@@ -56,7 +56,9 @@ fn lost_entries_are_named_and_what_is_put_back_is_all_there() {
     let mut rig = stopped("restored");
     let segments = content(&rig.cluster.data().join("n1/segments"));
     let used: Vec<_> = segments.iter().filter(|(_, bytes)| bytes.starts_with(b"DRACHLOG")).collect();
-    used.iter().for_each(|(path, _)| write(path, "From: me\nTo: you\n"));
+    for (path, _) in used.iter() {
+        write(path, "From: me\nTo: you\n");
+    }
     rig.cluster.start(N1).unwrap();
     until("the replica names its lost entries", || {
         let status = rig.try_ask(N1, GroupId(1), OperatorCall::ReplicaStatus(NoArguments {}));
@@ -64,7 +66,9 @@ fn lost_entries_are_named_and_what_is_put_back_is_all_there() {
         status.damage.holes.iter().any(|hole| hole.is_lost && hole.what == "log entries")
     });
     rig.cluster.stop_all().unwrap();
-    used.iter().for_each(|(path, bytes)| write(path, bytes));
+    for (path, bytes) in used.iter() {
+        write(path, bytes);
+    }
     rig.start_node(N1);
     let answer = rig.block_on(rig.client.transfer(transfer(7, 7, 987, 1), Some(PATIENCE)));
     assert_eq!((answer.status, answer.replayed), (Status::Committed, true));

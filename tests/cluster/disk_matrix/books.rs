@@ -64,12 +64,12 @@ impl Books {
     pub(super) fn pad(&mut self) {
         self.pads += 1;
         let write = |part| json!({"key": format!("{part}/pad"), "put": "padding.".repeat(1_000)});
-        self.api.pay(&format!("pad:{}", self.pads), &json!({"writes": Vec::from_iter((0..8).map(write))})).is(201);
+        self.api.pay(&format!("pad:{}", self.pads), &json!({"writes": (0..8).map(write).collect::<Vec<_>>()})).is(201);
     }
 
     /// Sends payments until each has a final answer, which must be their record. Returns their dates.
     fn send(&self, numbers: &[usize]) -> Checked<Vec<String>> {
-        let payments = Vec::from_iter(numbers.iter().copied().map(payment));
+        let payments: Vec<_> = numbers.iter().copied().map(payment).collect();
         let end = std::time::Instant::now() + PATIENCE;
         let answer = loop {
             match body(self.api.post("/v1/batch", json!({"transactions": payments})))? {
@@ -91,7 +91,7 @@ impl Books {
 
     /// Makes new payments.
     pub(super) fn pay(&mut self, count: usize) -> Checked {
-        for numbers in Vec::from_iter(self.dates.len()..self.dates.len() + count).chunks(BATCH) {
+        for numbers in (self.dates.len()..self.dates.len() + count).collect::<Vec<_>>().chunks(BATCH) {
             let dates = self.send(numbers)?;
             self.dates.extend(dates);
         }
@@ -111,7 +111,7 @@ impl Books {
 
     /// Repeats every payment, and compares all records, statements and balances.
     pub(super) fn check(&self) -> Checked {
-        for numbers in Vec::from_iter(0..self.dates.len()).chunks(BATCH) {
+        for numbers in (0..self.dates.len()).collect::<Vec<_>>().chunks(BATCH) {
             for (number, date) in numbers.iter().zip(self.send(numbers)?) {
                 require(date == self.dates[*number], || format!("pay:{number} was made again, at {date}"))?;
             }

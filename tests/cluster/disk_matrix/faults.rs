@@ -119,7 +119,8 @@ impl fmt::Display for Fault {
             return f.write_str(&format!("accident: {accident:?} x{count}").to_lowercase());
         }
         let place = |harm: &Harm| if self.is_random { format!("@{}", harm.place) } else { String::new() };
-        let mut harms = Vec::from_iter(self.harms.iter().map(|it| format!("{:?} {:?}{}", it.kind, it.file, place(it))));
+        let mut harms: Vec<_> =
+            self.harms.iter().map(|it| format!("{:?} {:?}{}", it.kind, it.file, place(it))).collect();
         harms.dedup();
         let title = match self.harms.len() {
             0 => "none".to_owned(),
@@ -187,7 +188,9 @@ pub(super) fn all(rng: &mut Rng, random: u64) -> Vec<Fault> {
     for (kinds, files, counts, state) in blocks {
         let pairs = files.iter().flat_map(|file| kinds.iter().map(|kind| (*kind, *file)));
         for pair in pairs.filter(|(kind, file)| is_possible(*kind, *file)) {
-            counts.iter().for_each(|count| add(vec![pair; *count], state));
+            for count in counts.iter() {
+                add(vec![pair; *count], state);
+            }
         }
     }
     add(vec![(Flip, Log), (Flip, Snapshot)], Stopped);

@@ -208,7 +208,9 @@ impl Trial<'_> {
     }
 
     fn start(&mut self, nodes: &[NodeId]) -> Checked {
-        nodes.iter().for_each(|node| self.rig.cluster.start(*node).unwrap());
+        for node in nodes.iter() {
+            self.rig.cluster.start(*node).unwrap();
+        }
         let Rig { cluster, runtime, .. } = &mut self.rig;
         let ready = nodes.iter().try_for_each(|node| runtime.block_on(cluster.wait_ready(*node, PATIENCE)));
         ready.map_err(|error| (End::NodeDown, error.to_string()))
@@ -221,7 +223,7 @@ impl Trial<'_> {
 
     /// Returns what a command has printed, as an error unless its exit status is 0.
     fn command(&self, line: &str) -> Result<String, String> {
-        let output = self.rig.cli(&Vec::from_iter(line.split(' ').chain(["--timeout", "20s"])));
+        let output = self.rig.cli(&line.split(' ').chain(["--timeout", "20s"]).collect::<Vec<_>>());
         let said = text(&output.stdout) + &text(&output.stderr);
         if output.status.success() { Ok(said) } else { Err(format!("`{line}`: {said}")) }
     }
@@ -332,7 +334,11 @@ fn every_fault_of_the_matrix_heals() {
         }
     };
     let jobs = setting("DRACHMA_JOBS", std::thread::available_parallelism().unwrap().get() as u64);
-    std::thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
+    std::thread::scope(|scope| {
+        for _ in 0..jobs {
+            drop(scope.spawn(work));
+        }
+    });
     let ends = ends.into_inner().unwrap();
     let counts = ENDS.map(|(end, name)| format!("{} {name}", ends.iter().filter(|it| **it == end).count()));
     println!("{} trials: {}", ends.len(), counts.join(", "));

@@ -17,7 +17,8 @@ const BLOCK: usize = 4096;
 /// The files below a directory, in order. A running node may delete some meanwhile.
 fn files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-    let mut all = Vec::from_iter(entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }));
+    let mut all: Vec<_> =
+        entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).into_iter().collect();
     all.sort();
     all
 }
@@ -162,7 +163,7 @@ pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Ha
     file.read_exact_at(&mut good, 0).unwrap();
     // In the tail only the trial's own small entries count. A large one could be hit on all replicas.
     let is_old = |at: usize| harm.file == File::Tail && older.get(at) == Some(&good[at]);
-    let data = Vec::from_iter((0..good.len()).filter(|at| good[*at] != 0 && !is_old(*at)));
+    let data: Vec<_> = (0..good.len()).filter(|at| good[*at] != 0 && !is_old(*at)).collect();
     let at = data[data.len() * harm.place / 1000];
     let length = data[data.len() - 1] + 1;
     let size = BLOCK.min(length / 4);
@@ -184,7 +185,9 @@ pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Ha
             let slot = snapshot_slot(directory).unwrap();
             let snapshot = fs::File::open(snapshot_of(directory, "snapshots", slot)).unwrap();
             let links = files(directory).into_iter().filter(|it| it.metadata().is_ok_and(|it| it.ino() == inode));
-            links.for_each(|link| fs::remove_file(link).unwrap());
+            for link in links {
+                fs::remove_file(link).unwrap();
+            }
             return wound(Sign::Missing(slot, snapshot));
         }
         Kind::Unreadable => {
@@ -193,7 +196,7 @@ pub(super) fn inflict(base: &Base, (node, directory): (NodeId, &Path), harm: &Ha
         }
     }
     let byte = |bytes: &[u8], at: usize| bytes.get(at).copied().unwrap_or(0);
-    let changed = Vec::from_iter((0..good.len().max(bad.len())).filter(|at| byte(&good, *at) != byte(&bad, *at)));
+    let changed: Vec<_> = (0..good.len().max(bad.len())).filter(|at| byte(&good, *at) != byte(&bad, *at)).collect();
     assert!(!changed.is_empty(), "the damage changes nothing in {}", path.display());
     // Only these bytes, because a running node may append to the file meanwhile.
     let range = changed[0].min(bad.len())..(changed[changed.len() - 1] + 1).min(bad.len());

@@ -105,7 +105,9 @@ fn h14_a_page_in_a_browser_cannot_pay(rig: &Rig, api: &Api) {
         [api.with("Host", "evil.example:7100"), api.with("Host", "localhost.evil.example"), api.without("Host")]
     {
         rebound.pay("h14", &body).fails(421, "wrong_host");
-        ["/", "/v1/health"].iter().for_each(|path| drop(rebound.get(path).fails(421, "wrong_host")));
+        for path in ["/", "/v1/health"].iter() {
+            drop(rebound.get(path).fails(421, "wrong_host"));
+        }
     }
     api.transaction("h14").is(404);
 }
@@ -242,7 +244,7 @@ fn a_name_of_another_ledger_looks_like_one_that_does_not_exist(rig: &Rig, api: &
         let general = |text: String| {
             text.replace(&number, "~").replace(account, "name").to_lowercase().replace(&ledger.to_lowercase(), "?")
         };
-        Vec::from_iter(said.map(general))
+        said.map(general).into_iter().collect::<Vec<_>>()
     };
     assert_eq!(probe("EUR", "alice"), probe("XYZ", "nobody"));
     spy.get("/v1/ledgers/jpy").fails(403, "denied").says("did you mean JPY?");

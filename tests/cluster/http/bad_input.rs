@@ -175,7 +175,9 @@ fn one_token_takes_only_its_share(rig: &Rig, api: &Api) {
     };
     // Each is charged 48 MiB of the token's 128 MiB, so one of the three is refused.
     let streams: Vec<TcpStream> = (0..3).map(|_| stall()).collect();
-    streams.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+    for stream in streams.iter() {
+        stream.set_nonblocking(true).unwrap();
+    }
     let answered = || streams.iter().find(|stream| stream.peek(&mut [0]).is_ok());
     until("a request is refused", || answered().is_some());
     let refused = answered().unwrap();

@@ -122,7 +122,7 @@ fn b32_an_unreadable_transaction_is_reported_and_can_be_skipped() {
     }
     // The second transfer loses its credit side.
     set_back(&mut rig);
-    let credits = |all: &[Value]| json!(Vec::from_iter(all.iter().map(|it| &it["changes"][0]["credit"])));
+    let credits = |all: &[Value]| json!(all.iter().map(|it| &it["changes"][0]["credit"]).collect::<Vec<_>>());
     let page = get(&tenant, &format!("from={from}")).is(200).has(json!({"has_more": true})).json;
     assert_eq!(credits(page["transactions"].as_array().unwrap()), json!(["2"]));
     let problem = get(&tenant, &format!("from={}", cursor(&page))).fails(409, "unreadable_change").json;
@@ -148,8 +148,8 @@ fn b15_a_cursor_beyond_the_restored_cut_is_refused() {
 /// Sends long polls, and returns when they have all given up their turns to read, for which the last request has waited.
 fn idle_polls(api: &Api, queries: &[&str]) -> Vec<TcpStream> {
     let from = now(api);
-    let polls =
-        Vec::from_iter(queries.iter().map(|query| api.send("GET", &format!("/v1/changes?from={from}&{query}"), "")));
+    let polls: Vec<_> =
+        queries.iter().map(|query| api.send("GET", &format!("/v1/changes?from={from}&{query}"), "")).collect();
     api.with("Prefer", "wait=1").get("/v1/whoami").is(200);
     until("a request gets its turn", || get(api, &format!("from={from}&limit=10000")).status == 200);
     polls
@@ -181,9 +181,9 @@ fn b10_a_token_holds_many_polls_and_each_gets_its_own_change(rig: &Rig, api: &Ap
     }
     reader.get("/v1/ledgers/EUR/accounts/paid/entries").is(200);
     api.pay("poll:last", &json!({"create": [{"ledger": "EUR", "name": "last", "code": 9}]})).is(201);
-    quiet
-        .into_iter()
-        .for_each(|poll| drop(Reply::read(poll).is(200).has(json!({"transactions": [{"name": "poll:last"}]}))));
+    for poll in quiet {
+        drop(Reply::read(poll).is(200).has(json!({"transactions": [{"name": "poll:last"}]})));
+    }
 }
 
 fn idle_polls_end_with_their_cursors_when_the_node_stops(rig: &mut Rig, api: &Api) {
@@ -193,13 +193,17 @@ fn idle_polls_end_with_their_cursors_when_the_node_stops(rig: &mut Rig, api: &Ap
     api.with("Prefer", "wait=1").get(&format!("/v1/changes?from={from}&code=999")).is(200);
     rig.cluster.stop_all().unwrap();
     let ended = json!({"transactions": [], "cursor": from, "has_more": true});
-    polls.into_iter().for_each(|poll| drop(Reply::read(poll).is(200).has(ended.clone())));
+    for poll in polls {
+        drop(Reply::read(poll).is(200).has(ended.clone()));
+    }
 }
 
 fn the_trial_balances_of_one_token_do_not_delay_those_of_another(rig: &Rig, api: &Api) {
     let [greedy] = rig.tokens(["greedy --role reader --ledgers 392 --names greedy"]).map(|token| api.as_user(&token));
-    let sums = Vec::from_iter((0..200).map(|_| greedy.send("GET", "/v1/ledgers/JPY/trial-balance", "")));
-    sums.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+    let sums: Vec<_> = (0..200).map(|_| greedy.send("GET", "/v1/ledgers/JPY/trial-balance", "")).collect();
+    for stream in sums.iter() {
+        stream.set_nonblocking(true).unwrap();
+    }
     let answered = || sums.iter().filter(|stream| stream.peek(&mut [0]).is_ok()).count();
     until("the queue moves", || answered() > 0);
     api.get("/v1/ledgers/EUR/trial-balance").is(200);

@@ -287,7 +287,7 @@ fn the_commands_do_the_same(rig: &Rig, api: &Api) {
     }
 
     rig.add_users(&["late --role forcer"]);
-    let words = Vec::from_iter("pay k:dana bank 9.00 --ledger EUR --force --name late:1 --timeout 30s".split(' '));
+    let words: Vec<_> = "pay k:dana bank 9.00 --ledger EUR --force --name late:1 --timeout 30s".split(' ').collect();
     let output = rig.cli_as("late", &words);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(api.balance("k:dana"), "-14.00");

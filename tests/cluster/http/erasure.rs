@@ -54,7 +54,7 @@ fn found(path: &Path) -> Vec<(&'static str, PathBuf)> {
 }
 
 fn has_all_markers(path: &Path) -> bool {
-    BTreeSet::from_iter(found(path).into_iter().map(|(marker, _)| marker)) == BTreeSet::from(MARKERS)
+    found(path).into_iter().map(|(marker, _)| marker).collect::<BTreeSet<_>>() == BTreeSet::from(MARKERS)
 }
 
 /// In microseconds since 1970.

@@ -68,7 +68,7 @@ pub(super) fn events_have_names_and_decimals(rig: &Rig, api: &Api) {
         ("account.created", json!({"ledger": "JPY", "name": "card:eve", "account_code": 4})),
         ("account.updated", json!({"ledger": "JPY", "name": "card:eve", "closed": true})),
     ];
-    let data = Vec::from_iter(expected.iter().map(|(kind, data)| json!({"type": kind, "data": data})));
+    let data: Vec<_> = expected.iter().map(|(kind, data)| json!({"type": kind, "data": data})).collect();
     let accounts = json!([{"name": "card:eve", "closed": true}, {"name": "card:dana", "balance": "80.00"}]);
     assert_has(&page, &json!({"data": data, "accounts": accounts, "has_more": false}));
 
@@ -83,7 +83,7 @@ pub(super) fn events_have_names_and_decimals(rig: &Rig, api: &Api) {
         assert_eq!(ids(&read(api, all[after]["cursor"].as_str().unwrap(), "limit=3")), ids(&all[next..]));
     }
     let printed = rig.says(0, &format!("changes --named --from {from} --output json"));
-    let printed = Vec::from_iter(printed.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()));
+    let printed: Vec<_> = printed.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect();
     assert_eq!((ids(&printed), &printed[3]["data"]), (ids(all), &all[3]["data"]));
     get(api, "limit=1").is(200).has(json!({"data": [{"data": {"ledger": "EUR", "name": "bank"}}], "accounts": null}));
 

@@ -28,7 +28,9 @@ fn h1_copies_of_a_running_request_wait(rig: &mut Rig, api: &Api) {
     api.open(&[("bob", "0.00")]);
     let others = [NodeId(2), NodeId(3)];
     let body = one("bank", "bob", "1.00");
-    others.iter().for_each(|node| rig.cluster.pause(*node).unwrap());
+    for node in others.iter() {
+        rig.cluster.pause(*node).unwrap();
+    }
     let copies = [(); 3].map(|()| api.with("Idempotency-Key", "h1").send("POST", "/v1/transactions", body.to_string()));
     // The node has had the others for at least as long as this copy waits.
     api.with("Prefer", "wait=1").pay("h1", &body).fails(503, "unavailable");
@@ -37,7 +39,9 @@ fn h1_copies_of_a_running_request_wait(rig: &mut Rig, api: &Api) {
         assert!(copy.peek(&mut [0]).is_err(), "a copy was answered before the outcome");
         copy.set_nonblocking(false).unwrap();
     }
-    others.iter().for_each(|node| rig.cluster.resume(*node).unwrap());
+    for node in others.iter() {
+        rig.cluster.resume(*node).unwrap();
+    }
     let replies = copies.map(|copy| Reply::read(copy).is(201));
     assert!(replies.iter().all(|reply| reply.text == replies[0].text));
     assert_eq!(api.balance("bob"), "1.00");
@@ -61,9 +65,11 @@ fn b31_a_node_that_is_cut_off_shows_nothing_as_current(api: &Api, cursor: &str) 
         &changes,
     ];
     let paths = account.iter().map(String::as_str).chain(others);
-    let mut sent = Vec::from_iter(paths.map(|path| hasty.send("GET", &format!("/v1/{path}"), "")));
+    let mut sent: Vec<_> = paths.map(|path| hasty.send("GET", &format!("/v1/{path}"), "")).into_iter().collect();
     sent.push(hasty.send("POST", "/v1/reads", json!({"keys": [{"key": "k"}]}).to_string()));
-    sent.into_iter().for_each(|stream| drop(Reply::read(stream).fails(503, "unavailable")));
+    for stream in sent {
+        drop(Reply::read(stream).fails(503, "unavailable"));
+    }
     until("the check for load balancers fails", || Reply::read(api.send("GET", "/v1/health", "")).status == 503);
 }
 
@@ -81,7 +87,9 @@ fn h17_the_console_needs_no_quorum(api: &Api) {
 fn a_request_is_charged_for_what_it_will_read(api: &Api) {
     // Each waits, and is charged over 8 MiB of an operator's 144 MiB: half of the budget and its reserve.
     let searches = [(); 18].map(|()| api.send("GET", "/v1/transactions?reference=a&limit=128", ""));
-    searches.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+    for stream in searches.iter() {
+        stream.set_nonblocking(true).unwrap();
+    }
     let answered = || searches.iter().find(|stream| stream.peek(&mut [0]).is_ok());
     until("a search is refused", || answered().is_some());
     let refused = answered().unwrap();

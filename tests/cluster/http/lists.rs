@@ -8,7 +8,7 @@ use crate::support::Rig;
 const PATH: &str = "/v1/transactions";
 
 fn ids(rows: &[Value]) -> String {
-    Vec::from_iter(rows.iter().map(|row| row["id"].as_str().unwrap().split('@').next().unwrap())).join(" ")
+    rows.iter().map(|row| row["id"].as_str().unwrap().split('@').next().unwrap()).collect::<Vec<_>>().join(" ")
 }
 
 #[track_caller]

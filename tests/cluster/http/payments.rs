@@ -147,7 +147,9 @@ fn h8_racing_refunds_never_exceed_the_payment(_: &Rig, api: &Api) {
     let refund = |api: &Api, index| api.follow(&format!("h8:{index}"), "h8/reverse", json!({"amounts": ["4.00"]}));
     let replies = api.race(6, refund);
     assert_eq!((count(&replies, 201), count(&replies, 402)), (2, 4), "{replies:?}");
-    replies.iter().enumerate().for_each(|(index, first)| refund(api, index).replays(first));
+    for (index, first) in replies.iter().enumerate() {
+        refund(api, index).replays(first);
+    }
 
     let rest = api.follow("h8:rest", "h8/reverse", json!({"full": true})).is(201);
     let rest =
@@ -308,7 +310,7 @@ fn names_may_begin_with_a_sign(rig: &Rig, api: &Api) {
         api.get(first.header("location")).is(200).has(json!({"id": key}));
         api.pay(key, &body).replays(&first);
         let pay = format!("pay --output json --timeout 30s --ledger EUR --name {key} -- -Xa _Xb 1.00");
-        let paid = rig.cli(&Vec::from_iter(pay.split(' ')));
+        let paid = rig.cli(&pay.split(' ').collect::<Vec<_>>());
         assert!(paid.status.success() && String::from_utf8_lossy(&paid.stdout).contains("\"replayed\""), "{paid:?}");
         rig.expect(0, &format!("txn show {key}"), "committed");
         rig.says(0, &format!("txn reverse {key} 0.25 --name -r{key}"));

@@ -142,7 +142,7 @@ fn r20_rights_to_the_ledger_alone_govern_its_chart(rig: &Rig, api: &Api) {
     for target in [CHART, "/v1/ledgers/978/report?by=code", "/v1/ledgers/978/accounts?order=name"] {
         tenant.get(target).fails(403, "denied");
     }
-    let key = String::from_iter(Chart::key(978).as_bytes().iter().map(|byte| format!("{byte:02x}")));
+    let key: String = Chart::key(978).as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
     for user in [&till, &tenant] {
         user.put(CHART, chart()).fails(403, "denied");
         user.pay("r20", &json!({"writes": [{"key": key, "put": "00", "hex": true}]})).fails(403, "denied");
@@ -166,10 +166,11 @@ fn accounts_are_sorted_by_name(rig: &Rig, api: &Api) {
 
 fn only_the_command_has_more_than_10_000_lines(rig: &Rig, api: &Api) {
     for part in 0..100 {
-        let names = Vec::from_iter((0..100).map(|index| format!("many:{part}:{index}")));
-        let create = Vec::from_iter(names.iter().map(|name| json!({"ledger": "JPY", "name": name, "history": false})));
+        let names: Vec<_> = (0..100).map(|index| format!("many:{part}:{index}")).collect();
+        let create: Vec<_> =
+            names.iter().map(|name| json!({"ledger": "JPY", "name": name, "history": false})).collect();
         let pay = |name| json!({"ledger": "JPY", "from": "bank", "to": name, "amount": "1"});
-        let payment = json!({"create": create, "transfers": Vec::from_iter(names.iter().map(pay))});
+        let payment = json!({"create": create, "transfers": names.iter().map(pay).collect::<Vec<_>>()});
         api.pay(&format!("many:{part}"), &payment).is(201);
     }
     api.get("/v1/ledgers/JPY/report?by=name&match=many:*")

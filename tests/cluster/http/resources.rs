@@ -60,7 +60,9 @@ fn ledgers_and_accounts_are_created_once(_: &Rig, api: &Api) {
     api.get("/v1/ledgers/silver/accounts").fails(404, "no_such_ledger");
 
     let names = ["a@example.com", "b", "c", "d", "e"];
-    names.iter().for_each(|name| drop(api.ask("PUT", &format!("/v1/ledgers/gold/accounts/{name}"), "").is(201)));
+    for name in names.iter() {
+        drop(api.ask("PUT", &format!("/v1/ledgers/gold/accounts/{name}"), "").is(201));
+    }
     assert_eq!(column(&api.list("/v1/ledgers/gold/accounts", "code=1", 2), "name"), names);
     let pay = |key, from, to| {
         api.pay(key, &json!({"transfers": [{"ledger": "gold", "from": from, "to": to, "amount": "1.5"}]}))
@@ -98,7 +100,7 @@ fn a_statement_has_opening_running_and_closing_balances(rig: &Rig, api: &Api) {
     crate::support::until("the period has ended", || api.get(&period).is(200).json["complete"] == true);
     api.get(&period).has(json!({"opening": "10.00", "closing": "1.00", "data": rows, "next": null}));
     api.get(path).has(json!({"opening": "0.00", "closing": "3.00", "complete": false}));
-    let balances = |query| Vec::from_iter(api.list(path, query, 1).iter().map(|row| row["balance"].clone()));
+    let balances = |query| api.list(path, query, 1).iter().map(|row| row["balance"].clone()).collect::<Vec<_>>();
     assert_eq!(balances("order=desc"), ["3.00", "1.00", "15.00", "10.00"]);
     let effective = api.get(&format!("{path}?dates=effective&until=2021-01-01T00:00:00Z"));
     effective.has(json!({"closing": "2.00", "complete": false, "data": [{"transaction": "s:2"}]}));

@@ -85,7 +85,9 @@ fn validate(schema: &Value, value: &Value, place: &str, breaks: &mut Vec<String>
             ("maximum" | "maxLength" | "maxItems", _) => size <= rule.as_f64(),
             ("required", _) => rule.as_array().unwrap().iter().all(|it| value.get(it.as_str().unwrap()).is_some()),
             ("propertyNames", _) => {
-                members().for_each(|(name, _)| validate(rule, &name.as_str().into(), place, breaks));
+                for (name, _) in members() {
+                    validate(rule, &name.as_str().into(), place, breaks);
+                }
                 true
             }
             _ => panic!("{place}: the schema has `{keyword}`: {rule}"),
@@ -107,7 +109,7 @@ fn validate(schema: &Value, value: &Value, place: &str, breaks: &mut Vec<String>
 /// Asserts that the response to a `GET` is documented, and obeys its schema.
 #[track_caller]
 pub(crate) fn assert_obeys(target: &str, reply: &Reply) {
-    let path = Vec::from_iter(target.split('?').next().unwrap().split('/'));
+    let path: Vec<_> = target.split('?').next().unwrap().split('/').collect();
     let fits = |route: &str| {
         route.split('/').count() == path.len()
             && route.split('/').zip(&path).all(|(a, b)| a == *b || a.starts_with('{'))

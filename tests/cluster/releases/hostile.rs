@@ -21,7 +21,9 @@ const TURNS: usize = 60;
 fn play(rig: &Rig, hostile: &mut Hostile<'_>) -> Vec<TxnName> {
     let mut requests = VecDeque::from([hostile.opening()]);
     let mut names = Vec::new();
-    (0..TURNS).for_each(|_| requests.extend(hostile.draw()));
+    for _ in 0..TURNS {
+        requests.extend(hostile.draw());
+    }
     let client = &rig.client;
     let map = rig.cluster.settings().shard_map();
     let wait = Some(PATIENCE);
@@ -32,7 +34,9 @@ fn play(rig: &Rig, hostile: &mut Hostile<'_>) -> Vec<TxnName> {
                 names.extend(done.decision.and(it.name()).cloned());
                 if done.status == Status::Committed {
                     let sequel = hostile.sequel(&it.operations, done.decision.map(|it| it.at));
-                    sequel.into_iter().rev().for_each(|it| requests.push_front(it));
+                    for it in sequel.into_iter().rev() {
+                        requests.push_front(it);
+                    }
                 }
                 (done.status, hostile::excess(it.txn(&map), &it.operations))
             }
@@ -87,22 +91,34 @@ fn read_over_http(api: &Api, names: &[TxnName], restored: &str) {
         }
     }
     list("/v1/ledgers", "");
-    names.iter().for_each(|name| drop(get(&format!("/v1/transactions/{name}"))));
+    for name in names.iter() {
+        drop(get(&format!("/v1/transactions/{name}")));
+    }
 }
 
 /// Asserts that each line is a JSON object, whose dates are RFC 3339.
 fn assert_documents(lines: &str) {
     fn assert_dates(name: &str, value: &Value) {
         match value {
-            Value::Object(members) => members.iter().for_each(|(name, member)| assert_dates(name, member)),
-            Value::Array(items) => items.iter().for_each(|item| assert_dates(name, item)),
+            Value::Object(members) => {
+                for (name, member) in members.iter() {
+                    assert_dates(name, member);
+                }
+            }
+            Value::Array(items) => {
+                for item in items.iter() {
+                    assert_dates(name, item);
+                }
+            }
             Value::String(text) if ["at", "date"].contains(&name) || name.ends_with("_at") => {
                 assert!(is_date(text), "`{name}` is {text}");
             }
             _ => {}
         }
     }
-    lines.lines().for_each(|line| assert_dates("", &serde_json::from_str(line).unwrap()));
+    for line in lines.lines() {
+        assert_dates("", &serde_json::from_str(line).unwrap());
+    }
 }
 
 fn read_with_commands(rig: &Rig) {
@@ -124,15 +140,14 @@ fn read_with_commands(rig: &Rig) {
         &sums[0],
         &sums[1],
     ]) {
-        let output = rig.cli(&Vec::from_iter(line.split(' ').chain(["--timeout", "30s", "--output", "json"])));
+        let output = rig.cli(&line.split(' ').chain(["--timeout", "30s", "--output", "json"]).collect::<Vec<_>>());
         assert!(output.status.success(), "{line}: {output:?}");
         assert_documents(&text(&output.stdout));
     }
     let files = content(&rig.scratch.0.join("live"));
-    files
-        .iter()
-        .filter(|(path, _)| path.extension().unwrap() == "jsonl")
-        .for_each(|(_, it)| assert_documents(&text(it)));
+    for (_, it) in files.iter().filter(|(path, _)| path.extension().unwrap() == "jsonl") {
+        assert_documents(&text(it));
+    }
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn consume(api: &Api, cursor: &str) -> Vec<Value> {
 
 /// The output of a command that prints JSON lines.
 fn lines(rig: &Rig, line: &str) -> Vec<Value> {
-    let output = rig.cli(&Vec::from_iter(line.split(' ').chain(["--output", "json", "--timeout", "30s"])));
+    let output = rig.cli(&line.split(' ').chain(["--output", "json", "--timeout", "30s"]).collect::<Vec<_>>());
     assert!(output.status.success(), "{line}: {output:?}");
     text(&output.stdout).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
@@ -75,8 +75,8 @@ fn b28_b29_misleading_rows_of_an_old_backup_stop_no_reader() {
     let mut rig = restore(&backups.path("backup"), &configuration(1, &[&[1], &[1]]));
     let changes = consume(&Api::new(&rig), &fs::read_to_string(backups.path("cursor")).unwrap());
     let posted = changes.iter().filter(|it| it["type"] == "transfer_posted").map(|it| it["amount"].as_str().unwrap());
-    assert_eq!(Vec::from_iter(posted), ["1", "2", "1", "1", "1", "2", "3", "1", "5"]);
-    assert_eq!(Vec::from_iter(changes.iter().filter_map(|it| it["expires_at"].as_str())), [LAST_SECOND; 3]);
+    assert_eq!(posted.into_iter().collect::<Vec<_>>(), ["1", "2", "1", "1", "1", "2", "3", "1", "5"]);
+    assert_eq!(changes.iter().filter_map(|it| it["expires_at"].as_str()).collect::<Vec<_>>(), [LAST_SECOND; 3]);
     assert_eq!(rig.posted_at(1).iter().filter(|(row, _)| row.transfer.debit == AccountId(1)).count(), 9);
 
     only_stored_outcomes_remain(&rig);

@@ -90,7 +90,7 @@ impl Release {
                 let release = Release(folder.clone());
                 thread::Builder::new().name(test.clone()).spawn_scoped(scope, move || check(&release)).unwrap()
             };
-            let checks = Vec::from_iter(folders.iter().map(start));
+            let checks: Vec<_> = folders.iter().map(start).collect();
             folders.iter().zip(checks).filter_map(|(folder, check)| check.join().is_err().then_some(folder)).collect()
         });
         assert!(failed.is_empty(), "failed on {failed:?}");

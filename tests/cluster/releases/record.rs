@@ -198,7 +198,7 @@ fn record_cluster(release: &Release) {
     write(release, ANSWERS, steps.into_iter().map(|step| step.recorded(&rig, &api)));
     write(release, SEQUEL, [1, 2].into_iter().flat_map(|n| [sequel(n), Book(n).sequel()].concat()));
     let unsaved = [rights, key_changes, vec![reply]].concat();
-    let unsaved = Vec::from_iter(unsaved.into_iter().map(|step| step.recorded(&rig, &api)));
+    let unsaved: Vec<_> = unsaved.into_iter().map(|step| step.recorded(&rig, &api)).collect();
 
     let mut hold = first_payment("JPY", "shop");
     let begun = Instant::now();

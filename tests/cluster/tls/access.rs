@@ -43,7 +43,7 @@ fn new_token(rig: &Rig, arguments: &str) -> String {
 /// Runs a change that some nodes miss. It waits for them as long as its timeout.
 #[track_caller]
 fn partly(rig: &Rig, line: &str, parts: &[&str]) {
-    let output = rig.cli(&Vec::from_iter(line.split(' ').chain(["--timeout", "4s"])));
+    let output = rig.cli(&line.split(' ').chain(["--timeout", "4s"]).collect::<Vec<_>>());
     let said = text(&output.stderr);
     assert!(output.status.code() == Some(3) && parts.iter().all(|part| said.contains(part)), "{line}: {output:?}");
 }
@@ -162,7 +162,9 @@ fn a_node_that_is_cut_off_says_so_and_is_reached_directly(rig: &Rig) -> String {
     let cut = |is_cut| {
         let links = vec![LinkFaults { to: N1, cut: is_cut, ..LinkFaults::default() }];
         let call = OperatorCall::Faults(FaultsCall { links, ..FaultsCall::default() });
-        VOTERS.into_iter().for_each(|node| drop(rig.ask(node, GroupId::NONE.0, call.clone())));
+        for node in VOTERS {
+            drop(rig.ask(node, GroupId::NONE.0, call.clone()));
+        }
     };
     cut(true);
     let revoked = rig.cli(&["access", "token", "revoke", &stolen, "--timeout", "4s"]);
@@ -191,7 +193,9 @@ fn a_start_waits_for_the_newest_list(rig: &mut Rig) {
 fn a_node_without_its_list_admits_only_a_rescuer(rig: &mut Rig, [in_file, denied, kept]: [&String; 3]) {
     rig.cluster.kill_all(&[&VOTERS[..], &[N1, N2]].concat()).unwrap();
     let copies = |node| ["access", "twins/access"].map(|name| data::directory(rig.cluster.data(), node).join(name));
-    copies(N1).iter().for_each(|path| fs::remove_file(path).unwrap());
+    for path in copies(N1).iter() {
+        fs::remove_file(path).unwrap();
+    }
     let [damaged, twin] = copies(N2);
     fs::write(&damaged, "garbage").unwrap();
     let file = rig.cluster.tls().access();
@@ -204,8 +208,12 @@ fn a_node_without_its_list_admits_only_a_rescuer(rig: &mut Rig, [in_file, denied
     // An edit of the file would seem to work.
     rig.expect(3, &format!("access token revoke {in_file}"), "cannot reach the cluster's access list");
 
-    [N1, N2].into_iter().for_each(|node| rig.cluster.start(node).unwrap());
-    [N1, N2].into_iter().for_each(|node| start(rig, node));
+    for node in [N1, N2] {
+        rig.cluster.start(node).unwrap();
+    }
+    for node in [N1, N2] {
+        start(rig, node);
+    }
     assert_eq!([in_file, kept].map(|token| status(rig, N1, token)), [503; 2]);
     assert_eq!([in_file, denied, kept].map(|token| status(rig, N2, token)), [401, 401, 200]);
     assert_eq!(fs::read(damaged).unwrap(), fs::read(twin).unwrap());

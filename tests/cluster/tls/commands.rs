@@ -107,7 +107,9 @@ fn cert_creates_users_and_join_files_only_where_the_key_is() {
     home.run("access cert renew payments n10 --days 59");
     assert!(content(&home.tls("")) != before && home.run("access cert show").contains("payments.user.drachma"));
     assert!(fs::read_to_string(home.tls("n10.pem")).unwrap().starts_with("Seeds: 127.0.0.1:"));
-    ["ca.key", "n1.pem"].iter().for_each(|file| fs::remove_file(home.tls(file)).unwrap());
+    for file in ["ca.key", "n1.pem"].iter() {
+        fs::remove_file(home.tls(file)).unwrap();
+    }
     home.refused("access cert create", "n1.pem: cannot create it without");
 }
 

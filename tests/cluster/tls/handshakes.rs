@@ -158,7 +158,9 @@ fn damaged_records_end_the_connection_and_are_never_executed() {
     line.tls().refresh_traffic_keys().unwrap();
     line.say(&ping(1));
     assert!(matches!(line.hear(), Heard::Answer(1, _)), "one key update is normal");
-    (0..1_000).for_each(|_| line.tls().refresh_traffic_keys().unwrap());
+    for _ in 0..1_000 {
+        line.tls().refresh_traffic_keys().unwrap();
+    }
     line.say(&ping(2));
     assert!(matches!(line.hear(), Heard::Closed), "a flood of key updates");
     rig.assert_unharmed();
@@ -168,7 +170,9 @@ fn damaged_records_end_the_connection_and_are_never_executed() {
 fn frames_are_independent_of_records() {
     let mut rig = Rig::secure("frames-in-records", &[]);
     let mut line = rig.caller(N1);
-    ping(7).iter().for_each(|byte| assert!(line.say(&[*byte])));
+    for byte in ping(7).iter() {
+        assert!(line.say(&[*byte]));
+    }
     assert!(matches!(line.hear(), Heard::Answer(7, _)));
     // Enough to fill the socket before the responses are read.
     const PINGS: u64 = 200_000;

@@ -76,7 +76,9 @@ fn a_join_file_joins_once_and_changes_nothing_else() {
 #[test]
 fn a_node_that_is_no_member_is_not_believed() {
     let mut rig = begun("hearsay", 1, &[&[1], &[1]]);
-    ["n9", "n10"].iter().for_each(|node| assert!(rig.cli(&["access", "cert", "join", node]).status.success()));
+    for node in ["n9", "n10"].iter() {
+        assert!(rig.cli(&["access", "cert", "join", node]).status.success());
+    }
     rig.caller_as("n9", N1).answer(GroupId::NONE.0, join(9, 1));
     let before = saved_map(&rig);
     // The first group is g0, and the second g1.

@@ -184,7 +184,7 @@ fn a_user_of_another_ledger_and_a_reader_can_neither_move_money_nor_use_up_ids()
         assert_eq!((paid.status, paid.replayed), (Status::Committed, false), "the id is still unused");
         let mixed = mallory.transfers(&[in_second(8, here, there), honest, in_second(9, there, here)], None).await;
         assert_eq!(
-            Vec::from_iter(mixed.iter().map(|it| it.status)),
+            mixed.iter().map(|it| it.status).collect::<Vec<_>>(),
             [Status::Committed, Status::Denied, Status::Committed]
         );
         assert_eq!(mallory.find(honest.id, None).await, Ok(Vec::new()));
@@ -240,7 +240,7 @@ fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts(
         ("cluster events", 1, "it needs the role operator"),
     ];
     for (command, status, part) in of_payments {
-        assert_says(&rig.cli_as("payments", &Vec::from_iter(command.split(' '))), status, part);
+        assert_says(&rig.cli_as("payments", &command.split(' ').collect::<Vec<_>>()), status, part);
     }
     rig.restart(N1);
     let of_ops = [
@@ -254,6 +254,6 @@ fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts(
         ("cluster events --output json", 0, r#""by":"ops""#),
     ];
     for (command, status, part) in of_ops {
-        assert_says(&rig.cli_as("ops", &Vec::from_iter(command.split(' '))), status, part);
+        assert_says(&rig.cli_as("ops", &command.split(' ').collect::<Vec<_>>()), status, part);
     }
 }

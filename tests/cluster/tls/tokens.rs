@@ -79,7 +79,9 @@ fn slow_headers_lose_their_connection_and_delay_no_other_request() {
     let rig = Rig::with_http("slow-headers", &(configuration(1, &[&[1], &[1]]) + "[http]\nthreads = 3\n"));
     let connect = || TcpStream::connect(rig.http(NodeId(1)).trim_start_matches("http://")).unwrap();
     let mut slow: Vec<TcpStream> = (0..100).map(|_| connect()).collect();
-    slow.iter_mut().skip(1).for_each(|it| it.write_all(b"GET /v1/health HTTP/1.1\r\nHost: local").unwrap());
+    for it in slow.iter_mut().skip(1) {
+        it.write_all(b"GET /v1/health HTTP/1.1\r\nHost: local").unwrap();
+    }
     assert!(get(connect(), "/v1/whoami", &bearer(&rig.owner_token())).contains(r#""user":"owner""#));
     assert!(get(connect(), "/v1/health", &format!("X: {}\r\n", "a".repeat(300_000))).starts_with("HTTP/1.1 431"));
     for stream in &mut slow {

@@ -97,7 +97,7 @@ pub fn plan_file(data: &[u8]) -> Checked {
     let error = match result {
         Err(error) => Some(error),
         Ok(file) => {
-            let written = plan_file::write("", &Vec::from_iter(file.moves().iter().map(|it| (*it, 1))));
+            let written = plan_file::write("", &file.moves().iter().map(|it| (*it, 1)).collect::<Vec<_>>());
             let again = PlanFile::parse("plan.txt", written).expect("the written plan is valid");
             assert_eq!(again.moves(), file.moves(), "the written plan has the same moves");
             file.moves().len().checked_sub(1).map(|last| file.error(last, Column::Host, String::new()))

@@ -111,7 +111,9 @@ impl Log {
         let (appender, header) = Appender::new(OWNER, SEGMENT);
         disk[0][..HEADER as usize].copy_from_slice(&header.encode());
         let mut log = Log { disk, appender, written: Vec::new(), states: vec![States::new()], synced: 0 };
-        GROUPS.into_iter().for_each(|group| log.enter(group));
+        for group in GROUPS {
+            log.enter(group);
+        }
         log.sync();
         log
     }
@@ -194,7 +196,9 @@ fn record(draw: &mut Draw<'_>, log: &GroupLog) -> Record {
             let mut entries: Vec<Bytes> = (0..draw.below(4)).map(|_| draw.bytes()).collect();
             // Mostly entries that the log has already.
             let own = usize::from(draw.below(5));
-            entries.iter_mut().zip(&state.tail).take(own).for_each(|(entry, own)| *entry = own.clone());
+            for (entry, own) in entries.iter_mut().zip(&state.tail).take(own) {
+                *entry = own.clone();
+            }
             Record::Learn(LearnRecord { start: state.chosen, entries })
         }
         4 => Record::Chosen(state.chosen.plus(usize::from(draw.below(tail.saturating_add(1))))),

@@ -33,9 +33,10 @@ impl Draw<'_> {
     }
 
     fn move_id(&mut self) -> MoveId {
-        let (shard, term, order) = match self.once_in(2) {
-            true => (ShardId::NONE, Term(0), self.below(2).into()),
-            false => (self.shard(), self.term(), 0),
+        let (shard, term, order) = if self.once_in(2) {
+            (ShardId::NONE, Term(0), self.below(2).into())
+        } else {
+            (self.shard(), self.term(), 0)
         };
         MoveId { shard, term, source: self.group(), slot: Slot(self.below(4).into()), order }
     }
@@ -90,10 +91,10 @@ impl Draw<'_> {
                     rows.extend([0x92, 6, 0x92, 8]); // The tags of a table's row, and of a change of a key.
                     let number = self.below(3);
                     let stamp = (self.moment(), self.below(3), self.txn());
-                    match self.once_in(2) {
-                        true => (1u8, (self.number(), self.number())).encode(&mut rows),
-                        false => (2u8, (number, (stamp, self.key(), self.once_in(2).then(|| self.value()))))
-                            .encode(&mut rows),
+                    if self.once_in(2) {
+                        (1u8, (self.number(), self.number())).encode(&mut rows)
+                    } else {
+                        (2u8, (number, (stamp, self.key(), self.once_in(2).then(|| self.value())))).encode(&mut rows)
                     }
                 }
                 0 | 1 => {
@@ -108,12 +109,14 @@ impl Draw<'_> {
                     rows.extend([0x92, 2, 0x95]); // The tag of the row, and the head of its five fields.
                     posted.encode(&mut rows);
                     self.once_in(2).encode(&mut rows);
-                    [self.below(3), self.below(3), self.below(3)].iter().for_each(|number| number.encode(&mut rows));
+                    for number in [self.below(3), self.below(3), self.below(3)].iter() {
+                        number.encode(&mut rows);
+                    }
                 }
                 _ => rows.extend(self.bytes()),
             }
         }
-        let fences = Vec::from_iter(self.once_in(4).then(|| self.fence()));
+        let fences: Vec<_> = self.once_in(4).then(|| self.fence()).into_iter().collect();
         let seal =
             self.once_in(2).then(|| Seal { attempt: 1, date: Date(0), summary: ShardSummary::default(), fences });
         Piece {

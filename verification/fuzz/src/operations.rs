@@ -190,7 +190,8 @@ impl Draw<'_> {
             }
             _ => {}
         }
-        let ledgers = Vec::from_iter(transaction.operations.iter().any(Operation::lacks_ledger).then_some(number));
+        let ledgers: Vec<_> =
+            transaction.operations.iter().any(Operation::lacks_ledger).then_some(number).into_iter().collect();
         transaction.named(drachma_protocol::model::Naming { ledgers, ..name(id).into() })
     }
 

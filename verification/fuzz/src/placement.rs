@@ -146,9 +146,10 @@ pub(crate) fn command(draw: &mut Draw<'_>) -> CatalogCommand {
 }
 
 fn goal(draw: &mut Draw<'_>) -> Goal {
-    match draw.once_in(4) {
-        true => Goal::Close(draw.group()),
-        false => Goal::Move(MoveGoal { shard: draw.ownership().shard, from: draw.group(), to: draw.group() }),
+    if draw.once_in(4) {
+        Goal::Close(draw.group())
+    } else {
+        Goal::Move(MoveGoal { shard: draw.ownership().shard, from: draw.group(), to: draw.group() })
     }
 }
 

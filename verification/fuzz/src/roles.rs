@@ -94,7 +94,9 @@ fn act(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
         17 => {
             let peer = NodeId(draw.pick(&[1, 2, 3, 21, 31]));
             let up = draw.once_in(2);
-            RoleKind::ALL.into_iter().for_each(|kind| world.step(node, kind, Input::Link { node: peer, up }));
+            for kind in RoleKind::ALL {
+                world.step(node, kind, Input::Link { node: peer, up });
+            }
         }
         18 => world.restart(node),
         _ if draw.once_in(16) => world.step(node, RoleKind::Coordinator, Input::Owners(vec![draw.ownership()])),
@@ -138,10 +140,7 @@ fn inject(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
         RoleKind::Coordinator | RoleKind::Participant | RoleKind::Mover | RoleKind::Placer => {
             let message = draw.txn_message(&world.known);
             world.learn(&message);
-            let group = match draw.once_in(8) {
-                false => message.speaks_for(),
-                true => GroupId(draw.pick(&[2, 2, 3, 3, 1, 9])),
-            };
+            let group = if draw.once_in(8) { GroupId(draw.pick(&[2, 2, 3, 3, 1, 9])) } else { message.speaks_for() };
             let node = NodeId(group.0 * 10 + u16::from(draw.below(4)));
             if matches!(message, TxnMessage::Move(_)) {
                 let from = Address { node, group, role: RoleKind::Mover };

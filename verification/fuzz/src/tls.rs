@@ -37,7 +37,11 @@ fn damage(bytes: &mut Vec<u8>, draw: &mut Draw<'_>) {
         let value = draw.byte();
         let end = bytes.len().min(at + usize::from(value));
         match kind % 5 {
-            0 => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= value),
+            0 => {
+                for byte in bytes.iter_mut().skip(at).take(1) {
+                    *byte ^= value;
+                }
+            }
             1 => bytes.truncate(at),
             2 => drop(bytes.drain(at..end)),
             3 => bytes.extend_from_within(at..),

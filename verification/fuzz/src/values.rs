@@ -161,7 +161,9 @@ impl Draw<'_> {
         let count = if self.once_in(8) { self.below(64) } else { self.below(4) };
         let mut body = Vec::new();
         encode_array_len(&mut body, usize::from(count));
-        (0..count).for_each(|_| item(self).encode(&mut body));
+        for _ in 0..count {
+            item(self).encode(&mut body);
+        }
         let claimed = if self.once_in(16) { self.number() as u32 } else { u32::from(count) };
         (claimed, body.into())
     }

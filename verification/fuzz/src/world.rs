@@ -67,7 +67,9 @@ impl Disk {
         self.durable = 0;
         let records = std::mem::take(&mut self.records);
         let count = records.len();
-        records.iter().for_each(|record| self.append(over_the_wire(record)));
+        for record in records.iter() {
+            self.append(over_the_wire(record));
+        }
         self.confirm(count);
         self.log.recovered()
     }
@@ -313,7 +315,9 @@ impl World {
             }
             Effect::Persist { token, records } => {
                 let disk = &mut self.nodes[node].disk;
-                records.into_iter().for_each(|record| disk.append(record));
+                for record in records {
+                    disk.append(record);
+                }
                 disk.open.push_back((token, disk.records.len()));
             }
             Effect::Fetch { from, until, bytes } => {
@@ -366,10 +370,18 @@ impl World {
                     Command::Prepare(prepare) => Some(TxnMessage::Prepare(prepare)),
                     _ => None,
                 });
-                return prepares.for_each(|prepare| self.learn(&prepare));
+                return {
+                    for prepare in prepares {
+                        self.learn(&prepare);
+                    }
+                };
             }
             TxnMessage::TxnBundleReply(reply) => {
-                return reply.votes().for_each(|vote| self.learn(&TxnMessage::Vote(vote)));
+                return {
+                    for vote in reply.votes() {
+                        self.learn(&TxnMessage::Vote(vote));
+                    }
+                };
             }
             TxnMessage::Prepare(prepare) => (prepare.txn, prepare.attempt),
             TxnMessage::Vote(vote) => (vote.txn, vote.attempt),

@@ -315,7 +315,8 @@ impl Node {
     pub fn wounds(&self) -> Vec<(Spot, Wound)> {
         let mut wounds = self.disk.wounds();
         let mut used = None;
-        let numbers = || Vec::from_iter(self.disk.hosted().keys().flat_map(|it| self.history_files(*it).into_keys()));
+        let numbers =
+            || self.disk.hosted().keys().flat_map(|it| self.history_files(*it).into_keys()).collect::<Vec<_>>();
         wounds.retain(|(spot, _)| match spot {
             Spot::History(number) => used.get_or_insert_with(numbers).contains(number),
             Spot::File(_) => true,
@@ -372,7 +373,9 @@ impl Node {
         self.up = true;
         self.told = Time(0);
         self.keeper = Keeper::new(self.id, Arc::new(self.disk.map.clone()), self.rng.clone().next_u64());
-        inits.into_iter().for_each(|init| self.add_roles(init, assembly));
+        for init in inits {
+            self.add_roles(init, assembly);
+        }
         Ok(found)
     }
 

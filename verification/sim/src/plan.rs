@@ -423,10 +423,13 @@ impl FromStr for Overrides {
                 "skip" => value.split('+').try_fold(with, |with, one| Ok::<_, String>(with.without(number(one)?)))?,
                 "safety" => with.safety(duration(value)?),
                 "liveness" => with.liveness(Some(duration(value)?)),
-                _ => match KNOBS.iter().any(|knob| knob.name == name) {
-                    true => with.set(name, number(value)?)?,
-                    false => with.set(name, 0)?,
-                },
+                _ => {
+                    if KNOBS.iter().any(|knob| knob.name == name) {
+                        with.set(name, number(value)?)?
+                    } else {
+                        with.set(name, 0)?
+                    }
+                }
             };
         }
         Ok(with)

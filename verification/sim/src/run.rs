@@ -344,7 +344,7 @@ impl fmt::Display for Summary {
         writeln!(f, "{} transfers ({} committed), {} reads", self.transfers, self.committed, self.reads)?;
         for (kind, names) in [(Kind::PaymentSeeds, COMMITS), (Kind::BooksSeeds, READINGS)] {
             let seeds = names.iter().map(|name| format!("{name} {}", self.coverage.count(kind, name)));
-            writeln!(f, "{} {}", kind.title(), Vec::from_iter(seeds).join(", "))?;
+            writeln!(f, "{} {}", kind.title(), seeds.into_iter().collect::<Vec<_>>().join(", "))?;
         }
         let [majority, destroyed] = ["seeds with a damaged majority", "seeds with a destroyed unit"]
             .map(|it| self.coverage.count(Kind::Decay, it));

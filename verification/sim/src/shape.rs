@@ -101,7 +101,9 @@ impl Shape {
     pub fn restrict(&mut self, groups: usize, replicas: usize) {
         let left = groups.clamp(1, self.groups.len());
         self.groups.truncate(left);
-        self.groups.iter_mut().for_each(|(_, nodes)| nodes.truncate(replicas.max(1)));
+        for (_, nodes) in self.groups.iter_mut() {
+            nodes.truncate(replicas.max(1));
+        }
         for owner in &mut self.map.owners {
             *owner = self.groups[usize::from(owner.0 - 1) % left].0;
         }
@@ -139,7 +141,9 @@ impl Shape {
                 .map(|node| (node, node.to_string())),
             self.groups.iter().map(founding),
         );
-        map.nodes.iter_mut().for_each(|fact| fact.zone = self.zone(fact.node));
+        for fact in map.nodes.iter_mut() {
+            fact.zone = self.zone(fact.node);
+        }
         if self.has_placement { map.with_placement_group() } else { map }
     }
 

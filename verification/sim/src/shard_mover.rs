@@ -189,8 +189,9 @@ pub fn order(Ownership { shard, term, owner, .. }: Ownership, action: MoveAction
 /// An order for a move in progress.
 pub fn about(record: &Departure, action: MoveAction) -> Order {
     let MoveId { shard, term, source: owner, order: number, .. } = record.id;
-    match record.id.is_of_accounts() {
-        true => accounts::order(owner, AccountOrder { number, action, accounts: Vec::new() }),
-        false => order(Ownership { shard, term, owner, guests: Default::default() }, action),
+    if record.id.is_of_accounts() {
+        accounts::order(owner, AccountOrder { number, action, accounts: Vec::new() })
+    } else {
+        order(Ownership { shard, term, owner, guests: Default::default() }, action)
     }
 }

@@ -170,7 +170,9 @@ mod tests {
     fn the_hash_sees_time_content_and_order() {
         let hash = |events: &[(u64, &[u8])]| {
             let mut trace = Trace::new(Keep::NOTHING);
-            events.iter().for_each(|(now, what)| trace.event(*now, what, || unreachable!("nothing is kept")));
+            for (now, what) in events.iter() {
+                trace.event(*now, what, || unreachable!("nothing is kept"));
+            }
             trace.hash()
         };
         assert_eq!(hash(&[(1, b"a"), (2, b"b")]), hash(&[(1, b"a"), (2, b"b")]));
@@ -181,7 +183,9 @@ mod tests {
     #[test]
     fn only_the_last_lines_are_kept_and_the_others_counted() {
         let mut trace = Trace::new(Keep::lines(2));
-        (0..5).for_each(|n| trace.event(n, b"", || tell(n)));
+        for n in 0..5 {
+            trace.event(n, b"", || tell(n));
+        }
         assert_eq!(trace.left_out(), 3);
         assert_eq!(trace.into_lines(), ["   0.000003 day 3", "   0.000004 day 4"]);
     }
@@ -189,7 +193,9 @@ mod tests {
     #[test]
     fn what_is_kept_fits_its_bytes() {
         let mut trace = Trace::new(Keep::bytes(40));
-        (0..5).for_each(|n| trace.note(n, || tell(n)));
+        for n in 0..5 {
+            trace.note(n, || tell(n));
+        }
         assert_eq!((trace.left_out(), trace.events()), (3, 0));
         assert_eq!(trace.into_lines(), ["   0.000003 day 3", "   0.000004 day 4"]);
     }

@@ -431,7 +431,9 @@ impl<'a> World<'a> {
     fn check_begin(&mut self, swarm: &Swarm) {
         let begun = self.checkers.ask(|checker| {
             checker.on_begin(swarm);
-            swarm.shape.cluster().groups.iter().for_each(|fact| checker.on_founding(fact));
+            for fact in swarm.shape.cluster().groups.iter() {
+                checker.on_founding(fact);
+            }
             Ok(())
         });
         self.check(begun);
@@ -743,7 +745,9 @@ impl<'a> World<'a> {
             }
         }
         self.nodes[node].role_slots[role_slot].effects = effects;
-        occasion.into_iter().for_each(|it| it.judge(self, (node, role_slot), &answered));
+        for it in occasion {
+            it.judge(self, (node, role_slot), &answered);
+        }
         if work.is_too_much(self.swarm.is_greedy()) {
             let who = name(self.nodes[node].role_slots[role_slot].address);
             self.fail("work", Class::Liveness, format!("{who} did too much in one step: {work:?}"));

@@ -230,7 +230,9 @@ mod tests {
     /// A directory with these files, in place of a hierarchy.
     fn tree(files: &[(&str, &str)]) -> TempDir {
         let root = TempDir::new().unwrap();
-        files.iter().for_each(|(name, text)| fs::write(root.path().join(name), text).unwrap());
+        for (name, text) in files.iter() {
+            fs::write(root.path().join(name), text).unwrap();
+        }
         root
     }
 
@@ -306,7 +308,9 @@ mod tests {
     fn the_cgroups_of_a_killed_run_are_removed_and_those_of_a_running_one_stay() {
         let root = tree(&[("cpu.cfs_quota_us", "-1")]);
         let [killed, running] = [u32::MAX, 1].map(|process| root.path().join(format!("{PREFIX}{process}")));
-        [&killed, &running].iter().for_each(|top| fs::create_dir_all(top.join("n1")).unwrap());
+        for top in [&killed, &running].iter() {
+            fs::create_dir_all(top.join("n1")).unwrap();
+        }
         drop(Parent::at(root.path().to_owned()).unwrap().create(1).unwrap());
         assert!(!killed.exists() && running.exists());
     }

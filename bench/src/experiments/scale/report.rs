@@ -56,7 +56,9 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 fn rows(records: &[Record]) -> BTreeMap<Setup, Row<'_>> {
     let mut rows = BTreeMap::new();
-    records.iter().for_each(|record| rows.entry(record.setup).or_insert(Row(Vec::new())).0.push(record));
+    for record in records.iter() {
+        rows.entry(record.setup).or_insert(Row(Vec::new())).0.push(record);
+    }
     rows
 }
 
@@ -161,8 +163,8 @@ fn curves(records: &[&Record], partners: Partners) -> BTreeMap<(Workload, u64), 
 }
 
 fn draw(text: &mut String, records: &[&Record]) -> Result<(), DrawingAreaErrorKind<std::io::Error>> {
-    let panels = BTreeSet::from_iter(records.iter().map(|record| record.setup.partners));
-    let panels = Vec::from_iter(panels.into_iter().map(|partners| (partners, curves(records, partners))));
+    let panels: BTreeSet<_> = records.iter().map(|record| record.setup.partners).collect();
+    let panels: Vec<_> = panels.into_iter().map(|partners| (partners, curves(records, partners))).collect();
     let points = || panels.iter().flat_map(|(_, curves)| curves.values().flatten());
     let right = points().map(|point| point.0).fold(1.0, f64::max);
     let top = points().map(|point| point.1).fold(right, f64::max);

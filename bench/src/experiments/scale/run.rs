@@ -122,7 +122,7 @@ pub(super) async fn run(setup: Setup, options: &ScaleOptions, parent: &Parent) -
     }
     let exempt = |node| threads(node).filter(|thread| thread.name == EXEMPT).map(|thread| thread.id).collect();
     // Before the load begins, so that no backlog is left from a time of higher speed.
-    let caps = cgroups.cap(&Vec::from_iter(nodes.iter().map(|node| (*node, exempt(*node)))), Quota(setup.quota))?;
+    let caps = cgroups.cap(&nodes.iter().map(|node| (*node, exempt(*node))).collect::<Vec<_>>(), Quota(setup.quota))?;
 
     let progress = Rc::new(Progress::default());
     let mut clients = JoinSet::new();
@@ -153,8 +153,9 @@ async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Res
         Partners::Random => Ok(Rc::new(move |rng| pair(rng, accounts))),
         Partners::Local => {
             let mut by_group: BTreeMap<_, Vec<u64>> = BTreeMap::new();
-            (0..accounts)
-                .for_each(|index| by_group.entry(operator.group_of(work.account(index))).or_default().push(index));
+            for index in 0..accounts {
+                by_group.entry(operator.group_of(work.account(index))).or_default().push(index);
+            }
             let groups: Vec<Vec<u64>> = by_group.into_values().filter(|members| members.len() > 1).collect();
             Ok(Rc::new(move |rng| {
                 let members = &groups[rng.below(groups.len() as u64) as usize];
@@ -166,7 +167,7 @@ async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Res
             let settings = Settings { accounts: accounts / size * size, size, noise_percent };
             let communities = RefCell::new(Communities::new(settings, 1));
             let draw = move || communities.borrow_mut().draw().map(|AccountId(id)| id as u64 - 1);
-            let ids = Vec::from_iter((0..accounts).map(|index| work.account(index)));
+            let ids: Vec<_> = (0..accounts).map(|index| work.account(index)).collect();
             let mut sample = Sample::default();
             for _ in 0..(accounts * SAMPLED).min(SAMPLE_LIMIT as u64) {
                 sample.push(draw().map(|index| ids[index as usize]));

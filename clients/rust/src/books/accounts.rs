@@ -43,7 +43,7 @@ impl Books {
             let value = in_ledger(&ledger, name, Some(known).filter(|known| new.is(known))).ok_or_else(different)?;
             return Ok(Made { value, is_new: false });
         }
-        let labels = Vec::from_iter(name.label(ledger.number));
+        let labels: Vec<_> = name.label(ledger.number).into_iter().collect();
         let transaction =
             Transaction { labels, ..Transaction::new(new_id(), Vec::new(), vec![Operation::Create(new)]) };
         if transaction.fault().is_some() {
@@ -146,11 +146,10 @@ impl Books {
         }
         let id = before.raw.id;
         let zero = BalanceIs { account: id, balance: Balance::default() };
-        let (conditions, operation) = match closed {
-            true => {
-                (vec![Condition::AtLeast(zero), Condition::AtMost(zero), Condition::NoHolds(id)], Operation::Close(id))
-            }
-            false => (Vec::new(), Operation::Open(id)),
+        let (conditions, operation) = if closed {
+            (vec![Condition::AtLeast(zero), Condition::AtMost(zero), Condition::NoHolds(id)], Operation::Close(id))
+        } else {
+            (Vec::new(), Operation::Open(id))
         };
         match self.client.transact(&Transaction::new(new_id(), conditions, vec![operation]), until.left()).await.status
         {

@@ -135,7 +135,8 @@ impl Books {
         let filter = ChangeFilter { keys: None, ..filter };
         let changes = self.client.changes(EventBatch::start(from), EventBatch::source(&filter), until.left()).await?;
         let grant = self.client.grant(until.left().map_or(GRANT_TIMEOUT, |left| left.min(GRANT_TIMEOUT))).await;
-        let all_groups = || Vec::from_iter(BTreeSet::from_iter(self.client.map().map.owners.iter().copied()));
+        let all_groups =
+            || self.client.map().map.owners.iter().copied().collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>();
         let grant = grant.map_err(|_| ChangesError::Waiting(all_groups()))?;
         let cursor = changes.cursor();
         let changes = changes.window_bytes(WINDOW_BYTES).with_all_commits();
@@ -194,7 +195,7 @@ impl Books {
                 wanted.insert((ledger.number, name.as_str()), (ledger, account));
             }
         }
-        let wanted = Vec::from_iter(wanted.into_values());
+        let wanted: Vec<_> = wanted.into_values().collect();
         for some in wanted.chunks(READS_AT_ONCE) {
             let ids: Vec<AccountId> = some.iter().map(|(ledger, account)| account.id(ledger.number)).collect();
             let accounts = self.each_account(&ids, until).await?;

@@ -86,7 +86,7 @@ impl Books {
         let once = || async {
             let map = self.client.inner.router.map().0;
             let epoch = map.map.epoch;
-            let groups = BTreeSet::from_iter(map.map.owners.iter().copied());
+            let groups: BTreeSet<_> = map.map.owners.iter().copied().collect();
             let (since, start, mut cursor) = from.clone().unwrap_or((epoch, (GroupId(0), 0), None));
             // No error, so that it is repeated if it is this client's map that is behind.
             if since != epoch {
@@ -515,7 +515,7 @@ impl Books {
             }
         }
         let named: BTreeSet<TxnId> = hits.iter().map(|(txn, _)| *txn).filter(|txn| txn.first.is_name_home()).collect();
-        let named = Vec::from_iter(named);
+        let named: Vec<_> = named.into_iter().collect();
         let mut rows = Vec::new();
         for (txn, reply) in named.iter().zip(self.client.records(&named, until.left()).await?) {
             let RecordReply::Found(record, _) = reply else { continue };

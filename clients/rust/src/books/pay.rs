@@ -128,7 +128,7 @@ impl Books {
     /// The transfers of a transaction that has no outcome yet, as its receipt will show them. Makes no request, so a ledger
     /// that is not cached appears as undefined. Empty if the transaction has no name.
     pub fn preview(&self, transaction: &Transaction) -> Vec<Line> {
-        let numbers = BTreeSet::from_iter(transaction.ledgers());
+        let numbers: BTreeSet<_> = transaction.ledgers().into_iter().collect();
         let ledgers = numbers.into_iter().filter_map(|number| self.cached(&LedgerRef::Number(number)));
         preview(transaction, &Ledgers(ledgers.collect()))
     }
@@ -146,7 +146,7 @@ impl Books {
         let named: BTreeSet<TxnId> = transactions.iter().copied().filter(|txn| txn.first.is_name_home()).collect();
         let until = self.until(deadline);
         let mut titles = Titles::new();
-        for some in Vec::from_iter(named).chunks(RECORDS_AT_ONCE) {
+        for some in named.into_iter().collect::<Vec<_>>().chunks(RECORDS_AT_ONCE) {
             let replies = some.iter().zip(self.client.records(some, until.left()).await?);
             titles.extend(replies.filter_map(|(txn, reply)| Some((*txn, title(reply)?))));
         }

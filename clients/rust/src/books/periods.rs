@@ -97,7 +97,7 @@ impl Books {
         Ok(match question {
             PeriodQuestion::Account(id) => PeriodAnswer::Account(client.read_account(id, until.left()).await.account?),
             PeriodQuestion::Keys(keys) => {
-                let reads = Vec::from_iter(keys.into_iter().map(Operation::Get));
+                let reads: Vec<_> = keys.into_iter().map(Operation::Get).collect();
                 let replies = client.query(&reads, until.left()).await?;
                 let value = |reply| if let Reply::Value(value) = reply { Ok(value) } else { Err(Status::Unknown) };
                 PeriodAnswer::Keys(replies.into_iter().map(value).collect::<Result<_, _>>()?)

@@ -222,9 +222,9 @@ impl Fetcher {
             }
             let asked = Instant::now();
             let question = Question::Leader(CutQuestion::Reach(Moment::default()));
-            let questions = Vec::from_iter(data_groups(&client.inner).into_iter().map(|it| (it, question.clone())));
+            let questions: Vec<_> = data_groups(&client.inner).into_iter().map(|it| (it, question.clone())).collect();
             let now = |answer| if let Some(Response::Cut(CutAnswer::Now(now))) = answer { Some(now) } else { None };
-            let nows = Vec::from_iter(self.ask_all(&questions, true).await?.into_iter().filter_map(now));
+            let nows: Vec<_> = self.ask_all(&questions, true).await?.into_iter().filter_map(now).collect();
             if let Some(cut) = cut_after(nows.iter(), client.inner.router.map().0.map.owners.len()) {
                 *sighting = Some((asked, cut));
                 return Ok(cut);
@@ -312,7 +312,7 @@ async fn report(client: &Client, error: StreamError) -> ChangesError {
 
 /// The groups that own shards. If the map is outdated, their marks do not cover all shards.
 pub(super) fn data_groups(inner: &Inner) -> Vec<GroupId> {
-    Vec::from_iter(BTreeSet::from_iter(inner.router.map().0.map.owners.iter().copied()))
+    inner.router.map().0.map.owners.iter().copied().collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Asks one group; `None` if something has moved, or it does not respond.

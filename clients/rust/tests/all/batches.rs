@@ -282,7 +282,9 @@ async fn callers_that_give_up_hold_nobody_up() {
         answer = client.transfer(transfer(6, 1, 2), None) => panic!("{answer:?}"),
         () = std::future::ready(()) => {}
     }
-    silent.iter().for_each(|caller| caller.abort());
+    for caller in silent.iter() {
+        caller.abort();
+    }
     let last = last.await.unwrap();
     assert_eq!((last.status, last.attempts), (Status::Committed, 1));
 }

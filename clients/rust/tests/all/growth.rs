@@ -37,7 +37,9 @@ fn relocate(fake: &Fake) {
 
 /// g2 is founded on n3, gets all shards, and g1 closes.
 fn replace_group(fake: &Fake) {
-    (0..2).for_each(|shard| fake.move_shard(shard, 2));
+    for shard in 0..2 {
+        fake.move_shard(shard, 2);
+    }
     let mut map = map(fake);
     map.groups = vec![group(2, &[3])];
     map.closed = vec![GroupId(1)];

@@ -50,9 +50,9 @@ where
     let (fake, attempts) = cluster(during).await;
     let client = fake.client().await;
     // The first ones, which get the first retries, are dropped or give up.
-    let dropped = JoinSet::from_iter((1..=50).map(|id| request(client.clone(), id, None)));
-    let impatient = JoinSet::from_iter((51..=100).map(|id| request(client.clone(), id, Some(SETTLED))));
-    let patient = JoinSet::from_iter((101..=WAITING).map(|id| request(client.clone(), id, Some(2 * OUTAGE))));
+    let dropped: JoinSet<_> = (1..=50).map(|id| request(client.clone(), id, None)).collect();
+    let impatient: JoinSet<_> = (51..=100).map(|id| request(client.clone(), id, Some(SETTLED))).collect();
+    let patient: JoinSet<_> = (101..=WAITING).map(|id| request(client.clone(), id, Some(2 * OUTAGE))).collect();
     sleep(SETTLED).await;
     drop(dropped);
     assert!(!impatient.join_all().await.contains(&true));

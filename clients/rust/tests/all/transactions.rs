@@ -183,7 +183,7 @@ async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() 
             (question.request.group, question.command().kind),
             (GroupId(1), CommandKind::TransactionsAcrossAtOnce)
         );
-        let needs_g3 = Vec::from_iter(question.transactions().iter().map(|it| it.id.0 <= 100));
+        let needs_g3: Vec<_> = question.transactions().iter().map(|it| it.id.0 <= 100).collect();
         assert!(needs_g3.iter().all(|it| *it == needs_g3[0]), "{needs_g3:?}");
         if needs_g3[0] {
             return Reply::Working; // It is lost.
@@ -198,8 +198,8 @@ async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() 
         let payment = payment(id, credits);
         tokio::spawn(async move { client.transact(&payment, None).await })
     };
-    let _waiting = Vec::from_iter((1..=100).map(|id| pay(id, &[101, 201])));
-    for payment in Vec::from_iter((101..=200).map(|id| pay(id, &[101, 102]))) {
+    let _waiting: Vec<_> = (1..=100).map(|id| pay(id, &[101, 201])).collect();
+    for payment in (101..=200).map(|id| pay(id, &[101, 102])).collect::<Vec<_>>() {
         let answer = payment.await.unwrap();
         assert_eq!((answer.status, answer.replies), (Status::Committed, Some(vec![Yielded::Done(Nothing {}); 2])));
     }

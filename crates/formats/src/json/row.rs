@@ -122,7 +122,9 @@ impl<F: Field> Field for Optional<F> {
     fn columns(name: &'static str, columns: &mut Vec<Column>) {
         let first = columns.len();
         F::columns(name, columns);
-        columns[first..].iter_mut().for_each(|column| column.optional = column.optional.or(Some(name)));
+        for column in columns[first..].iter_mut() {
+            column.optional = column.optional.or(Some(name));
+        }
     }
 
     fn cells(&self, cells: &mut Vec<Cell>) {
@@ -149,7 +151,9 @@ impl Table {
         let shown: Vec<bool> = columns.iter().map(|column| column.optional.is_none_or(is_used)).collect();
         let mut headers = columns.iter().map(|column| column.name).collect();
         keep(&mut headers, &shown);
-        rows.iter_mut().for_each(|row| keep(row, &shown));
+        for row in rows.iter_mut() {
+            keep(row, &shown);
+        }
         Table { headers, rows }
     }
 
@@ -158,7 +162,9 @@ impl Table {
     pub fn with(mut self, shared: impl Row) -> Table {
         let Table { headers, rows } = Table::of([shared]);
         self.headers.extend(headers);
-        self.rows.iter_mut().for_each(|row| row.extend_from_slice(&rows[0]));
+        for row in self.rows.iter_mut() {
+            row.extend_from_slice(&rows[0]);
+        }
         self
     }
 }

@@ -91,9 +91,10 @@ pub(super) fn transfer(text: &str, layout: &Layout, usual: &Transfer) -> Result<
 
 /// The error for a cell in no column.
 pub(super) fn stray(cell: &Span<'_>, layout: &Layout) -> Wrong {
-    match layout.is_named {
-        true => cell.wrong("nothing in a column without a name"),
-        false => cell.wrong("nothing after from,to,amount; a header can name more columns"),
+    if layout.is_named {
+        cell.wrong("nothing in a column without a name")
+    } else {
+        cell.wrong("nothing after from,to,amount; a header can name more columns")
     }
 }
 

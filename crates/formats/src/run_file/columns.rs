@@ -191,7 +191,9 @@ impl Layout {
                 layout.columns.push(None);
                 continue;
             }
-            mapping.into_iter().for_each(|at| used[at] = true);
+            for at in mapping {
+                used[at] = true;
+            }
             let mapping = mapping.map(|at| &mappings[at]);
             let wrong = |expected: &str| Wrong::new(cell.start, expected, name);
             let allowed = form.map_or(PAYMENTS, |of_scenarios| if of_scenarios { SCENARIOS } else { PAYMENTS });

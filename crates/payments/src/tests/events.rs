@@ -21,7 +21,7 @@ fn start() -> ChangeCursor {
 fn batch(timestamp: u64, txn: TxnId, rows: Vec<Changed>) -> EventBatch {
     let at = Moment { timestamp: Timestamp(timestamp), date: Date(timestamp) };
     let mut batch = EventBatch::new(Grant::UNRESTRICTED);
-    batch.push(start(), &Vec::from_iter(rows.into_iter().map(|what| Change { at, txn, by: None, what })));
+    batch.push(start(), &rows.into_iter().map(|what| Change { at, txn, by: None, what }).collect::<Vec<_>>());
     batch
 }
 
@@ -77,7 +77,7 @@ fn outcome(id: TxnId, record: &Record) -> Changed {
 
 #[test]
 fn r21_the_id_of_an_event_follows_from_its_content() {
-    let ids = |timestamp, txn, rows| Vec::from_iter(events(timestamp, txn, rows).iter().map(|event| event.id));
+    let ids = |timestamp, txn, rows| events(timestamp, txn, rows).iter().map(|event| event.id).collect::<Vec<_>>();
     let other = TxnId { id: TransferId(6), ..RAW };
     let expiries = || vec![hold(1, PendingState::Expired, 0), hold(2, PendingState::Expired, 0)];
     // Later, in a cluster with other shards; for a user who may not see the record; by other attempts.
@@ -87,13 +87,15 @@ fn r21_the_id_of_an_event_follows_from_its_content() {
         (ids(1, RAW, expiries()), ids(2, other, expiries())),
         (ids(1, RAW, vec![created(1), created(2)]), ids(2, other, vec![created(1), created(2)])),
     ];
-    same.iter().for_each(|(one, other)| assert_eq!(one, other));
+    for (one, other) in same.iter() {
+        assert_eq!(one, other);
+    }
 
     let mut all = [same[0].0.clone(), same[2].0.clone(), same[3].0.clone()].concat();
     for txn in [RAW, other, TxnId { first: AccountId(2), ..RAW }] {
         all.extend(ids(1, txn, vec![switched(true), posted(1, 100)]));
     }
-    assert_eq!(std::collections::BTreeSet::from_iter(&all).len(), 11, "{all:?}");
+    assert_eq!(all.iter().collect::<std::collections::BTreeSet<_>>().len(), 11, "{all:?}");
 
     // Receivers store them.
     assert_eq!(all[0].to_string(), "evt_3afd21072769bff34b1859474e9d1cf3");
@@ -121,7 +123,7 @@ fn only_the_last_event_of_a_transaction_moves_the_cursor() {
     let all = events(7, RAW, vec![created(1), switched(true), switched(false), posted(1, 100)]);
     let after = ChangeCursor { timestamp: Timestamp(7), txn: Some(RAW), ..start() };
     assert_eq!(
-        Vec::from_iter(all.iter().map(|event| (event.kind().name(), event.cursor))),
+        all.iter().map(|event| (event.kind().name(), event.cursor)).collect::<Vec<_>>(),
         [("account.created", start()), ("account.updated", start()), ("transaction.committed", after)]
     );
     assert!(matches!(all[1].what, Happened::Switched { is_closed: false, .. }));
@@ -135,7 +137,7 @@ fn a_raw_capture_counts_once() {
     let rows = vec![hold(1, Open, 0), hold(2, Posted, 400), hold(3, Voided, 0), posted(4, 400), posted(5, 400)];
     let [Event { what: Happened::Raw { transfers, .. }, .. }] = &events(7, RAW, rows)[..] else { panic!() };
     assert_eq!(
-        Vec::from_iter(transfers.iter().map(|line| (line.effect, line.amount))),
+        transfers.iter().map(|line| (line.effect, line.amount)).collect::<Vec<_>>(),
         [(Effect::Held, "9.00"), (Effect::Captured, "4.00"), (Effect::Released, "9.00"), (Effect::Posted, "4.00")]
             .map(|(effect, amount)| (effect, parse(amount)))
     );
@@ -157,7 +159,7 @@ fn a_filter_selects_a_record_by_the_transfers_that_its_event_shows() {
         let mut batch = EventBatch::new(grant.clone());
         batch.select(filter);
         let rows = rows.iter().map(|what| Change { at, txn: named(0), by: None, what: what.clone() });
-        batch.push(start(), &Vec::from_iter(rows));
+        batch.push(start(), &rows.into_iter().collect::<Vec<_>>());
         batch.len()
     };
     let euros = ChangeFilter { ledger: Some(978), ..ChangeFilter::LEDGER };

@@ -56,7 +56,9 @@ fn r2_nodes_find_what_a_note_says_and_the_reader_only_believes_a_true_one() {
         in_euros(Some("-zero"), Some("0.00")),
     ];
     let by_record = [text("-auth"), text("-AUTH@978:dana"), in_euros(Some("hotel"), Some("87.5"))];
-    by_note.iter().chain(&by_record).for_each(|it| assert_eq!(finds(it, &auth), (true, true), "{it:?}"));
+    for it in by_note.iter().chain(&by_record) {
+        assert_eq!(finds(it, &auth), (true, true), "{it:?}");
+    }
     for near in
         [text("-auth@978:eve"), reference("stay-30"), pair("other", "Hotel Aurora"), pair("merchant", "Stay-30")]
     {
@@ -71,13 +73,15 @@ fn r2_nodes_find_what_a_note_says_and_the_reader_only_believes_a_true_one() {
     }
     let forged =
         Stored::from(Record { note: auth.record.note.clone(), ..made("f", &pay("eve bob 0.01"), None).record });
-    by_note.iter().for_each(|it| assert_eq!(finds(it, &forged), (true, false), "{it:?}"));
+    for it in by_note.iter() {
+        assert_eq!(finds(it, &forged), (true, false), "{it:?}");
+    }
 }
 
 /// Answers for a group that has the records whose index has its parity. Two of each timestamp follow each other.
 fn answer(records: &[ListedRecord], (group, question): (GroupId, stream::Question)) -> Response {
     let map = ShardMap::new(Layout::hash(2), GROUPS.to_vec());
-    let shards = Vec::from_iter(map.ownership(ShardId(u16::from(group == GROUPS[1]))));
+    let shards: Vec<_> = map.ownership(ShardId(u16::from(group == GROUPS[1]))).into_iter().collect();
     let mark = Moment { timestamp: NOW.next(), date: Date(0) };
     let (since, until, position) = match question {
         stream::Question::Leader(CutQuestion::Reach(wanted)) => {
@@ -93,14 +97,14 @@ fn answer(records: &[ListedRecord], (group, question): (GroupId, stream::Questio
             return Response::Changes(ChangesAnswer::Mark(mark));
         }
     };
-    let mut own = Vec::from_iter(records.iter().skip(usize::from(group == GROUPS[1])).step_by(2).rev());
+    let mut own: Vec<_> = records.iter().skip(usize::from(group == GROUPS[1])).step_by(2).rev().collect();
     own.chunks_mut(3).for_each(<[_]>::reverse);
     let next = position.map_or(0, |it| usize::from(it.as_bytes()[0]));
     let mut left = own.into_iter().enumerate().skip(next).filter(|(_, it)| (since..until).contains(&it.timestamp));
     let found = left.next();
     let rest = left.map(|(_, it)| it.timestamp.next()).max();
     let position = rest.and(found).and_then(|(index, _)| model::Cursor::new(&[index as u8 + 1]));
-    let rows = Vec::from_iter(found.map(|(_, it)| it.clone()));
+    let rows: Vec<_> = found.map(|(_, it)| it.clone()).into_iter().collect();
     Response::Changes(ChangesAnswer::Records(RecordsPage { rows, searched: rest.unwrap_or(since), position }))
 }
 
@@ -158,7 +162,7 @@ fn r1_the_pages_have_each_match_once_and_newest_first_whatever_their_limits() {
                 }
             }
             found.reverse();
-            assert_eq!(found, Vec::from_iter((0..30).step_by(step)), "{limit} rows, {rounds} rounds");
+            assert_eq!(found, (0..30).step_by(step).collect::<Vec<_>>(), "{limit} rows, {rounds} rounds");
         }
     }
 }
@@ -184,7 +188,7 @@ fn a_short_page_asks_for_more_candidates_after_false_ones() {
 fn a_page_of_large_records_is_short() {
     let all = lister(1, &TransactionFilter::default(), None, 100).unwrap();
     let Listing { rows, next, below, .. } = page(&history(8, 250_000), all, &mut 0);
-    assert_eq!(Vec::from_iter(rows.iter().map(|((_, txn), _)| txn.id.0)), [7, 6, 5, 4]);
+    assert_eq!(rows.iter().map(|((_, txn), _)| txn.id.0).collect::<Vec<_>>(), [7, 6, 5, 4]);
     assert_eq!((next.is_some(), below), (true, NOW.next()));
 }
 

@@ -29,7 +29,9 @@ pub(super) fn balance(cents: u128, rule: Rule) -> Answer {
 /// A payer that has taken these answers without ending.
 pub(super) fn payer(name: &str, payment: Payment, answers: impl IntoIterator<Item = Answer>) -> Payer<'static> {
     let mut payer = Payer::new(&parse(name), Cow::Owned(payment), Date::LAST).unwrap();
-    answers.into_iter().for_each(|answer| assert_eq!(payer.on_answer(Ok(answer)), None));
+    for answer in answers {
+        assert_eq!(payer.on_answer(Ok(answer)), None);
+    }
     payer
 }
 
@@ -233,7 +235,9 @@ fn a_mistaken_date_is_refused_unless_the_name_has_an_outcome() {
         Stored::from(Record { decision: Decision { at: Date(90 * DAY), ..paid.record.decision }, ..paid.record });
     let start = |payment: &Payment, original: Option<&Stored>| {
         let mut payer = Payer::new(&parse("n"), Cow::Owned(payment.clone()), Date(100 * DAY)).unwrap();
-        original.map(found).into_iter().chain([euros()]).for_each(|it| assert_eq!(payer.on_answer(Ok(it)), None));
+        for it in original.map(found).into_iter().chain([euros()]) {
+            assert_eq!(payer.on_answer(Ok(it)), None);
+        }
         payer
     };
     for (payment, original, [right, wrong]) in [

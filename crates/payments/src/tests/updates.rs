@@ -26,7 +26,9 @@ fn updating(update: impl Into<Vec<AccountUpdate>>) -> Payment {
 }
 
 fn forcing(mut payment: Payment, legs: &[usize]) -> Payment {
-    legs.iter().for_each(|index| payment.transfers[*index].force = true);
+    for index in legs.iter() {
+        payment.transfers[*index].force = true;
+    }
     payment
 }
 
@@ -46,7 +48,7 @@ fn an_account_has_one_update_and_its_metadata_stays_out_of_the_record() {
         Update { metadata: true, ..of("carol") },
         Update { forced: true, ..of("dana") },
     ];
-    assert_eq!(Vec::from_iter(transaction.updates().copied()), expected);
+    assert_eq!(transaction.updates().copied().into_iter().collect::<Vec<_>>(), expected);
     let key = |name| Key::of_account(978, id(name), "address").unwrap();
     assert!(matches!(&transaction.operations[7..], [Operation::Put(put), Operation::Delete(gone)]
         if put.key == key("bob") && *gone == key("carol")));
@@ -58,7 +60,7 @@ fn an_account_has_one_update_and_its_metadata_stays_out_of_the_record() {
         (kind, updated),
         (Kind::Payment, vec![limit("alice", "5.00"), self::update("bob"), self::update("carol")])
     );
-    assert_eq!(Vec::from_iter(transfers.iter().map(|line| line.forced)), [true, true, false]);
+    assert_eq!(transfers.iter().map(|line| line.forced).collect::<Vec<_>>(), [true, true, false]);
 }
 
 #[test]

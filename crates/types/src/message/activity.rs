@@ -86,7 +86,9 @@ impl Period {
                 };
                 sum.committed = sum.committed.saturating_add(period.committed);
                 sum.rejected = sum.rejected.saturating_add(period.rejected);
-                period.latencies.into_iter().for_each(|(bucket, count)| sum.count(bucket, count));
+                for (bucket, count) in period.latencies {
+                    sum.count(bucket, count);
+                }
             }
         }
         sums.into_values().collect()
@@ -146,8 +148,12 @@ mod tests {
     fn nodes_add_up_although_their_clocks_differ() {
         let mut fast = Activity::default();
         let mut slow = Activity::default();
-        (0..98).for_each(|_| fast.record(at(508), Span(1_000), 2, 0));
-        (0..2).for_each(|_| slow.record(at(8), Span(64_000), 0, 1));
+        for _ in 0..98 {
+            fast.record(at(508), Span(1_000), 2, 0);
+        }
+        for _ in 0..2 {
+            slow.record(at(8), Span(64_000), 0, 1);
+        }
         slow.record(at(10), Span(1), 1, 1);
         let sums = Period::sum([fast.page(at(510), ALL), slow.page(at(10), ALL)], at(100), 3);
         let counts: Vec<_> = sums.iter().map(|it| (it.number, it.committed, it.rejected)).collect();
@@ -159,7 +165,9 @@ mod tests {
     #[test]
     fn only_the_last_periods_are_kept() {
         let mut activity = Activity::default();
-        (0..1_000).for_each(|period| activity.record(at(period), Span(u64::MAX), 1, 0));
+        for period in 0..1_000 {
+            activity.record(at(period), Span(u64::MAX), 1, 0);
+        }
         let first = |periods| activity.page(at(999), ActivityCall { periods }).periods[0].number;
         assert_eq!([first(2), first(u32::MAX)], [997, 999 - u64::from(PERIODS_LIMIT)]);
     }

@@ -173,7 +173,9 @@ impl Packer {
             self.body.reserve(USUAL_BYTES + 3 * self.body.len());
         }
         encode_array_len(&mut self.body, fields.len());
-        fields.iter().for_each(|field| field.encode(&mut self.body));
+        for field in fields.iter() {
+            field.encode(&mut self.body);
+        }
     }
 
     /// Removes the steps: one as itself, several as a bundle.

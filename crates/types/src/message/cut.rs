@@ -252,7 +252,9 @@ impl TrialBalance {
     /// The sums over all codes, under the code 0.
     pub fn total(&self) -> CodeTotals {
         let mut total = CodeTotals::default();
-        self.codes.iter().for_each(|row| total.add(row));
+        for row in self.codes.iter() {
+            total.add(row);
+        }
         total
     }
 }

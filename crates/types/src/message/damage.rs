@@ -81,7 +81,9 @@ impl DamageStatus {
         self.repaired = self.repaired.saturating_add(other.repaired);
         self.relapses = self.relapses.saturating_add(other.relapses);
         self.open = self.open.saturating_add(other.open);
-        other.holes.into_iter().for_each(|hole| self.list(hole));
+        for hole in other.holes {
+            self.list(hole);
+        }
     }
 
     // The limit drops the least serious holes, so the list always shows whether any is lost, or makes requests wait.
@@ -99,7 +101,9 @@ mod tests {
     #[test]
     fn the_most_serious_holes_stay_listed_beyond_the_limit() {
         let mut status = DamageStatus::default();
-        (0..=HOLES_LIMIT).for_each(|_| status.add(Hole::covered("the snapshot")));
+        for _ in 0..=HOLES_LIMIT {
+            status.add(Hole::covered("the snapshot"));
+        }
         let mut other = DamageStatus { found: 2, ..DamageStatus::default() };
         other.add(Hole::range("log entries", 7..9));
         other.add(Hole::range("rows of postings", 64..128).lost_if(true));

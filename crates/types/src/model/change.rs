@@ -206,7 +206,7 @@ impl ChangeFilter {
                     return self.has(None, &[decided.id.first], None);
                 };
                 let subjects = operations.iter().flat_map(|(_, operation)| operation.subjects()).flatten();
-                let accounts = Vec::from_iter(subjects.filter_map(|subject| subject.account()));
+                let accounts: Vec<_> = subjects.filter_map(|subject| subject.account()).into_iter().collect();
                 ledgers.into_iter().any(|ledger| self.has(Some(ledger), &accounts, None))
             }
         }

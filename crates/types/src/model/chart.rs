@@ -476,7 +476,8 @@ mod tests {
     #[test]
     fn a_pattern_has_one_star_and_can_match() {
         let names = ["a", "aa", "a:b:a", "ab", "b"];
-        let matching = |text| Vec::from_iter(names.into_iter().filter(|name| pattern(text).matches(name))).join(" ");
+        let matching =
+            |text| names.into_iter().filter(|name| pattern(text).matches(name)).collect::<Vec<_>>().join(" ");
         assert_eq!(
             ["a", "a*", "*a", "a*a", "*:a"].map(matching),
             ["a", "a aa a:b:a ab", "a aa a:b:a", "aa a:b:a", "a:b:a"]
@@ -510,9 +511,9 @@ mod tests {
         assert_eq!(small.to_value().as_bytes(), b"\x92\x01\x91\x93\xa1A\x01\x92\xa2a*\x02");
         assert_eq!(Chart::key(978).as_bytes(), b"\xffdrachma:978/chart");
         assert_eq!(Chart::from_value(&Value::from(7)), None);
-        let texts =
-            Vec::from_iter((0..=CHART_LIMIT).map(|it| (format!("{it:LABEL_LIMIT$}"), format!("{it:0255}*#999"))));
-        let lines = Vec::from_iter(texts.iter().map(|(label, text)| (label.as_str(), text.as_str())));
+        let texts: Vec<_> =
+            (0..=CHART_LIMIT).map(|it| (format!("{it:LABEL_LIMIT$}"), format!("{it:0255}*#999"))).collect();
+        let lines: Vec<_> = texts.iter().map(|(label, text)| (label.as_str(), text.as_str())).collect();
         let largest = chart(&lines[1..]).unwrap();
         assert_eq!(Chart::from_value(&largest.to_value()), Some(largest));
         assert_eq!(chart(&lines).unwrap_err(), "/lines");

@@ -114,7 +114,9 @@ impl Encode for Filter {
         let Filter { account, ledger, code, user_data_128, user_data_64, user_data_32 } = self;
         let fields: [&dyn Encode; 6] = [account, ledger, code, user_data_128, user_data_64, user_data_32];
         encode_array_len(out, fields.len());
-        fields.into_iter().for_each(|field| field.encode(out));
+        for field in fields {
+            field.encode(out);
+        }
     }
 }
 

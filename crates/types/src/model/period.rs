@@ -61,15 +61,17 @@ impl KeptTotals {
 
     /// The value of that key; `None` if it has far more lines than a chart.
     pub fn to_value(&self) -> Option<Value> {
-        Value::new(to_vec(&(VERSION, Vec::from_iter(&self.0))))
+        Value::new(to_vec(&(VERSION, self.0.iter().collect::<Vec<_>>())))
     }
 
     /// The totals in a value, for a chart with this many lines. Any manager of the ledger can write the key, so it may have none.
     pub fn from_value(value: &Value, lines: usize) -> Option<KeptTotals> {
         let (version, rows): (u8, Vec<(LineKey, Turnover)>) = from_slice(value.as_bytes()).ok()?;
-        let totals = BTreeMap::from_iter(rows);
+        let totals: BTreeMap<_, _> = rows.into_iter().collect();
         let mut all = Turnover::default();
-        totals.values().for_each(|turnover| all += *turnover);
+        for turnover in totals.values() {
+            all += *turnover;
+        }
         let is_line = |key: &LineKey| match key {
             LineKey::Chart(index) => usize::from(*index) < lines,
             other => *other == LineKey::Unassigned,

@@ -155,7 +155,7 @@ impl Record {
         if decision.outcome == Outcome::Rejected(Reason::Cancelled) {
             return Some(Record::cancelled(name.clone(), decision.at));
         }
-        let mut ledgers = Vec::from_iter(transaction.ledgers());
+        let mut ledgers: Vec<_> = transaction.ledgers().into_iter().collect();
         ledgers.sort_unstable();
         ledgers.dedup();
         let operations = transaction.recorded().map(|(index, operation)| (index, operation.clone())).collect();

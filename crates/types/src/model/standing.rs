@@ -89,7 +89,8 @@ impl Members {
     /// The change in progress in words, such as `adding n10, removing n3`; `None` if there is none.
     pub fn in_progress(&self) -> Option<String> {
         let leaving = self.change.remove.iter().chain(&self.retired).copied();
-        let parts = [("adding", Vec::from_iter(self.change.joining())), ("removing", leaving.collect())];
+        let parts =
+            [("adding", self.change.joining().into_iter().collect::<Vec<_>>()), ("removing", leaving.collect())];
         let parts = parts.into_iter().filter(|(_, nodes)| !nodes.is_empty()).map(|(verb, nodes)| {
             format!("{verb} {}", nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "))
         });

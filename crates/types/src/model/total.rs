@@ -83,7 +83,9 @@ mod tests {
         let mut total = Total::ZERO;
         total -= 1u128;
         assert_eq!(total.to_string(), "6277101735386680763835789423207666416102355444464034512895");
-        (0..3).for_each(|_| total += u128::MAX);
+        for _ in 0..3 {
+            total += u128::MAX;
+        }
         assert_eq!((total.narrow(), &*total.to_string()), (None, "1020847100762815390390123822295304634364"));
         let ten_to_the_39 = Total { carries: 2, low: 319_435_266_158_123_073_073_250_785_136_463_577_088 };
         assert_eq!(ten_to_the_39.to_string(), format!("1{:039}", 0));

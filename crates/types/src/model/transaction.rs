@@ -68,7 +68,9 @@ impl Encode for Transaction {
     fn encode(&self, out: &mut Vec<u8>) {
         let (fields, count) = self.fields();
         encode_array_len(out, count);
-        fields[..count].iter().for_each(|field| field.encode(out));
+        for field in fields[..count].iter() {
+            field.encode(out);
+        }
     }
 
     fn encoded_len(&self) -> usize {
@@ -372,7 +374,7 @@ impl Transaction {
             return None;
         }
         let txn = txn();
-        let mut ids = BTreeMap::from_iter(own());
+        let mut ids: BTreeMap<_, _> = own().into_iter().collect();
         all().filter(|(_, operation)| posts(operation)).find_map(|(index, _)| ids.insert(txn.posting(index), index))
     }
 
@@ -432,7 +434,8 @@ impl Transaction {
     /// An account whose number is derived from a name is only created with that name, in the ledger that is part of the
     /// derivation (hazard H20). The accounts of a definition are only created together, and never opened (hazard H21).
     fn fault_of_labels(&self) -> Option<&'static str> {
-        let created = BTreeMap::from_iter(self.creations().filter(|new| new.id.needs_label()).map(|new| (new.id, new)));
+        let created: BTreeMap<_, _> =
+            self.creations().filter(|new| new.id.needs_label()).map(|new| (new.id, new)).into_iter().collect();
         let labels = if created.is_empty() { BTreeMap::new() } else { self.labels_by_account() };
         let fits = |new: &&NewAccount| labels.get(&new.id).is_some_and(|label| label.ledger() == new.ledger);
         if planted!(Bug::LabelUnchecked => false, else !created.values().all(fits)) {

@@ -115,8 +115,9 @@ pub enum AccessLag {
 impl ClusterMap {
     /// The full voters of the open placement group, who alone are believed about the access list.
     pub fn access_sources(&self) -> Vec<NodeId> {
-        let full =
-            |fact: &GroupFact| Vec::from_iter(fact.voters.iter().copied().filter(|it| !fact.witnesses.contains(it)));
+        let full = |fact: &GroupFact| {
+            fact.voters.iter().copied().filter(|it| !fact.witnesses.contains(it)).collect::<Vec<_>>()
+        };
         self.placement_group().map(full).unwrap_or_default()
     }
 

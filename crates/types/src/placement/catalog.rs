@@ -379,7 +379,9 @@ impl Catalog {
         };
         if event.state == EventState::Cancelling || event.goals().any(stops) {
             let planned = event.steps.iter_mut().filter(|step| step.stage == Stage::PLANNED);
-            planned.for_each(|step| step.stage = Stage::Skipped(Skip::new(SkipCause::NotStarted, "not started")));
+            for step in planned {
+                step.stage = Stage::Skipped(Skip::new(SkipCause::NotStarted, "not started"));
+            }
         }
         if !event.steps.iter().all(|step| step.stage.has_ended()) {
             return;

@@ -390,8 +390,12 @@ impl ClusterMap {
     /// Takes in the newer facts of a [valid](Self::check) map.
     pub fn merge(&mut self, other: &ClusterMap) -> Merged {
         let mut merged = Merged::default();
-        other.nodes.iter().for_each(|fact| self.merge_node(fact, &mut merged));
-        other.groups.iter().for_each(|fact| self.merge_group(fact, &mut merged));
+        for fact in other.nodes.iter() {
+            self.merge_node(fact, &mut merged);
+        }
+        for fact in other.groups.iter() {
+            self.merge_group(fact, &mut merged);
+        }
         merged.is_new |= self.learn_owners(other.owners.iter().copied());
         merged
     }

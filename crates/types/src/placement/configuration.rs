@@ -105,7 +105,9 @@ impl Configurations {
     /// A configuration in full, if it is kept.
     pub fn get(&self, number: u64) -> Option<Configuration> {
         let mut found = Configuration::default();
-        self.kept.iter().take_while(|it| it.number <= number).for_each(|difference| found.apply(difference));
+        for difference in self.kept.iter().take_while(|it| it.number <= number) {
+            found.apply(difference);
+        }
         (found.number == number && number > 0).then_some(found)
     }
 

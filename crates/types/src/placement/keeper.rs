@@ -289,7 +289,7 @@ impl Keeper {
         self.digest = digest(&map);
         self.saved = map;
         self.send_facts(self.others(), MapMessage::Announcement, for_all);
-        let mut peers = Vec::from_iter(neighbours(&self.saved, self.node));
+        let mut peers: Vec<_> = neighbours(&self.saved, self.node).into_iter().collect();
         self.send_facts(peers.clone(), MapMessage::News, for_neighbours);
         peers.retain(|peer| is_up(*peer));
         let some = self.choose(peers, FORWARDS);
@@ -298,11 +298,11 @@ impl Keeper {
 
     /// Begins a round, every [`ROUND`].
     pub fn next_round(&mut self, is_up: impl Fn(NodeId) -> bool) {
-        let verifiers = Vec::from_iter(self.trust.next_round(&self.draft));
+        let verifiers: Vec<_> = self.trust.next_round(&self.draft).into_iter().collect();
         self.send_map(verifiers);
         let voters = self.access.next_round(&self.draft);
         self.ask_for_access(voters);
-        let mut peers = Vec::from_iter(neighbours(&self.saved, self.node).into_iter().filter(|peer| is_up(*peer)));
+        let mut peers: Vec<_> = neighbours(&self.saved, self.node).into_iter().filter(|peer| is_up(*peer)).collect();
         if peers.is_empty() || self.rng.chance(STRAY_PERCENT) {
             peers = self.others().into_iter().filter(|peer| is_up(*peer)).collect();
         }
@@ -505,7 +505,11 @@ mod tests {
                 let from = self.keepers[at].node;
                 match output {
                     Output::Save(_) => self.keepers[at].on_saved(|_| true),
-                    Output::Send(to, message) => to.into_iter().for_each(|to| self.deliver(from, to, &message)),
+                    Output::Send(to, message) => {
+                        for to in to {
+                            self.deliver(from, to, &message);
+                        }
+                    }
                     Output::Owners(_) | Output::Access(_) | Output::Conflict(_) => {}
                 }
             }
@@ -521,7 +525,9 @@ mod tests {
         }
 
         fn round(&mut self) -> Vec<(Kind, usize)> {
-            self.keepers.iter_mut().for_each(|keeper| keeper.next_round(|_| true));
+            for keeper in self.keepers.iter_mut() {
+                keeper.next_round(|_| true);
+            }
             self.settle()
         }
 
@@ -573,7 +579,9 @@ mod tests {
             .on_own_report(&Hosted::new(), &GroupFact { version: ReplicaId(3), ..map(3).groups.remove(0) });
         cluster.settle();
         assert!(!cluster.agrees());
-        (0..3).for_each(|_| drop(cluster.round()));
+        for _ in 0..3 {
+            drop(cluster.round());
+        }
         assert!(cluster.agrees());
     }
 
@@ -608,7 +616,9 @@ mod tests {
         cluster.keepers[0].on_start("new:1", Some("a"), Date(5));
         let sent = cluster.settle();
         assert!(matches!(sent[..], [(Kind::News, count)] if count <= 16 + 90 * FORWARDS), "{sent:?}");
-        (0..2).for_each(|_| drop(cluster.round()));
+        for _ in 0..2 {
+            drop(cluster.round());
+        }
         assert!(cluster.agrees());
     }
 

@@ -138,7 +138,9 @@ impl Participants {
         listed.sort_unstable();
         let mut complete = listed.windows(2).all(|pair| pair[0] != pair[1]);
         let shards = action.subjects().filter_map(|subject| subject.shard(map, hosts));
-        shards.for_each(|shard| complete &= listed.binary_search(&shard).is_ok());
+        for shard in shards {
+            complete &= listed.binary_search(&shard).is_ok();
+        }
         complete && self.groups().enumerate().all(|(at, group)| self.groups().take(at).all(|other| other != group))
     }
 

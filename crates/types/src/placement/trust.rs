@@ -136,7 +136,9 @@ impl Trust {
         planted!(Bug::HearsayBelieved => return map.merge(other), else {});
         let was_member = map.is_in_any_group(from);
         let (believed, doubted): (Vec<_>, Vec<_>) = other.groups.iter().partition(|fact| map.believes(from, fact));
-        doubted.into_iter().for_each(|fact| self.doubt(map, from, fact));
+        for fact in doubted {
+            self.doubt(map, from, fact);
+        }
         let mut merged = Merged::default();
         for fact in believed {
             if planted!(Bug::DeletedUnconfirmed => false, else self.is_dismissed_by(map, hosted, fact)) {
@@ -148,11 +150,10 @@ impl Trust {
         }
         let is_member = was_member || map.is_in_any_group(from);
         for fact in &other.nodes {
-            let is_believed = match fact.is_removed {
-                true => {
-                    is_member && map.open_groups().all(|group| !group.has(fact.node) || group.is_spoken_for_by(from))
-                }
-                false => is_member || fact.node == from,
+            let is_believed = if fact.is_removed {
+                is_member && map.open_groups().all(|group| !group.has(fact.node) || group.is_spoken_for_by(from))
+            } else {
+                is_member || fact.node == from
             };
             if is_believed {
                 map.merge_node(fact, &mut merged);
@@ -439,7 +440,7 @@ mod tests {
         let last = with(g1(9, &[5, 6, 7]));
         let maps = [(4, usual()), (9, with(closed())), (5, last.clone()), (2, next)];
         let (map, sources) = ClusterMap::gather(&maps.map(|(node, map)| (NodeId(node), map)));
-        assert_eq!((map, Vec::from_iter(sources)), (last, ids(&[2, 4, 5])));
+        assert_eq!((map, sources.into_iter().collect::<Vec<_>>()), (last, ids(&[2, 4, 5])));
     }
 
     #[test]

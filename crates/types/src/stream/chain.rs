@@ -271,9 +271,10 @@ impl Part {
     pub fn settle(&self, tip: &Tip, books: &mut Replay) -> Result<(), ReplayError> {
         match self {
             Part::Changes(stretch) if stretch.trimmed.is_some() => {
-                match books.is_in_gap {
-                    true => books.lost.add(&stretch.lost, KeyParts::LIMIT),
-                    false => books.lost.clone_from(&stretch.lost),
+                if books.is_in_gap {
+                    books.lost.add(&stretch.lost, KeyParts::LIMIT)
+                } else {
+                    books.lost.clone_from(&stretch.lost)
                 }
                 // Keys that were deleted in the gap must not return (hazard B24).
                 planted!(Bug::ScanKeepsOldKeys => {}, else books.keys.retain(|key, _| !books.lost.has(key)));

@@ -336,9 +336,10 @@ impl Reader {
             let greatest = examined.entry(group).or_default();
             *greatest = page.examined.max(*greatest);
             seen.insert(page.examined);
-            match page.is_last {
-                true => self.groups.entry(group).or_default().position = Some(page.position),
-                false => open.push((group, Some(page.position))),
+            if page.is_last {
+                self.groups.entry(group).or_default().position = Some(page.position)
+            } else {
+                open.push((group, Some(page.position)))
             }
         }
         *pages += 1;
@@ -406,7 +407,7 @@ impl Reader {
 
 /// Drops about the later half of a window's rows, unless they all have one timestamp.
 fn halve(window: &mut Window) -> bool {
-    let mut timestamps = Vec::from_iter(window.rows.iter().map(|row| row.at.timestamp));
+    let mut timestamps: Vec<_> = window.rows.iter().map(|row| row.at.timestamp).collect();
     let (count, Some(first)) = (timestamps.len(), timestamps.iter().min().copied()) else { return false };
     window.until = first.next().max(*timestamps.select_nth_unstable(count / 2).1);
     window.rows.retain(|row| row.at.timestamp < window.until);

@@ -77,7 +77,9 @@ impl Replay {
             // An origin from outside may overflow a reserved account. A check then finds that the books differ.
             window.transactions().for_each(|rows| _ = books.apply(rows));
         }
-        books.accounts.iter_mut().for_each(|(_, has_posted)| *has_posted = false);
+        for (_, has_posted) in books.accounts.iter_mut() {
+            *has_posted = false;
+        }
         books
     }
 
@@ -316,9 +318,10 @@ impl Replay {
         let transfer = &hold.transfer;
         let txn = TxnId::from(&hold.transfer);
         let begins = hold.state == PendingState::Open;
-        let is_possible = match begins {
-            true => self.holds.insert(txn, (*hold, by.cloned())).is_none(),
-            false => self.holds.remove(&txn).is_some_and(|(open, _)| open.transfer == *transfer),
+        let is_possible = if begins {
+            self.holds.insert(txn, (*hold, by.cloned())).is_none()
+        } else {
+            self.holds.remove(&txn).is_some_and(|(open, _)| open.transfer == *transfer)
         };
         if !is_possible || hold.posted > transfer.amount {
             return Err(format!("hold {txn} begins twice, or does not end as it has begun"));
@@ -338,10 +341,14 @@ impl Replay {
     /// If they differ.
     pub fn check(&self, check: &Check, with_keys: bool) -> Result<(), ReplayError> {
         let mut sums = Checksums { outcomes: self.outcomes, ..Checksums::default() };
-        self.accounts().for_each(|account| sums.add_account(account));
-        self.holds().for_each(|(hold, _)| sums.add_hold(hold));
+        for account in self.accounts() {
+            sums.add_account(account);
+        }
+        for (hold, _) in self.holds() {
+            sums.add_hold(hold);
+        }
         let keys_differ = check.keys.as_ref().filter(|_| with_keys).is_some_and(|keys| {
-            let changed = BTreeSet::from_iter(&keys.changed);
+            let changed: BTreeSet<_> = keys.changed.iter().collect();
             let kept = self.keys.iter().filter(|(key, _)| !changed.contains(key));
             kept.fold(0, |sum: u128, (key, value)| sum.wrapping_add(checksum::of_key(key, value))) != keys.digest
         });

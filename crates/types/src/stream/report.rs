@@ -422,7 +422,7 @@ impl Job {
                 Ok(Step::Summed(Summed { cut, is_complete, lines: finished(request, std::mem::take(lines))? }))
             }
             Job::Sorted(request, accounts) => {
-                let mut accounts = Vec::from_iter(std::mem::take(accounts));
+                let mut accounts: Vec<_> = std::mem::take(accounts).into_iter().collect();
                 let has_more = accounts.len() == request.wanted() as usize;
                 accounts.truncate(request.wanted() as usize - 1);
                 Ok(Step::Sorted(Sorted { cut, accounts, has_more }))

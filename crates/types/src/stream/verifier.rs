@@ -95,9 +95,10 @@ impl Verifier {
         }
         let exact = |(overflows, total): (u64, u128)| (overflows == 0).then_some(total);
         let sums = totals.into_iter().map(|(ledger, (accounts, [debits, credits, held, promised]))| {
-            match debits == credits && held == promised {
-                true => Ok((ledger, LedgerSums { accounts, posted: exact(debits), pending: exact(held) })),
-                false => Err(format!("the debits of ledger {ledger} differ from its credits")),
+            if debits == credits && held == promised {
+                Ok((ledger, LedgerSums { accounts, posted: exact(debits), pending: exact(held) }))
+            } else {
+                Err(format!("the debits of ledger {ledger} differ from its credits"))
             }
         });
         sums.collect()
@@ -124,9 +125,10 @@ fn agrees_with_outcome(rows: &[Change]) -> Result<(), &'static str> {
     }
     let record = outcome.decoded().ok_or("has a record that cannot be decoded")?;
     let mut unlisted = BTreeMap::<(AccountId, AccountId, u128), u32>::new();
-    postings
-        .for_each(|it| *unlisted.entry((it.transfer.debit, it.transfer.credit, it.transfer.amount)).or_default() += 1);
-    let updated = BTreeSet::from_iter(rows.iter().filter_map(|row| row.what.updated()).map(|it| it.account));
+    for it in postings {
+        *unlisted.entry((it.transfer.debit, it.transfer.credit, it.transfer.amount)).or_default() += 1;
+    }
+    let updated: BTreeSet<_> = rows.iter().filter_map(|row| row.what.updated()).map(|it| it.account).collect();
     let mut captures = 0;
     for (_, operation) in &record.operations {
         match operation {

@@ -157,7 +157,9 @@ pub(super) fn merge(rows: &mut Vec<Change>) -> bool {
             rows.sort_by(order);
             // Only the debit side knows the user of a hold that expires.
             let by = rows.iter().map(|row| &row.by).max().cloned().flatten();
-            rows.iter_mut().filter(|row| row.by != by).for_each(|row| row.by.clone_from(&by));
+            for row in rows.iter_mut().filter(|row| row.by != by) {
+                row.by.clone_from(&by);
+            }
         }
         if !rows.chunk_by_mut(|one, other| order(one, other).is_eq()).all(join) {
             broken.push(place(&rows[0]));
@@ -203,7 +205,11 @@ impl Opening {
         let created = |new| Changed::Transition(Box::new(Transition::Created((new, None))));
         if id == 0 {
             let reserved = (0..layout.shards() as u16).rev().map(|shard| ShardMap::reserved(ShardId(shard)));
-            return reserved.for_each(|id| push(created(NewAccount { id, ledger, code, ..NewAccount::default() })));
+            return {
+                for id in reserved {
+                    push(created(NewAccount { id, ledger, code, ..NewAccount::default() }));
+                }
+            };
         }
         let Some(shard) = layout.shard_of(txn.first) else { return };
         push(created(NewAccount { code, ..NewAccount::new(txn.first, ledger) }));
@@ -223,9 +229,11 @@ impl Iterator for Opening {
     fn next(&mut self) -> Option<Window> {
         // The first transaction has a row for each shard.
         let count = if *self.ids.start() == 0 { 1 } else { self.per_window };
-        let ids = Vec::from_iter(self.ids.by_ref().take(count));
+        let ids: Vec<_> = self.ids.by_ref().take(count).into_iter().collect();
         let mut rows = Vec::new();
-        ids.iter().for_each(|id| self.transaction(*id, &mut rows));
+        for id in ids.iter() {
+            self.transaction(*id, &mut rows);
+        }
         (!ids.is_empty()).then(|| Window { rows, ..Window::default() })
     }
 }

@@ -170,7 +170,9 @@ mod tests {
     #[test]
     fn only_the_last_leaderships_are_kept() {
         let mut lineage = Lineage::default();
-        (1..=100).for_each(|round| lineage.push(led(round, 10 * round)));
+        for round in 1..=100 {
+            lineage.push(led(round, 10 * round));
+        }
         assert_eq!((lineage.leaderships.len(), lineage.last()), (KEEP, Some(led(100, 1000))));
         assert!(!lineage.contradicts(Slot(1001), LogMark { leadership: led(2, 20), length: Slot(30) }));
     }

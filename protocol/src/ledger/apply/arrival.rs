@@ -117,9 +117,10 @@ fn refusal(state: &LedgerState, copy: &ShardCopy) -> Option<HostRefusal> {
         };
         let promised = complete().flat_map(|arrival| arrival.copy.hosts()).filter(|(_, other)| *other == host);
         let room = GUESTS_LIMIT.saturating_sub(list.accounts.len() + promised.count());
-        match state.moves.is_leaving(host) {
-            true => Some(HostRefusal { host, why: Skip::HostMoving, room: 0 }),
-            false => (new > room).then_some(HostRefusal { host, why: Skip::HostFull, room: room as u32 }),
+        if state.moves.is_leaving(host) {
+            Some(HostRefusal { host, why: Skip::HostMoving, room: 0 })
+        } else {
+            (new > room).then_some(HostRefusal { host, why: Skip::HostFull, room: room as u32 })
         }
     })
 }
@@ -191,7 +192,9 @@ impl Importing {
                 row.by = user(row.by);
                 row.stay = stay;
                 outcomes::import(&mut state.history, txn, row);
-                record.into_iter().for_each(|record| records::import(&mut state.history, txn, record));
+                for record in record {
+                    records::import(&mut state.history, txn, record);
+                }
             }
             ShardRow::Transition(row) => {
                 let Some(transition) = row.transition.among(is_in) else { return foreign };
@@ -204,7 +207,9 @@ impl Importing {
             ShardRow::Replies(row) if is_in(row.txn.first) => state.replies.import(&row),
             ShardRow::Outcome(_) | ShardRow::Balances(_) | ShardRow::Replies(_) => return foreign,
             ShardRow::Table(mut row) => {
-                row.user_mut().into_iter().for_each(|by| *by = user(*by));
+                for by in row.user_mut() {
+                    *by = user(*by);
+                }
                 copy.import(&mut state.shards, row, state.clock.applied)?;
             }
         }
@@ -221,9 +226,12 @@ impl Importing {
         let differs = |seal: &Seal| planted!(Bug::UnequalCopyAccepted => false, else copy.summary() != seal.summary);
         progress.refusal = if is_of_accounts { refusal(state, copy) } else { None };
         // If an account is here already, the move was cancelled long ago.
-        let is_possible = |copy: &ShardCopy| match is_of_accounts {
-            true => tenants::may_admit(&state.shards, copy),
-            false => copy.hosts().iter().all(|(guest, _)| state.shards.locate(*guest).is_none()),
+        let is_possible = |copy: &ShardCopy| {
+            if is_of_accounts {
+                tenants::may_admit(&state.shards, copy)
+            } else {
+                copy.hosts().iter().all(|(guest, _)| state.shards.locate(*guest).is_none())
+            }
         };
         progress.state = match seal {
             _ if !is_sound => CopyState::Differs,
@@ -242,8 +250,12 @@ impl Importing {
             Some(_) => CopyState::Complete,
         };
         if progress.state == CopyState::Complete {
-            copy.ledgers().for_each(|ledger| state.shards.add_ledger(ledger)); // The yes cannot be taken back.
-            seal.iter().for_each(|seal| take_fences(state, seal));
+            for ledger in copy.ledgers() {
+                state.shards.add_ledger(ledger);
+            } // The yes cannot be taken back.
+            for seal in seal.iter() {
+                take_fences(state, seal);
+            }
         }
         progress.pieces = progress.pieces + 1;
         progress.history = *history;
@@ -263,7 +275,9 @@ impl Importing {
 fn take_fences(state: &mut LedgerState, seal: &Seal) {
     if planted!(Bug::FencesStay => false, else true) {
         let fences = seal.fences.iter().map(|it| Fence { before: it.before.min(seal.date), ..*it });
-        fences.for_each(|fence| state.admission.fences.raise(fence));
+        for fence in fences {
+            state.admission.fences.raise(fence);
+        }
     }
 }
 

@@ -317,10 +317,14 @@ impl LedgerState {
             let next = batch.body.items.get(batch.next..batch.foreseen).unwrap_or_default();
             if next.len() > 2 {
                 let mut ahead = prefetch::Ahead::default();
-                next.iter().for_each(|it| ahead.add(it.transaction.txn(self.shards.map()), Some(&it.transaction)));
+                for it in next.iter() {
+                    ahead.add(it.transaction.txn(self.shards.map()), Some(&it.transaction));
+                }
                 ahead.fetch(self);
             }
-            next.iter().for_each(|it| prefetch::transaction(&mut self.history, &self.shards, &it.transaction));
+            for it in next.iter() {
+                prefetch::transaction(&mut self.history, &self.shards, &it.transaction);
+            }
             if self.history.lacks_pages() {
                 return Some(batch);
             }

@@ -309,7 +309,9 @@ impl Ending {
             state.history.forget_pages();
             // Only a rejection looks up its id again.
             let refused = self.end.refused[self.refused..].iter().map(|(index, _)| *index as usize - self.next);
-            refused.map_while(|at| txns.get(at)).for_each(|txn| state.history.prefetch(*txn));
+            for txn in refused.map_while(|at| txns.get(at)) {
+                state.history.prefetch(*txn);
+            }
             if state.history.lacks_pages() {
                 return Some(self);
             }

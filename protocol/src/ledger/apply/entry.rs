@@ -242,12 +242,14 @@ impl LedgerState {
         }
         if work.ahead.len() > 2 {
             let mut ahead = prefetch::Ahead::default();
-            work.ahead.iter().for_each(|it| ahead.step(&it.command, it.action.as_ref()));
+            for it in work.ahead.iter() {
+                ahead.step(&it.command, it.action.as_ref());
+            }
             ahead.fetch(self);
         }
-        work.ahead
-            .iter()
-            .for_each(|it| prefetch::command(&mut self.history, &self.shards, &it.command, it.action.as_ref()));
+        for it in work.ahead.iter() {
+            prefetch::command(&mut self.history, &self.shards, &it.command, it.action.as_ref());
+        }
     }
 
     /// Completes an entry.
@@ -293,7 +295,9 @@ impl LedgerState {
             Command::Decide(decide) => self.decide_transaction(decide, outputs),
             Command::Resolve(resolve) => self.resolve_transaction(resolve, outputs),
             Command::Forget(forget) => {
-                forget.bundles.into_iter().for_each(|id| self.commits.bundles.forget(id));
+                for id in forget.bundles {
+                    self.commits.bundles.forget(id);
+                }
                 return Some(Job::Forget(forget.ended.into_iter()));
             }
             Command::Bundle(bundle) => return Preparing::open(self, bundle, outputs).map(Job::Preparing),

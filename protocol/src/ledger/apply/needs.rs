@@ -76,7 +76,9 @@ impl<'a> LockSetBuilder<'a> {
         self.keys.sort_unstable_by(|left, right| left.0.cmp(&right.0).then(right.1.cmp(&left.1)));
         self.keys.dedup_by(|next, first| next.0 == first.0);
         let mut effects = AccountEffects::default();
-        self.effects.into_entries().for_each(|(_, effect)| effects.push(effect));
+        for (_, effect) in self.effects.into_entries() {
+            effects.push(effect);
+        }
         let lock = |(key, written)| if written { Lock::Exclusive(key) } else { Lock::Shared(key) };
         let mut locks = self.others;
         locks.extend(self.keys.into_iter().map(lock));

@@ -78,9 +78,10 @@ pub(super) fn raise_for_writes(state: &mut LedgerState, held: &Participation, at
         Subject::Name(_) => false,
     };
     let writes = |it: &Operation| it.writes() && it.subjects().into_iter().flatten().any(is_here);
-    match held.action.transaction().is_none_or(|it| it.operations.iter().any(writes)) {
-        true => state.clock.stamp_decided(at, held.by, held.txn),
-        false => Stamp::new(at, held.by, held.txn),
+    if held.action.transaction().is_none_or(|it| it.operations.iter().any(writes)) {
+        state.clock.stamp_decided(at, held.by, held.txn)
+    } else {
+        Stamp::new(at, held.by, held.txn)
     }
 }
 

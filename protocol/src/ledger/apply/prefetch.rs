@@ -24,7 +24,11 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
         Command::BundleEnd(BundleEnd { id, count, body, .. }) => {
             let bundle = Bundle { id: *id, count: *count, body: body.clone(), ..Bundle::default() };
             let transfers = transfers_of(&bundle).unwrap_or_default();
-            return transfers.iter().for_each(|it| history.prefetch(TxnId::from(&it.transfer)));
+            return {
+                for it in transfers.iter() {
+                    history.prefetch(TxnId::from(&it.transfer));
+                }
+            };
         }
         Command::Client(_)
         | Command::Read(_)
@@ -37,7 +41,9 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
         | Command::Advance(_) => return,
     };
     history.prefetch(txn);
-    action.into_iter().for_each(|action| of_action(history, shards, action));
+    for action in action {
+        of_action(history, shards, action);
+    }
 }
 
 /// For an operation in the queue that is about to be reconsidered.
@@ -46,7 +52,9 @@ pub(super) fn waiter(state: &mut LedgerState, turn: QueuePosition) {
     match admission.queue().get(turn).map(|waiter| &waiter.what) {
         Some(QueuedKind::Transaction(waiting)) => referenced(history, shards, &waiting.transaction),
         Some(QueuedKind::Prepare(txn)) => {
-            commits.held(*txn).into_iter().for_each(|it| of_action(history, shards, &it.action))
+            for it in commits.held(*txn) {
+                of_action(history, shards, &it.action);
+            }
         }
         Some(QueuedKind::Transfer(_) | QueuedKind::Read(..)) | None => {}
     }
@@ -133,10 +141,10 @@ impl Ahead {
 
     /// Makes memory fetch all of it.
     pub(super) fn fetch(mut self, state: &LedgerState) {
-        let held = Vec::from_iter(self.held.iter().filter_map(|txn| state.commits.held(*txn)));
+        let held: Vec<_> = self.held.iter().filter_map(|txn| state.commits.held(*txn)).collect();
         black_box(self.held.iter().filter_map(|txn| state.commits.record(*txn)).fold(0, |all, it| all | it.deadline.0));
         let effects = held.iter().flat_map(|it| it.needs.effects.as_slice().iter().take(OPERATIONS_AHEAD));
-        state.admission.fetch(&state.shards, &Vec::from_iter(effects.map(|effect| effect.place)));
+        state.admission.fetch(&state.shards, &effects.map(|effect| effect.place).into_iter().collect::<Vec<_>>());
         for it in held {
             self.add(it.txn, it.action.transaction());
         }

@@ -40,20 +40,24 @@ impl<'a> Aftermath<'a> {
                 _ => {}
             }
         }
-        let mut forced = Vec::from_iter(it.updates.iter().filter(|(_, it)| it.forced).map(|(place, _)| *place));
+        let mut forced: Vec<_> = it.updates.iter().filter(|(_, it)| it.forced).map(|(place, _)| *place).collect();
         forced.sort_unstable();
         for place in posts.iter().filter_map(|post| post.debit).chain(it.held.iter().copied()) {
             if scope.row(place).is_updated && forced.binary_search(&place).is_err() {
                 it.bounds.push((place, scope.account(place).greatest_overdraft()));
             }
         }
-        forced.into_iter().for_each(|place| shards.row_mut(place).is_updated = true);
+        for place in forced {
+            shards.row_mut(place).is_updated = true;
+        }
         it
     }
 
     /// Asserts the rules of the accounts, and then changes their terms.
     pub(super) fn finish(self, state: &mut LedgerState, stamp: Stamp) {
-        self.held.iter().for_each(|place| state.shards.row(*place).check_rules());
+        for place in self.held.iter() {
+            state.shards.row(*place).check_rules();
+        }
         for (place, bound) in self.bounds {
             let overdraft = state.shards.scope(None).account(place).overdraft();
             assert!(overdraft <= bound, "a transaction takes an account below its floor without force");

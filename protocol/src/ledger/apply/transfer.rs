@@ -195,7 +195,9 @@ impl LedgerState {
         for post in posts {
             let row = self.shards.post(post, stamp, transaction);
             self.history.push_posted(&row, post.checksum);
-            post.shards().for_each(|shard| self.history.count_row(shard));
+            for shard in post.shards() {
+                self.history.count_row(shard);
+            }
             self.history.meter.count(|| Sample::Accounts(post.transfer.debit, post.transfer.credit));
             // A transaction writes the rows of all its operations together.
             if transaction.is_none() && post.places().any(|place| self.shards.row(place).flags.has(Flags::HISTORY)) {

@@ -244,9 +244,15 @@ impl Bundles {
 
     /// Adds all bundles to a digest.
     pub(crate) fn digest(&self, sum: &mut DigestSum) {
-        self.open.values().for_each(|open| BundleRecord(Arc::clone(open)).digest(sum));
-        self.ended.values().for_each(|end| end.digest(sum));
-        self.last.values().for_each(|last| last.digest(sum));
+        for open in self.open.values() {
+            BundleRecord(Arc::clone(open)).digest(sum);
+        }
+        for end in self.ended.values() {
+            end.digest(sum);
+        }
+        for last in self.last.values() {
+            last.digest(sum);
+        }
     }
 
     /// Whether a transfer is prepared here as part of a bundle.

@@ -473,8 +473,12 @@ impl CommitRecords {
 
     /// Adds all records to a digest.
     pub(crate) fn digest(&self, sum: &mut DigestSum) {
-        self.participations.unsorted().for_each(|held| held.digest(sum));
-        self.coordinated.unsorted().for_each(|coordination| coordination.digest(sum));
+        for held in self.participations.unsorted() {
+            held.digest(sum);
+        }
+        for coordination in self.coordinated.unsorted() {
+            coordination.digest(sum);
+        }
         self.bundles.digest(sum);
     }
 }

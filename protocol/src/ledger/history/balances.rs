@@ -135,9 +135,10 @@ impl AccountTotals {
     }
 
     fn side(&mut self, change: &BalanceChange) -> (&mut u128, &mut u128) {
-        match change.is_debit {
-            true => (&mut self.debits_pending, &mut self.debits_posted),
-            false => (&mut self.credits_pending, &mut self.credits_posted),
+        if change.is_debit {
+            (&mut self.debits_pending, &mut self.debits_posted)
+        } else {
+            (&mut self.credits_pending, &mut self.credits_posted)
         }
     }
 }

@@ -174,7 +174,9 @@ impl Linked {
 
     /// Passes the estimates and the unfinished clean-up on to a loaded history.
     pub(crate) fn restore_notes(&self, history: &mut History) {
-        history.rows_by_shard.iter_mut().zip(&self.rows_by_shard).for_each(|(own, rows)| *own = *rows);
+        for (own, rows) in history.rows_by_shard.iter_mut().zip(&self.rows_by_shard) {
+            *own = *rows;
+        }
         history.is_stale |= self.needs_sweep;
     }
 }

@@ -106,7 +106,9 @@ impl History {
         self.residents_since = since;
         self.is_stale |= self.residents.exceeds(&residents);
         let rows = (0..).map(ShardId).zip(&mut self.rows_by_shard);
-        rows.filter(|(shard, _)| !residents.has(*shard)).for_each(|(_, rows)| *rows = 0);
+        for (_, rows) in rows.filter(|(shard, _)| !residents.has(*shard)) {
+            *rows = 0;
+        }
         self.residents = Arc::new(residents);
     }
 
@@ -223,7 +225,9 @@ pub(crate) fn into_known(mut history: History) -> History {
     history.is_backlog_unlimited = false;
     history.is_stale = sweep::is_needed(&history);
     history.prefetch = Prefetch::default();
-    Log::ALL.into_iter().for_each(|log| in_log!(&mut history, log, rows => rows.keep_full_chunks()));
+    for log in Log::ALL {
+        in_log!(&mut history, log, rows => rows.keep_full_chunks());
+    }
     history
 }
 
@@ -239,7 +243,9 @@ fn shard_for(history: &History, account: AccountId, origin: Origin) -> Option<Sh
 }
 
 fn count_row_of(history: &mut History, account: AccountId, origin: Origin) {
-    shard_for(history, account, origin).into_iter().for_each(|shard| history.count_row(shard));
+    for shard in shard_for(history, account, origin) {
+        history.count_row(shard);
+    }
 }
 
 impl Rows for RowsSnapshot {

@@ -99,7 +99,9 @@ impl History {
     pub(crate) fn fetch(&mut self, txns: &[TxnId]) {
         self.posted.fetch(txns);
         self.outcomes.fetch(txns);
-        txns.iter().for_each(|txn| self.prefetch(*txn));
+        for txn in txns.iter() {
+            self.prefetch(*txn);
+        }
     }
 
     /// Whether pages are being read, or wait for their repair.
@@ -144,7 +146,9 @@ fn prepare(history: &mut History, lookup: Lookup) {
         }
         Lookup::End(txn) | Lookup::Open(txn) => [transitions.prefetch(txn, &mut prefetch.pins), None],
     };
-    pages.into_iter().for_each(|page| prefetch.want(lookup, page));
+    for page in pages {
+        prefetch.want(lookup, page);
+    }
 }
 
 /// Continues after pages were read, or files have changed. Returns whether the entry has to wait again.
@@ -159,7 +163,9 @@ fn go_on(history: &mut History) -> bool {
         prefetch.hole = None;
         prefetch.wanted.clear();
     }
-    lookups.into_iter().for_each(|lookup| prepare(history, lookup));
+    for lookup in lookups {
+        prepare(history, lookup);
+    }
     let prefetch = &mut history.prefetch;
     if prefetch.hole.is_none() && !prefetch.wanted.is_empty() {
         // Read the others later, so that a waiting replica sees progress.

@@ -268,8 +268,9 @@ fn push(history: &mut History, txn: TxnId, outcome: &OutcomeRow, record: &Bytes,
         });
         let row = Fragment { home: txn.first, outcome: (position, outcome.stay), bytes, is_last, tagging };
         // The count is for estimates of disk space.
-        (0..(row.bytes.len() as u64).div_ceil(ROW_DISK_BYTES))
-            .for_each(|_| count_row_of(history, txn.first, row.origin()));
+        for _ in 0..(row.bytes.len() as u64).div_ceil(ROW_DISK_BYTES) {
+            count_row_of(history, txn.first, row.origin());
+        }
         history.records.push_hashed(&row, Fragment::hashed);
     }
 }

@@ -130,6 +130,8 @@ fn push(history: &mut History, row: &TransitionRow) {
         shard_for(history, account, row.origin(position)).filter(|_| has)
     });
     shards[1] = shards[1].filter(|shard| shards[0] != Some(*shard));
-    shards.into_iter().flatten().for_each(|shard| history.count_row(shard));
+    for shard in shards.into_iter().flatten() {
+        history.count_row(shard);
+    }
     history.transitions.push(row, row.digest(position));
 }

@@ -284,7 +284,9 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
     if !by.reads_everything() {
         rows.retain(|row| may_read(state, by, &row.what));
         let hides_author = |row: &&mut Change| !row.what.updated().is_some_and(|it| it.shows_author_to(by));
-        rows.iter_mut().filter(hides_author).for_each(|row| row.by = None);
+        for row in rows.iter_mut().filter(hides_author) {
+            row.by = None;
+        }
         lost = None;
     }
     let (next, queue) = if is_last { (None, 0) } else { (Some((reading.next, place.0, number)), place.1.0) };

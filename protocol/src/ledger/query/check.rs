@@ -60,16 +60,22 @@ impl Checking {
             if reading.go_on(state, &mut Budget::of(rows), &mut beyond) {
                 self.reading = None;
             }
-            beyond.iter().for_each(|row| sums.take_back(row));
+            for row in beyond.iter() {
+                sums.take_back(row);
+            }
             return Ok(None);
         }
         while rows > 0 {
             let done = if let Some((_, first, accounts, terms)) = self.accounts.pop() {
                 let here = accounts.iter().zip(first..).filter(|(row, _)| row.residence != Residence::Departed);
-                here.for_each(|(row, position)| sums.add_account(&row.account(terms.get(position))));
+                for (row, position) in here {
+                    sums.add_account(&row.account(terms.get(position)));
+                }
                 accounts.len()
             } else if let Some(holds) = self.holds.pop() {
-                holds.iter().flatten().for_each(|it| sums.add_hold(&it.row().pending));
+                for it in holds.iter().flatten() {
+                    sums.add_hold(&it.row().pending);
+                }
                 holds.len()
             } else {
                 return Ok(Some(self.check.clone()));

@@ -171,7 +171,9 @@ impl Export {
     /// Adds the next rows of the history. They may be newer than the round, which does no harm: a frozen shard has none.
     fn next_segment(&mut self, state: &LedgerState) -> Result<(), Unfinished> {
         let segment = self.backlog.pop().ok_or(Unfinished::Rows)?;
-        segment.users.into_iter().for_each(|user| self.name(state, user));
+        for user in segment.users {
+            self.name(state, user);
+        }
         self.rows.extend_from_slice(&segment.rows);
         self.examined += self.history.rows_until(segment.end);
         self.history = segment.end;
@@ -189,7 +191,9 @@ impl Export {
         } else if self.changes.rows_left() == 0 {
             return false;
         } else if let Some(mut row) = self.changes.step() {
-            row.user_mut().into_iter().for_each(|by| self.name(state, *by));
+            for by in row.user_mut() {
+                self.name(state, *by);
+            }
             ShardRow::Table(row).encode(&mut self.rows);
         }
         true

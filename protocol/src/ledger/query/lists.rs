@@ -63,7 +63,7 @@ fn of_group(state: &LedgerState, list: &List, by: &Grant, looks: &mut usize) -> 
     let ledgers = match list.of {
         ListOf::Matching(Filter { ledger: Some(ledger), .. })
         | ListOf::Effective(Filter { ledger: Some(ledger), .. }) => {
-            Some(Vec::from_iter(by.has_in_ledger(UserRole::Reader, ledger).then_some(ledger)))
+            Some(by.has_in_ledger(UserRole::Reader, ledger).then_some(ledger).into_iter().collect::<Vec<_>>())
         }
         _ => readable(by),
     };

@@ -201,7 +201,9 @@ impl View<'_> {
         for (turn, waiter) in self.state.admission.queue().iter() {
             waiter.digest(*turn, sum);
         }
-        self.state.admission.fences.all().iter().for_each(|fence| Row::digest(fence, sum));
+        for fence in self.state.admission.fences.all().iter() {
+            Row::digest(fence, sum);
+        }
         let arrivals = self.state.admission.queue().arrivals();
         self.state.clock.digest(arrivals, self.state.capacity, self.map().epoch, sum);
     }

@@ -264,7 +264,9 @@ fn deal(logs: [&StoredRows; 5], residents: &Residents, shares: Vec<Share>, rows:
         dealer.end_full_segments();
     }
     let Dealer { posted, outcomes, balances, transitions, records, fragments, mut shares, at, .. } = dealer;
-    shares.iter_mut().for_each(|share| share.end_segment(at));
+    for share in shares.iter_mut() {
+        share.end_segment(at);
+    }
     let bytes = posted.bytes + outcomes.bytes + balances.bytes + transitions.bytes + records.bytes;
     Dealt { shares, rows: start.rows_until(at) + fragments, bytes }
 }
@@ -285,14 +287,18 @@ struct Dealer<'a> {
 impl Dealer<'_> {
     fn end_full_segments(&mut self) {
         let full = self.shares.iter_mut().filter(|share| share.open.rows.len() >= share.segment_bytes);
-        full.for_each(|share| share.end_segment(self.at));
+        for share in full {
+            share.end_segment(self.at);
+        }
     }
 
     /// Deals a row of one account to the shares that lack it. `from` selects its log in a cursor.
     fn give(&mut self, account: AccountId, origin: Origin, from: fn(HistoryCursor) -> u64, row: &ShardRow) {
         let Some(shard) = self.residents.shard_of(account, origin) else { return };
         let lacks = |share: &&mut Share| from(share.from) <= origin.position && share.selection.has(account, shard);
-        self.shares.iter_mut().filter(lacks).for_each(|share| share.add(row));
+        for share in self.shares.iter_mut().filter(lacks) {
+            share.add(row);
+        }
     }
 
     /// Deals the next outcome, if it was recorded before the next posted transfer. Returns whether there was one.
@@ -443,7 +449,9 @@ impl Pass {
                 self.next = started + HOLE_PAUSE;
                 return;
             };
-            backlogs.iter_mut().for_each(|backlog| backlog.take(&dealt.shares));
+            for backlog in backlogs.iter_mut() {
+                backlog.take(&dealt.shares);
+            }
             let free = 2 * std::mem::take(&mut self.grown);
             let bytes = dealt.bytes * dealt.rows.saturating_sub(free) / dealt.rows.max(1);
             self.next = started + Span(bytes * 1_000_000 / RATE);
@@ -453,9 +461,15 @@ impl Pass {
         let Some((shares, _)) = next_shares(&backlogs) else { return };
         // The records of these rows may be in files.
         let Ok(dealt) = readable(|| deal(history.stored(), history.residents(), shares, TURN_ROWS + 2 * grown)) else {
-            return backlogs.iter_mut().for_each(|backlog| backlog.is_stalled = true);
+            return {
+                for backlog in backlogs.iter_mut() {
+                    backlog.is_stalled = true;
+                }
+            };
         };
-        backlogs.iter_mut().for_each(|backlog| backlog.take(&dealt.shares));
+        for backlog in backlogs.iter_mut() {
+            backlog.take(&dealt.shares);
+        }
         self.rows_read += dealt.rows;
     }
 

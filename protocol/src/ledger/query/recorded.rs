@@ -83,9 +83,10 @@ pub(super) fn all(
     let residents = view.state.history.residents();
     let posted = if from.is_multiple_of(2) {
         page.add(view.state.history.posted(), from / 2, |at, row, _| {
-            Vec::from_iter(
-                row.is_record(at, residents).then(|| recorded(TxnId::from(&row.posted.transfer), &row.posted)),
-            )
+            row.is_record(at, residents)
+                .then(|| recorded(TxnId::from(&row.posted.transfer), &row.posted))
+                .into_iter()
+                .collect::<Vec<_>>()
         })
     } else {
         None

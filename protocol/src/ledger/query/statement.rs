@@ -86,9 +86,10 @@ pub(super) fn page(state: &LedgerState, list: &List, owner: Owner, looks: &mut u
     let of = Attribute::Account(account);
     let fingerprint = |row: &BalanceRow| fingerprint(&(row.after, row.change, row.cause));
     let is_stored = live.flags.has(Flags::HISTORY) || matches!(list.of, ListOf::Balances(_));
-    let (index, all, row): (_, _, &dyn Fn(u64) -> Option<BalanceRow>) = match is_stored {
-        true => (balances.index(), stay.since.balances..balances.len(), &stored),
-        false => (posted.index(), stay.since.posted..posted.len(), &derived),
+    let (index, all, row): (_, _, &dyn Fn(u64) -> Option<BalanceRow>) = if is_stored {
+        (balances.index(), stay.since.balances..balances.len(), &stored)
+    } else {
+        (posted.index(), stay.since.posted..posted.len(), &derived)
     };
     let rows = AccountRows { index, all, row, of, term, fingerprint };
     if matches!(list.of, ListOf::Balances(_)) && list.since.is_none() && list.until.is_none() {
@@ -97,11 +98,10 @@ pub(super) fn page(state: &LedgerState, list: &List, owner: Owner, looks: &mut u
         return Ok((ListedRows::Balances(rows), next.as_ref().map(cursor), Vec::new()));
     }
     let newest = rows.all.end.saturating_sub(1);
-    let (step, position, totals) = match is_stored {
-        true => (Step::FindFirst, rows.all.start, AccountTotals::default()),
-        false => {
-            (Step::TakeLater, newest, AccountTotals::posted(live.balances.debits_posted, live.balances.credits_posted))
-        }
+    let (step, position, totals) = if is_stored {
+        (Step::FindFirst, rows.all.start, AccountTotals::default())
+    } else {
+        (Step::TakeLater, newest, AccountTotals::posted(live.balances.debits_posted, live.balances.credits_posted))
     };
     let start = Progress { step, place: Place { term, position, is_seeking: false, last: 0 }, totals, newest };
     // Before the first row was returned, a move makes the statement begin again.
@@ -138,9 +138,10 @@ fn listed(
         *totals = if list.newest { after.without(&row.change) } else { after };
         row.after = after.in_row(row.after);
     }
-    let shown = match are_entries {
-        true => ListedRows::Entries(found.iter().map(entry).collect()),
-        false => ListedRows::Balances(found.iter().map(|row| row.after).collect()),
+    let shown = if are_entries {
+        ListedRows::Entries(found.iter().map(entry).collect())
+    } else {
+        ListedRows::Balances(found.iter().map(|row| row.after).collect())
     };
     (shown, next.map(|place| Progress { place, ..progress }))
 }

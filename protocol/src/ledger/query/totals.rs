@@ -168,6 +168,8 @@ impl LedgerState {
     /// Flips a bit of the first account's balance, like faulty memory: for tests of the checks that must detect it.
     pub(crate) fn damage(&mut self) {
         let first = self.shards.accounts_from(AccountRef::default()).next().map(|(place, _)| place);
-        first.into_iter().for_each(|place| self.shards.row_mut(place).balances.credits_posted ^= 1);
+        for place in first {
+            self.shards.row_mut(place).balances.credits_posted ^= 1;
+        }
     }
 }

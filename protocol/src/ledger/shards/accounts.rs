@@ -427,9 +427,10 @@ const HERE: &str = "a shard does not leave while anything refers to its accounts
 
 /// Whether an account exists in a shard.
 fn has_id(shards: &Shards, shard: ShardId, account: AccountId) -> bool {
-    match shards.is_reserved(account) {
-        true => shards.own.get(shard).is_some_and(|shard| shard.is_opened),
-        false => shards.place(account).is_some(),
+    if shards.is_reserved(account) {
+        shards.own.get(shard).is_some_and(|shard| shard.is_opened)
+    } else {
+        shards.place(account).is_some()
     }
 }
 

@@ -156,7 +156,9 @@ impl Sums {
     /// Leaves out the user, whose number differs between groups.
     fn replace_pending(&mut self, position: u64, old: Option<&PendingRow>, new: Option<&PendingRow>) {
         for (sum, row) in [(&mut self.removed, old), (&mut self.added, new)] {
-            row.into_iter().for_each(|row| sum.row(b'u', &[&position, &row.pending, &row.look_at]));
+            for row in row {
+                sum.row(b'u', &[&position, &row.pending, &row.look_at]);
+            }
         }
     }
 

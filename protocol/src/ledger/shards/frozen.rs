@@ -222,7 +222,9 @@ mod tests {
 
     fn shards(rng: &mut Rng) -> [Option<Shard>; 1] {
         let mut shard = Shard::new(1, Stay::default());
-        (0..ROWS).for_each(|position| assert_eq!(shard.accounts.push(random(rng)), position));
+        for position in 0..ROWS {
+            assert_eq!(shard.accounts.push(random(rng)), position);
+        }
         [Some(shard)]
     }
 

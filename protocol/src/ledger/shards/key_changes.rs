@@ -132,9 +132,10 @@ impl ChangeQueue {
         let Range { mut start, mut end } = self.numbers();
         while start < end && self.newest >= timestamp {
             let middle = start.midpoint(end);
-            match self.rows.get(middle).is_some_and(|(.., newest)| *newest < timestamp) {
-                true => start = middle + 1,
-                false => end = middle,
+            if self.rows.get(middle).is_some_and(|(.., newest)| *newest < timestamp) {
+                start = middle + 1
+            } else {
+                end = middle
             }
         }
         end
@@ -221,7 +222,9 @@ impl ChangeQueue {
         if count >= self.numbers().end {
             *self = ChangeQueue { rows: Fifo::starting_at(count), ..ChangeQueue::default() };
         }
-        (self.numbers().start..count).for_each(|_| self.drop_oldest(user));
+        for _ in self.numbers().start..count {
+            self.drop_oldest(user);
+        }
         self.dropped = dropped;
         self.lost = lost;
         Ok(())
@@ -321,12 +324,16 @@ type Extent = (u64, Option<(Timestamp, Date)>);
 impl Retention {
     /// Counts the changes of a shard that arrives.
     pub(super) fn add(&mut self, id: ShardId, changes: &KeyChanges) {
-        changes.queues().for_each(|(user, queue)| self.count((id, user), (0, None), (queue.bytes, queue.oldest())));
+        for (user, queue) in changes.queues() {
+            self.count((id, user), (0, None), (queue.bytes, queue.oldest()));
+        }
     }
 
     /// Forgets the changes of a shard that leaves.
     pub(super) fn remove(&mut self, id: ShardId, changes: &KeyChanges) {
-        changes.queues().for_each(|(user, queue)| self.count((id, user), (queue.bytes, queue.oldest()), (0, None)));
+        for (user, queue) in changes.queues() {
+            self.count((id, user), (queue.bytes, queue.oldest()), (0, None));
+        }
     }
 
     fn count(&mut self, (id, user): (ShardId, UserNumber), before: Extent, after: Extent) {

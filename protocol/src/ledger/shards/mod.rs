@@ -214,7 +214,9 @@ impl Shards {
         let shard = |owner: &GroupId| (*owner == group).then(|| Shard::new(seed, Stay::default()));
         let mut own = OwnShards(map.owners.iter().map(shard).collect());
         for (id, stay) in arrived {
-            own.get_mut(*id).into_iter().for_each(|shard| shard.stay = *stay);
+            for shard in own.get_mut(*id) {
+                shard.stay = *stay;
+            }
         }
         Shards {
             group,
@@ -256,16 +258,24 @@ impl Shards {
         sum.row(b't', &[&self.map.moved(), &self.own.arrived()]);
         sum.add(self.keys.sums.digest);
         keys::digest_memory(keys::memory(self), &mut sum);
-        self.own.iter().for_each(|(_, shard)| shard.key_changes.digest(&mut sum));
+        for (_, shard) in self.own.iter() {
+            shard.key_changes.digest(&mut sum);
+        }
         sum.add(self.stays.sum);
-        self.own.outcome_sums().for_each(|row| sum.row(b'O', &[&row]));
-        self.own.pending().for_each(|pending| sum.add(pending.sum()));
+        for row in self.own.outcome_sums() {
+            sum.row(b'O', &[&row]);
+        }
+        for pending in self.own.pending() {
+            sum.add(pending.sum());
+        }
         sum.total()
     }
 
     /// Adds everything except the accounts to a digest.
     pub(crate) fn digest_all_but_accounts(&self, sum: &mut DigestSum) {
-        self.flows.iter().for_each(|(ledger, flow)| (*ledger, *flow).digest(sum));
+        for (ledger, flow) in self.flows.iter() {
+            (*ledger, *flow).digest(sum);
+        }
         sum.add(self.sum());
     }
 

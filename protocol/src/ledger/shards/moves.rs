@@ -193,7 +193,9 @@ pub(crate) fn put(shards: &mut Shards, copy: ShardCopy, term: Term) {
         shards.map.learn([Ownership { shard: id, term, owner: shards.group, guests }]),
         "each move raises the term"
     );
-    shard.tenants.guests.iter().for_each(|guest| shards.stays.set(*guest, Some((id, shard.stay))));
+    for guest in shard.tenants.guests.iter() {
+        shards.stays.set(*guest, Some((id, shard.stay)));
+    }
     shards.due.extend(shard.pending.next_due().map(|due| (due, id)));
     shards.accounts.hold_sides += shard.pending.sides();
     shards.accounts.all += shard.live();

@@ -466,9 +466,13 @@ impl PendingTransfers {
             self.rows.push(None);
         }
         let old = self.rows.at(position as usize).as_ref().map(StoredRow::row);
-        old.iter().for_each(|row| self.count(position, row, false));
+        for row in old.iter() {
+            self.count(position, row, false);
+        }
         *self.rows.at_mut(position as usize) = new.as_ref().map(|row| StoredRow::of(row, &mut self.next_terms));
-        new.iter().for_each(|row| self.count(position, row, true));
+        for row in new.iter() {
+            self.count(position, row, true);
+        }
         if new.is_some() {
             self.vacant.remove(position);
         } else {
@@ -504,10 +508,7 @@ impl PendingTransfers {
         }
         if row.look_at.is_some() {
             let key = |position| due_key(&self.rows, position);
-            match is_added {
-                true => self.due.insert(position, key),
-                false => self.due.remove(position, key),
-            }
+            if is_added { self.due.insert(position, key) } else { self.due.remove(position, key) }
         }
     }
 
@@ -619,8 +620,8 @@ mod tests {
     }
 
     fn allocated_chunks(table: &mut PendingTransfers) -> usize {
-        let chunks = Vec::from_iter(table.freeze().into_chunks());
-        BTreeSet::from_iter(chunks.iter().map(Arc::as_ptr)).len()
+        let chunks: Vec<_> = table.freeze().into_chunks().into_iter().collect();
+        chunks.iter().map(Arc::as_ptr).collect::<BTreeSet<_>>().len()
     }
 
     #[test]
@@ -648,10 +649,12 @@ mod tests {
     #[test]
     fn d18_holds_that_end_free_their_chunks_although_a_later_one_stays() {
         let last = 20 * CHUNK as u128;
-        for ended in [Vec::from_iter(0..last), Vec::from_iter((0..last).rev())] {
+        for ended in [(0..last).collect::<Vec<_>>(), (0..last).rev().collect::<Vec<_>>()] {
             let mut table = PendingTransfers::new(1);
             let mut loaded = PendingTransfers::new(1);
-            (0..=last).for_each(|id| table.insert(hold(id)));
+            for id in 0..=last {
+                table.insert(hold(id));
+            }
             let before = table.freeze();
             let sum = table.sum();
             for id in ended {
@@ -665,7 +668,9 @@ mod tests {
             for table in [&mut table, &mut loaded] {
                 // The last hold's chunk, the one that was emptied last, and the shared one.
                 assert_eq!((table.len(), allocated_chunks(table)), (1, 3));
-                (0..last).for_each(|id| table.insert(hold(id)));
+                for id in 0..last {
+                    table.insert(hold(id));
+                }
                 assert_eq!((table.sum(), allocated_chunks(table)), (sum, 21));
                 assert!(table.iter().eq((0..=last).map(hold)));
             }

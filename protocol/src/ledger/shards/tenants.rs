@@ -97,7 +97,9 @@ impl Stays {
     /// Removes the accounts of a shard that leaves.
     pub(super) fn remove_shard(&mut self, shard: ShardId) {
         let gone = self.all.iter().filter(|(_, (of, _))| *of == shard).map(|(account, _)| *account);
-        gone.collect::<Vec<_>>().into_iter().for_each(|account| self.set(account, None));
+        for account in gone.collect::<Vec<_>>() {
+            self.set(account, None);
+        }
     }
 
     pub(super) fn snapshot(&self) -> Vec<StayRow> {

@@ -272,7 +272,9 @@ impl SnapshotDecoder {
 
     /// Frees the memory of rows that have been flushed.
     pub fn collect_finished(&mut self) {
-        self.loading.iter_mut().for_each(|(ledger, _)| ledger.history.collect_finished());
+        for (ledger, _) in self.loading.iter_mut() {
+            ledger.history.collect_finished();
+        }
     }
 
     /// Provides the first rows of the history. Must be called before the first chunk.
@@ -501,7 +503,9 @@ impl SnapshotDecoder {
 
 /// Tells the history which of the loaded rows count, and whether a sweep is due.
 fn update_history(state: &mut LedgerState, linked: Option<&Linked>) {
-    linked.into_iter().for_each(|linked| linked.restore_notes(&mut state.history));
+    for linked in linked {
+        linked.restore_notes(&mut state.history);
+    }
     state.history.set_residents(state.moves.residents(&state.shards), state.clock.applied);
 }
 

@@ -135,7 +135,9 @@ impl Encode for Head {
         let first: [&dyn Encode; 4] = [&level, group, limits, capacity];
         let clock: [&dyn Encode; 9] = [applied, time, date, last, leader, lineage, members, ages, moved];
         let rest: [&dyn Encode; 4] = [arrivals, map, shards, counts];
-        first.iter().chain(&clock).chain(&rest).for_each(|field| field.encode(out));
+        for field in first.iter().chain(&clock).chain(&rest) {
+            field.encode(out);
+        }
     }
 }
 
@@ -346,7 +348,9 @@ impl Snapshot {
         sum.add(self.0.kept);
         for rows in Section::ALL.iter().filter_map(|(section, _)| self.0.rows(*section)) {
             for part in 0..rows.parts() {
-                (0..rows.len(part)).for_each(|row| rows.digest(part, row, &mut sum));
+                for row in 0..rows.len(part) {
+                    rows.digest(part, row, &mut sum);
+                }
             }
         }
         sum.total()

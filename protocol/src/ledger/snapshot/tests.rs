@@ -124,7 +124,9 @@ fn a_ledger_that_was_loaded_goes_on_like_the_one_that_was_not() {
 fn a_totals_scan_shows_the_moment_when_it_began() {
     for seed in 0..20 {
         let mut story = Story::new(seed, Limits::default());
-        (0..30).for_each(|_| drop(story.step()));
+        for _ in 0..30 {
+            drop(story.step());
+        }
         for _ in 0..20 {
             let totals = story.world.ledger.view().totals();
             let mut scan = story.world.ledger.scan();
@@ -156,7 +158,9 @@ fn settled() -> (World, Vec<TxnId>) {
     // Every third transfer is rejected, and so has a separate outcome.
     let transfer = |n: u128| move_money(n * 77 % 1009, 1, 2, u128::from(!n.is_multiple_of(3)));
     let all: Vec<Transfer> = (1..=400).map(transfer).collect();
-    all.chunks(100).for_each(|some| drop(world.one(transfers(some))));
+    for some in all.chunks(100) {
+        drop(world.one(transfers(some)));
+    }
     let mut device = MemoryDevice::default();
     while let Some(task) = world.ledger.next_task() {
         let Ok(()) = task.carry_out(&mut device);
@@ -284,7 +288,9 @@ fn whoever_knows_the_first_rows_takes_over_the_rest() {
     // With no rows, rows up to the middle of a file, and more rows than in files.
     for entries in 0..=world.log.len() {
         let mut known = Ledger::with_parts(4, &genesis(G1, limits), 1);
-        world.log[..entries].iter().for_each(|entry| drop(apply(&mut known, entry, 512)));
+        for entry in world.log[..entries].iter() {
+            drop(apply(&mut known, entry, 512));
+        }
         let mut loader = SnapshotDecoder::with_parts(9, &genesis(G1, limits), 1);
         loader.know(known.view().known_rows());
         let mut told = Vec::new();
@@ -311,7 +317,9 @@ fn whoever_knows_the_first_rows_takes_over_the_rest() {
 fn a_snapshot_does_not_change_after_it_was_taken() {
     for seed in 0..40 {
         let mut story = Story::new(seed, Limits::default());
-        (0..60).for_each(|_| drop(story.step()));
+        for _ in 0..60 {
+            drop(story.step());
+        }
         let snapshot = story.world.ledger.snapshot();
         let slot = snapshot.slot();
         let digest = story.world.ledger.view().totals().digest;
@@ -332,7 +340,9 @@ fn a_snapshot_does_not_change_after_it_was_taken() {
 /// A story's snapshot in many small chunks of all its sections.
 fn sample() -> (Limits, Vec<Vec<u8>>) {
     let mut story = Story::new(4, Limits::default());
-    (0..150).for_each(|_| drop(story.step()));
+    for _ in 0..150 {
+        drop(story.step());
+    }
     (Limits::default(), chunks(story.world.ledger.snapshot()))
 }
 
@@ -363,7 +373,9 @@ fn a_chunk_left_out_doubled_or_out_of_place_is_refused() {
     let of_another = {
         let snapshot = |seed| {
             let mut story = Story::new(seed, limits);
-            (0..150).for_each(|_| drop(story.step()));
+            for _ in 0..150 {
+                drop(story.step());
+            }
             super::tests::chunks(story.world.ledger.snapshot())
         };
         (5..).map(snapshot).find(|others| others.len() >= chunks.len()).expect("stories never end")

@@ -243,7 +243,9 @@ fn p3_rows_of_a_cancelled_copy_and_of_an_earlier_stay_do_not_count() {
     let late = cancelled.pieces(&mut g1);
     assert_eq!(g1.order_accounts(cancelled.id.order, CANCEL, &[], S1), OrderResult::Accepted);
     move_accounts(&[1], S1, &mut g1, &mut g2);
-    late.into_iter().for_each(|piece| assert!(progress(g2.step(MoveCommand::Import(piece))).is_some()));
+    for piece in late {
+        assert!(progress(g2.step(MoveCommand::Import(piece))).is_some());
+    }
     assert_eq!((g2.postings(1), g2.sides()), (vec![1], vec![(1, Sides::Debit)]));
     g2.transfer(move_money(2, 1, 11, 1));
     move_accounts(&[1], S0, &mut g2, &mut g1);
@@ -450,7 +452,9 @@ fn the_holds_of_a_move_are_limited_even_if_they_grow_after_the_order() {
     let (mut g1, mut g2) = pair();
     g1.create(&[101, 102, 103, 104].map(|id| account(id, Flags::default())));
     let hold = |g1: &mut World, first: u128, count: usize, credit| {
-        (first..).take(count).for_each(|id| drop(g1.committed(&pend(id, 101, credit, 1, None))));
+        for id in (first..).take(count) {
+            drop(g1.committed(&pend(id, 101, credit, 1, None)));
+        }
     };
     hold(&mut g1, 1, MOVED_HOLDS_LIMIT / 2, 102);
     hold(&mut g1, 10_000, MOVED_HOLDS_LIMIT / 2, 103);

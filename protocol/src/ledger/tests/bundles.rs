@@ -246,7 +246,7 @@ fn a_bundle_of_transactions_has_the_effects_of_its_steps() {
             _ => over.resolve(Verdict::Commit, Vec::new()),
         });
         // A client's command keeps its index, by which its response finds it.
-        let steps = Vec::from_iter(prepares.chain(commits));
+        let steps: Vec<_> = prepares.chain(commits).into_iter().collect();
         let after = transfers(&[move_money(9, 7, 8, 1)]);
         let mut alone = World::new(group);
         let mut together = World::new(group);

@@ -135,7 +135,9 @@ fn the_test_level_has_another_reason_for_too_many_holds() {
 #[test]
 fn a_shard_takes_its_holds_along_if_the_target_has_room() {
     let (mut g1, mut g2) = pair();
-    (1..=2).for_each(|id| drop(g1.committed(&pend(id, 1, 2, 1, None))));
+    for id in 1..=2 {
+        drop(g1.committed(&pend(id, 1, 2, 1, None)));
+    }
     g1.lead_with(2, with_holds(1));
     g2.lead_with(2, with_holds(1));
     let moving = Moving::start(ShardId(0), &mut g1, &mut g2);

@@ -92,7 +92,9 @@ impl Pair {
 /// The state as another replica fetches it, which may have its first rows.
 fn fetched(ledger: &mut Ledger, known: Option<KnownRows>) -> Ledger {
     let mut decoder = SnapshotDecoder::with_parts(5, &genesis(ledger.shards.group(), Limits::default()), 1);
-    known.into_iter().for_each(|rows| decoder.know(rows));
+    for rows in known {
+        decoder.know(rows);
+    }
     let snapshot = ledger.snapshot();
     let mut linked = Vec::new();
     let mut encoder = snapshot.clone().encoder();
@@ -112,13 +114,17 @@ fn copy(shard: ShardId, from: &mut Pair, to: &mut Pair) -> Moving {
     from.order(shard, MoveAction::Start(Destination::new(to.swept.ledger.shards.group())));
     let mut moving = Moving::offered(shard, &from.swept, Default::default());
     to.step(&MoveCommand::Expect(moving.offer));
-    moving.pieces(&mut from.swept).into_iter().for_each(|piece| drop(to.step(&MoveCommand::Import(piece))));
+    for piece in moving.pieces(&mut from.swept) {
+        drop(to.step(&MoveCommand::Import(piece)));
+    }
     moving
 }
 
 fn finish(mut moving: Moving, from: &mut Pair, to: &mut Pair) {
     from.step(&MoveCommand::Drain(moving.attempt(1)));
-    moving.pieces(&mut from.swept).into_iter().for_each(|piece| drop(to.step(&MoveCommand::Import(piece))));
+    for piece in moving.pieces(&mut from.swept) {
+        drop(to.step(&MoveCommand::Import(piece)));
+    }
     from.step(&MoveCommand::Commit((moving.attempt(1), moving.summary.clone())));
     let end = MoveCommand::End(MoveEnd { id: moving.id, committed: Some(Date(0).into()), term: Term(0) });
     assert_eq!(to.step(&end), [MoveOutput::Ended(moving.id)]);
@@ -207,7 +213,9 @@ fn g7_what_a_group_did_for_another_outlives_the_clean_up() {
     g1.both(|world| (world.prepare(alone, 1, 1), world.resolve(alone, 1, Verdict::Commit)));
     g1.both(|world| (world.one(bundles::bundle(id, &bundled)), world.one(end.clone())));
     // Rows after them, so that they are in chunks that are swept.
-    (IDS + 3..IDS + 300).for_each(|id| assert!(g1.both(|world| world.transfer(transfer(id))).is_some()));
+    for id in IDS + 3..IDS + 300 {
+        assert!(g1.both(|world| world.transfer(transfer(id))).is_some());
+    }
     let balance = g1.swept.balance(1);
     for shard in [S0, S2] {
         move_shard(shard, &mut g1, &mut g2);
@@ -237,8 +245,9 @@ fn a_lagging_replica_continues_its_rows_with_a_swept_snapshot_and_sweeps_its_own
         let mut g1 = Pair { swept: g1.swept.clone(), other: g1.other.clone(), ..g1 };
         let mut g2 = Pair::new(G2);
         let known = g1.other.ledger.view().known_rows();
-        (1..70)
-            .for_each(|id| assert!(g1.both(|world| world.transfer(move_money(2 * IDS + id, 101, 102, 1))).is_some()));
+        for id in 1..70 {
+            assert!(g1.both(|world| world.transfer(move_money(2 * IDS + id, 101, 102, 1))).is_some());
+        }
         move_shard(S2, &mut g1, &mut g2);
         let ledger = fetched(&mut g1.swept.ledger, Some(known));
         assert!(ledger.needs_sweep() && !g1.swept.ledger.needs_sweep());
@@ -272,7 +281,9 @@ fn transitions_and_records_are_removed_with_their_shards_and_return_with_them() 
     }
     assert!(g1.file_bytes() < bytes / 4, "{} of {bytes} bytes stay", g1.file_bytes());
     assert!(all(&g2) == before);
-    [S0, S2].into_iter().for_each(|shard| move_shard(shard, &mut g2, &mut g1));
+    for shard in [S0, S2] {
+        move_shard(shard, &mut g2, &mut g1);
+    }
     g1.check();
     assert!(all(&g1) == before);
 }

@@ -29,7 +29,7 @@ fn scan(limit: u32) -> Operation {
 /// A world in which these keys have values of the maximum size.
 fn with_long_values(keys: std::ops::Range<u32>) -> World {
     let mut world = World::new(G1);
-    world.committed(&of(1, &Vec::from_iter(keys.map(|n| Operation::Put(sized(key(n), VALUE_LIMIT))))));
+    world.committed(&of(1, &keys.map(|n| Operation::Put(sized(key(n), VALUE_LIMIT))).into_iter().collect::<Vec<_>>()));
     world
 }
 
@@ -51,7 +51,7 @@ fn result(output: &Output) -> TransferResult {
 fn the_keys_at_which_scans_continue_count_towards_the_size_of_a_response() {
     let mut world = World::new(G1);
     world.committed(&of(1, &[put(&key("x".repeat(1000)), "")]));
-    let batch = Vec::from_iter((2..10).map(|id| of(id, &vec![scan(0); 1024])));
+    let batch: Vec<_> = (2..10).map(|id| of(id, &vec![scan(0); 1024])).collect();
     let items = all_done(&world.one(at_once(&batch))).to_vec();
     assert_eq!((items[0].done.result, items[7].done.result), (COMMITTED, RETRY));
     assert!(to_vec(&Response::Transactions(TransactionsDone { items })).len() < LIMIT_CLIENT);
@@ -64,10 +64,10 @@ fn rejected_and_read_only_transactions_use_up_the_budget_of_their_user_alone() {
     for operations in [&rejected_late[..], &vec![scan(1024); 3], &[Operation::Get(key(0))]] {
         let mut world = with_long_values(0..4);
         let from = |name, id, operations: &[Operation]| sent_by(&user(name), command(&of(id, operations)));
-        let mut commands = Vec::from_iter((10..40).map(|id| from("greedy", id, operations)));
+        let mut commands: Vec<_> = (10..40).map(|id| from("greedy", id, operations)).collect();
         commands.extend([from("modest", 40, operations), from("greedy", 41, &[put(&key("small"), "")])]);
         let (outputs, steps) = measured(&mut world, commands);
-        let results = Vec::from_iter(outputs.iter().map(result));
+        let results: Vec<_> = outputs.iter().map(result).collect();
         assert!(results[0].is_outcome() && results[8..30].iter().all(|it| *it == RETRY), "{results:?}");
         assert_eq!((results[30], results[31]), (results[0], COMMITTED), "others, and what is cheap, still run");
         assert!((4096..12_000).contains(&steps), "the work counts against the slices: {steps}");
@@ -87,17 +87,17 @@ fn replayed_replies_use_up_the_budget() {
 fn prepares_use_up_the_budget() {
     let mut world = with_long_values(0..1);
     let over = |id| Over::new(of(id, &[Operation::Get(key(0)), Operation::Get(key_of(G2, 0))]), id as u64);
-    let votes = votes(&world.run(Vec::from_iter((10..30).map(|id| over(id).begin()))));
+    let votes = votes(&world.run((10..30).map(|id| over(id).begin()).collect::<Vec<_>>()));
     assert_eq!((votes[0], votes[19]), (VoteKind::Yes, VoteKind::Expired));
 }
 
 #[test]
 fn a_batch_of_long_transactions_runs_in_part() {
     let mut world = World::new(G1);
-    let batch = Vec::from_iter((1..=100).map(|id| of(id, &vec![Operation::Delete(key(0)); 1024])));
+    let batch: Vec<_> = (1..=100).map(|id| of(id, &vec![Operation::Delete(key(0)); 1024])).collect();
     let (outputs, steps) = measured(&mut world, vec![at_once(&batch)]);
-    let retried = Vec::from_iter(all_done(&outputs).iter().map(|item| (item.index, item.done.result)));
-    assert_eq!(retried, Vec::from_iter((16..100).map(|index| (index, RETRY))));
+    let retried: Vec<_> = all_done(&outputs).iter().map(|item| (item.index, item.done.result)).collect();
+    assert_eq!(retried, (16..100).map(|index| (index, RETRY)).collect::<Vec<_>>());
     assert!(steps < 10_000, "{steps}");
 }
 
@@ -105,8 +105,8 @@ fn a_batch_of_long_transactions_runs_in_part() {
 fn each_value_that_is_appended_to_counts_once_towards_the_size_of_a_transaction() {
     let mut world = with_long_values(0..8);
     let append = |number| Operation::Append(sized(key(number), 0));
-    world.committed(&of(2, &Vec::from_iter((0..1024).map(|n| append(n % 7)))));
-    let too_many = of(3, &Vec::from_iter((0..8).map(append)));
+    world.committed(&of(2, &(0..1024).map(|n| append(n % 7)).collect::<Vec<_>>()));
+    let too_many = of(3, &(0..8).map(append).collect::<Vec<_>>());
     assert_eq!(world.transact(&too_many).unwrap().result, rejected(Reason::TooLarge));
 }
 
@@ -117,8 +117,8 @@ fn credits_to_an_account_do_not_each_reconsider_all_that_wait_there() {
     world.create(&[new(101)]);
     assert_eq!(world.transfer(move_money(1, 101, 1, 1_000_000)), Some(COMMITTED));
     world.begin(move_money(2, 1, 11, 1_000_000), 1, 1);
-    world.one(transfers(&Vec::from_iter((1000..2000).map(|id| move_money(id, 1, 2, 500_000)))));
-    let credits = Vec::from_iter((2000..2200).map(|id| move_money(id, 101, 1, 1)));
+    world.one(transfers(&(1000..2000).map(|id| move_money(id, 1, 2, 500_000)).collect::<Vec<_>>()));
+    let credits: Vec<_> = (2000..2200).map(|id| move_money(id, 101, 1, 1)).collect();
     let (outputs, steps) = measured(&mut world, vec![transfers(&credits)]);
     assert!(steps < 20_000, "{steps}");
     assert_eq!(late(&outputs).iter().filter(|(.., result)| *result == RETRY).count(), 1000);
@@ -129,9 +129,9 @@ fn credits_to_an_account_do_not_each_reconsider_all_that_wait_there() {
 fn many_keys_are_not_compared_with_many_locked_ranges() {
     let mut world = World::new(G1);
     let far = |n| Operation::Scan(Scan { from: key(format!("z{n}")), to: None, limit: 1 });
-    let operations = Vec::from_iter((0..1000).map(far).chain([Operation::Get(key_of(G2, 0))]));
+    let operations: Vec<_> = (0..1000).map(far).chain([Operation::Get(key_of(G2, 0))]).collect();
     assert_eq!(voted(&world.one(Over::new(of(1, &operations), 1).begin())).0, VoteKind::Yes);
-    let puts = |id, count| of(id, &Vec::from_iter((0..count).map(|n| put(&key(n), ""))));
+    let puts = |id, count| of(id, &(0..count).map(|n| put(&key(n), "")).collect::<Vec<_>>());
     assert_eq!([puts(2, 1000), puts(3, 100)].map(|it| world.transact(&it).unwrap().result), [RETRY, COMMITTED]);
 }
 
@@ -170,8 +170,10 @@ fn a_group_has_no_more_ledgers_than_its_totals_have_room_for() {
     let ledger = Ledger::new(7, &Genesis { map, ..genesis(G1, Limits::default()) });
     let mut world = World::found(FORMAT, ledger);
     let new = |id: u32, ledger| NewAccount { id: AccountId(id.into()), ledger, code: 1, ..NewAccount::default() };
-    let all = Vec::from_iter((1..16_384).map(|ledger| new(1000 + ledger, ledger)));
-    all.chunks(8000).for_each(|accounts| world.create(accounts));
+    let all: Vec<_> = (1..16_384).map(|ledger| new(1000 + ledger, ledger)).collect();
+    for accounts in all.chunks(8000) {
+        world.create(accounts);
+    }
     let last = of(1, &[Operation::Create(new(101, 20_000)), put(&key_of(G2, 0), "")]);
     assert_eq!(voted(&world.one(Over::new(last, 1).begin())).0, VoteKind::Yes, "in doubt, it counts already");
     let beyond = of(2, &[Operation::Create(new(102, 20_001))]);

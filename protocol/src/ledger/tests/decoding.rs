@@ -64,7 +64,9 @@ fn apply(ledger: &mut Ledger, entry: &Bytes, task: Option<(usize, &StorageTask)>
     let mut outputs = Vec::new();
     ledger.begin(ledger.applied(), entry.clone());
     let steps = (0..usize::MAX).position(|step| {
-        task.iter().filter(|(at, _)| *at == step).for_each(|(_, task)| carry_out(task));
+        for (_, task) in task.iter().filter(|(at, _)| *at == step) {
+            carry_out(task);
+        }
         ledger.apply(1, &mut outputs)
     });
     (outputs, ledger.view().totals(), steps.unwrap())
@@ -137,7 +139,7 @@ fn decoding_ahead_takes_limited_memory_and_leaves_the_limit_of_steps_alone() {
     let text = "v".repeat(24);
     for (operation, is_all_ahead) in [(put(&key, &text), true), (Operation::Read(AccountId(1)), false)] {
         let count = STEPS_PER_USER / 256 + 8;
-        let batch = Vec::from_iter((1..=count).map(|id| of(id as u128, &vec![operation.clone(); 1024])));
+        let batch: Vec<_> = (1..=count).map(|id| of(id as u128, &vec![operation.clone(); 1024])).collect();
         // Applying never gets to the malformed end.
         let entry = encoded(60, vec![with_body(at_once(&batch), |body| [body, &[0]].concat())]);
         let mut ledger = founded();

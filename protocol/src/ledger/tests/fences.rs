@@ -55,7 +55,7 @@ fn a_fence_only_rises_and_needs_its_date_and_room() {
     assert_eq!(world.ledger.timeline().fence(1), Date(50));
 
     let last = Fence { ledger: LEDGERS_LIMIT as u32 + 1, ..OCTOBER };
-    world.run(Vec::from_iter((2..=last.ledger).map(|ledger| Command::Fence(Fence { ledger, ..OCTOBER }))));
+    world.run((2..=last.ledger).map(|ledger| Command::Fence(Fence { ledger, ..OCTOBER })).collect::<Vec<_>>());
     assert_eq!(world.ledger.timeline().is_fenced(last), Err(Unfenced::Full));
     world.fence(Fence { ledger: 1, before: Date(100) });
 

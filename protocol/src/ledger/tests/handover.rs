@@ -458,10 +458,9 @@ fn g28_a_cursor_continues_after_its_last_row_wherever_the_shard_is() {
             }
             if page < 3 {
                 let mut moving = Moving::start(S0, &mut g1, &mut g2);
-                moving
-                    .pieces(&mut g1)
-                    .into_iter()
-                    .for_each(|piece| drop(g2.one(Command::Move(MoveCommand::Import(piece)))));
+                for piece in moving.pieces(&mut g1) {
+                    drop(g2.one(Command::Move(MoveCommand::Import(piece))));
+                }
                 moving.finish(&mut g1, &mut g2);
                 std::mem::swap(&mut g1, &mut g2);
             }
@@ -491,7 +490,9 @@ fn g30_importing_reads_no_page() {
     g2.one(Command::Move(MoveCommand::Expect(moving.offer)));
     let pieces = moving.pieces(&mut g1);
     let before = reads();
-    pieces.into_iter().for_each(|piece| drop(g2.one(Command::Move(MoveCommand::Import(piece)))));
+    for piece in pieces {
+        drop(g2.one(Command::Move(MoveCommand::Import(piece))));
+    }
     assert_eq!(g2.ledger.view().totals().posted, 4_000);
     assert_eq!(reads(), before);
 }

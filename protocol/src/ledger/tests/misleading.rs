@@ -102,7 +102,11 @@ fn b29_dates_end_with_9998() {
     assert_eq!(g1.transfer(dated(2, 2, u64::MAX)), Some(COMMITTED));
     let list = List { of: ListOf::Entries((AccountId(1), Dated::Effective)), newest: true, ..ALL };
     let ListedRows::Entries(entries) = listed(&g1, list).unwrap().rows else { panic!("a statement has entries") };
-    assert_eq!(Vec::from_iter(entries.iter().map(|it| it.debits_posted)), [1], "even the last date is in the balance");
+    assert_eq!(
+        entries.iter().map(|it| it.debits_posted).collect::<Vec<_>>(),
+        [1],
+        "even the last date is in the balance"
+    );
 
     make_strict(&mut g1);
     make_strict(&mut g2);

@@ -243,7 +243,9 @@ pub(super) fn move_money(id: u128, debit: u128, credit: u128, amount: u128) -> T
 pub(super) fn client<T: Encode>(kind: CommandKind, session: Option<Session>, sequence: u64, items: &[T]) -> Command {
     let mut body = Vec::new();
     crate::wire::codec::encode_array_len(&mut body, items.len());
-    items.iter().for_each(|item| item.encode(&mut body));
+    for item in items.iter() {
+        item.encode(&mut body);
+    }
     let count = items.len() as u32;
     let body = Bytes::from(body);
     Command::client(

@@ -175,7 +175,9 @@ pub(super) fn move_quickly(shard: ShardId, from: &mut World, to: &mut World) -> 
     to.one(Command::Move(MoveCommand::Expect(moving.offer)));
     from.one(Command::Move(MoveCommand::Drain(moving.attempt(1))));
     let pieces = moving.pieces(from);
-    pieces.iter().for_each(|piece| drop(to.one(Command::Move(MoveCommand::Import(piece.clone())))));
+    for piece in pieces.iter() {
+        drop(to.one(Command::Move(MoveCommand::Import(piece.clone()))));
+    }
     from.one(Command::Move(MoveCommand::Commit((moving.attempt(1), moving.summary.clone()))));
     let DeparturePhase::Committed(at) = moving.phase(from) else { panic!("the shard has not left") };
     let end = MoveCommand::End(MoveEnd { id: moving.id, committed: Some(at), term: Term(0) });

@@ -29,7 +29,7 @@ pub(super) fn name(number: usize) -> TxnName {
 }
 
 pub(super) fn named(name: &TxnName, conditions: &[Condition], operations: &[Operation]) -> Transaction {
-    let ledgers = Vec::from_iter(operations.iter().any(Operation::lacks_ledger).then_some(1));
+    let ledgers: Vec<_> = operations.iter().any(Operation::lacks_ledger).then_some(1).into_iter().collect();
     let naming = Naming { ledgers, ..name.clone().into() };
     let transaction = Transaction::new(TransferId(0), conditions.to_vec(), operations.to_vec()).named(naming);
     assert_eq!(transaction.fault(), None);
@@ -151,7 +151,7 @@ fn a_name_without_operations_gets_an_outcome_and_a_batch_lists_every_decision() 
     let never = [at_least(77, 1), Condition::Never(Reason::NotAHold)];
     let batch = [named(&name(0), &[], &[]), of(9, &[pay(1, 2, 1)]), named(&name(1), &never, &[pay(1, 1, 0)])];
     let outputs = world.one(at_once(&batch));
-    let told = Vec::from_iter(all_done(&outputs).iter().map(|item| (item.index, item.done.decision)));
+    let told: Vec<_> = all_done(&outputs).iter().map(|item| (item.index, item.done.decision)).collect();
     let not_a_hold = Rejection::new(Reason::NotAHold).or(Blame::Condition(1));
     assert_eq!(told, [(0, Some(Decision::of(None, Date(0)))), (2, Some(Decision::of(Some(not_a_hold), Date(0))))]);
     assert!(batch.iter().all(|it| run(&mut world, it).replayed));
@@ -341,8 +341,8 @@ fn h21_a_name_and_a_number_get_one_definition_which_nobody_changes() {
     let mut world = World::new(G1);
     let is_here = |account| map().owner_of(account) == Some(G1);
     let names = (0..).map(|n| format!("L{n}").parse::<crate::model::LedgerName>().unwrap());
-    let names = Vec::from_iter(names.filter(|name| is_here(name.account())).take(2));
-    let numbers = Vec::from_iter((5..).filter(|number| is_here(AccountId::of_ledger(*number))).take(2));
+    let names: Vec<_> = names.filter(|name| is_here(name.account())).take(2).into_iter().collect();
+    let numbers: Vec<_> = (5..).filter(|number| is_here(AccountId::of_ledger(*number))).take(2).collect();
     let definition = |name: usize, number: usize, scale| LedgerDefinition {
         name: names[name].clone(),
         number: numbers[number],

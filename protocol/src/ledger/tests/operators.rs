@@ -55,7 +55,9 @@ fn posted_transfers_have_their_order_and_their_sides() {
 fn a_digest_of_a_range_tells_rows_and_order() {
     let world = |ids: &[u128]| {
         let mut world = World::new(G1);
-        ids.iter().for_each(|id| assert_eq!(world.transfer(move_money(*id, 1, 2, 1)), Some(COMMITTED)));
+        for id in ids.iter() {
+            assert_eq!(world.transfer(move_money(*id, 1, 2, 1)), Some(COMMITTED));
+        }
         world
     };
     let digest = |world: &World, from, limit| world.ledger.view().posted_digest(&PageCall { from, limit });

@@ -124,7 +124,7 @@ fn a_tag_saves_the_scan_and_a_record_may_have_more_tags_than_a_row() {
     let mut world = small(G1);
     write(&mut world, 1, 3);
     // Its rows are in two runs.
-    let ledgers = Vec::from_iter(1..150);
+    let ledgers: Vec<_> = (1..150).collect();
     let name = at_home("many", 1);
     run(&mut world, &named(&name, &[], &[pay(1, 2, 1)]).named(Naming { ledgers, ..name.into() }));
     assert_eq!(world.ledger.history.records().len(), 6);

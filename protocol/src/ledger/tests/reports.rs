@@ -44,8 +44,9 @@ impl Bank {
         let names = [1, 2].map(|seed| Names::new(LEDGER, seed));
         let mut bank =
             Bank { worlds, names, accounts: Default::default(), ids: 0, pages: 0, alter: |_| {}, latecomers: 0 };
-        (0..customers)
-            .for_each(|it| bank.open(&format!("{}:{it}", ["customer", "shop:fees"][it % 2]), (it % 3) as u16 + 1));
+        for it in 0..customers {
+            bank.open(&format!("{}:{it}", ["customer", "shop:fees"][it % 2]), (it % 3) as u16 + 1);
+        }
         bank
     }
 
@@ -55,7 +56,9 @@ impl Bank {
         let worlds = [G1, G2].map(|it| World::found(FORMAT, Ledger::with_parts(7, &genesis(it, Limits::default()), 1)));
         let mut bank = Bank::opened(worlds, customers);
         for step in 1..=100u64 {
-            bank.worlds.iter_mut().for_each(|world| world.time = 10 * step);
+            for world in bank.worlds.iter_mut() {
+                world.time = 10 * step;
+            }
             let effective_at = Date(if step.is_multiple_of(5) { step } else { 0 });
             match step % 7 {
                 0 => bank.pay_across(),
@@ -258,7 +261,9 @@ fn r5_a_move_restarts_a_report_and_another_replica_continues_it() {
     assert_eq!(moved.lines, before);
     let mut bank = Bank::opened([G1, G2].map(World::new), 16);
     let guest = bank.accounts[1][0].0;
-    (0..20).for_each(|it| bank.pay(it % 2, Date(0)));
+    for it in 0..20 {
+        bank.pay(it % 2, Date(0));
+    }
     bank.check(&SumsRequest { since: None, until: None, ..request }, |bank, round| {
         let [g1, g2] = &mut bank.worlds;
         match round {
@@ -303,8 +308,12 @@ fn r7_r8_a_complete_report_never_changes() {
     };
     // The clocks of both groups are behind the driver's.
     let first = run(&mut bank, &request);
-    (0..16).for_each(|it| bank.open(&format!("late:{it}"), 9));
-    (0..40).for_each(|it| bank.pay(it % 2, Date(0)));
+    for it in 0..16 {
+        bank.open(&format!("late:{it}"), 9);
+    }
+    for it in 0..40 {
+        bank.pay(it % 2, Date(0));
+    }
     assert!(first.0);
     assert_eq!(run(&mut bank, &request), first);
     assert!(!run(&mut bank, &SumsRequest { dated: Dated::Effective, ..request }).0);
@@ -398,7 +407,7 @@ fn sorted_pages_have_each_account_once_whatever_moves() {
     let mut bank = Bank::new(600);
     for (selector, limit) in [(selector("", None), 250), (selector("shop:fees:1*", Some(2)), 7)] {
         let all = bank.accounts.iter().flatten().filter(|(_, name, code)| selector.selects(Some(name.as_str()), *code));
-        let mut expected = Vec::from_iter(all.map(|(id, name, _)| (name.clone(), *id)));
+        let mut expected: Vec<_> = all.map(|(id, name, _)| (name.clone(), *id)).into_iter().collect();
         expected.sort();
         let mut found: Vec<(AccountName, AccountId)> = Vec::new();
         loop {

@@ -22,7 +22,7 @@ const CUT: Timestamp = Timestamp(50_000);
 
 fn founded(group: GroupId, owners: [GroupId; 3], is_restored: bool) -> (World, Genesis) {
     let usual = genesis(group, Limits::default());
-    let ancestors = Vec::from_iter(is_restored.then_some((ClusterId(1), CUT)));
+    let ancestors: Vec<_> = is_restored.then_some((ClusterId(1), CUT)).into_iter().collect();
     let genesis = Genesis { map: ShardMap::new(usual.map.layout.clone(), owners.to_vec()), ancestors, ..usual };
     let world = World::found(FORMAT, Ledger::new(7, &genesis));
     (world, genesis)
@@ -36,7 +36,7 @@ fn read(groups: &mut [(World, Genesis)], filter: ChangeFilter) -> Window {
     }
     let mut reader = Reader::new(&groups[0].1.map.layout, Timestamp(1), filter, 1 << 30);
     reader.stop_at(Some(CUT));
-    let ids = Vec::from_iter(groups.iter().map(|(_, genesis)| genesis.group));
+    let ids: Vec<_> = groups.iter().map(|(_, genesis)| genesis.group).collect();
     let answer = |(group, question): (GroupId, Question)| {
         let ((world, genesis), Question::Replica(call)) = (&groups[usize::from(group.0) - 1], question) else {
             panic!("all marks are beyond the cut")
@@ -106,7 +106,9 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
         books.apply(transaction).unwrap();
         restore.add(transaction, &books);
     }
-    restore.tables(&books).into_iter().for_each(|tables| restore.seal(tables).unwrap());
+    for tables in restore.tables(&books) {
+        restore.seal(tables).unwrap();
+    }
 
     let mut new = [G1, G2].map(|group| founded(group, [G1, G2, G2], true));
     // One shard has more holds than that.

@@ -159,12 +159,16 @@ fn ended_holds_leave_memory_and_answer_late_attempts_from_files_and_after_moves(
 #[test]
 fn a_copy_follows_holds_that_end_and_begin_at_the_same_positions() {
     let (mut g1, mut g2) = pair();
-    (1..=5).for_each(|id| drop(g1.committed(&pend(id, 1, 2, 1, None))));
+    for id in 1..=5 {
+        drop(g1.committed(&pend(id, 1, 2, 1, None)));
+    }
     g1.committed(&void(11, (2, 1, 2)));
     let mut moving = Moving::start(S0, &mut g1, &mut g2);
     assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Partial);
     // The table shrinks, one position is used again, and one stays vacant.
-    [1, 4, 5].into_iter().for_each(|id| drop(g1.committed(&void(20 + id, (id, 1, 2)))));
+    for id in [1, 4, 5] {
+        drop(g1.committed(&void(20 + id, (id, 1, 2))));
+    }
     g1.committed(&pend(6, 2, 3, 1, None));
     let before = g1.ledger.view().pending_transfers();
     moving.finish(&mut g1, &mut g2);
@@ -334,7 +338,9 @@ fn accounts_are_listed_by_ledger_and_code_with_their_labels_wherever_they_are() 
     let (mut g1, mut g2) = pair();
     let ones = labelled(1, 4);
     let twos = labelled(2, 3);
-    [&ones, &twos].into_iter().for_each(|all| create_labelled(&mut g1, all));
+    for all in [&ones, &twos] {
+        create_labelled(&mut g1, all);
+    }
     let shown = |(new, label): &(NewAccount, Label)| (new.id, Some(label.clone()));
     let opening = || (1..=10).map(|id| (AccountId(id), None));
     for (limit, looks) in [(1024, LOOKS), (1, LOOKS), (5, LOOKS), (3, 2)] {
@@ -367,7 +373,9 @@ fn each_ledger_is_listed_once_to_its_readers_and_its_definition_is_no_account() 
     let define = |number| LedgerDefinition { name: format!("L{number}").parse().unwrap(), number, scale: 2 };
     let is_here = |it: &LedgerDefinition| it.accounts().iter().all(|new| map().owner_of(new.id) == Some(G1));
     let all: Vec<_> = (2..).map(define).filter(is_here).take(3).collect();
-    all.iter().for_each(|it| drop(world.committed(&Transaction::define(TransferId(1), it.clone()))));
+    for it in all.iter() {
+        drop(world.committed(&Transaction::define(TransferId(1), it.clone())));
+    }
     let ledgers = |by: &Grant| {
         let rows = |page| if let ListedRows::Ledgers(rows) = page { rows } else { panic!("{page:?}") };
         pages(&world, List { of: ListOf::Ledgers(Nothing {}), limit: 2, ..ALL }, by, LOOKS).into_iter().flat_map(rows)

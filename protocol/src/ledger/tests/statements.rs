@@ -168,9 +168,10 @@ fn b3_entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_
     for id in 1..=30 {
         world.time = 10 + id as u64;
         let effective_at = Date(if rng.chance(50) { 1 + rng.below(50) } else { 0 });
-        let (transfer, amount) = match rng.chance(50) {
-            true => (move_money(id, 101, 102, id), -(id as i128)),
-            false => (move_money(id, 102, 101, id), id as i128),
+        let (transfer, amount) = if rng.chance(50) {
+            (move_money(id, 101, 102, id), -(id as i128))
+        } else {
+            (move_money(id, 102, 101, id), id as i128)
         };
         assert_eq!(world.transfer(Transfer { effective_at, ..transfer }), Some(COMMITTED));
         changes[0].push((world.time, amount));

@@ -136,7 +136,7 @@ fn b6_b7_b8_the_sequence_depends_neither_on_the_size_of_windows_nor_on_moves() {
     assert!(all.iter().all(|row| row.what.sided().is_none_or(|(_, sides)| sides == Sides::Both)));
     let small = read_with(&mut cluster, (ChangeFilter::ALL, &Grant::UNRESTRICTED), 1, |_| {}).unwrap();
     assert!(small.iter().all(|window| window.transactions().count() <= 1) && small.last().unwrap().is_current);
-    assert_eq!(Vec::from_iter(small.into_iter().flat_map(|window| window.rows)), all);
+    assert_eq!(small.into_iter().flat_map(|window| window.rows).collect::<Vec<_>>(), all);
     let [g1, g2] = &mut cluster;
     move_accounts(&[1], ShardId(1), g1, g2);
     assert_eq!(all_rows(&mut cluster), all);
@@ -239,7 +239,7 @@ fn b21_no_cursor_falls_between_a_transaction_and_the_outcomes_of_its_transfers()
 #[test]
 fn b26_filters_and_rights_select_rows_with_the_commits_that_name_them() {
     let mut cluster = story();
-    let kinds = |rows: Vec<Change>| Vec::from_iter(rows.iter().map(|row| row.what.kind()));
+    let kinds = |rows: Vec<Change>| rows.iter().map(|row| row.what.kind()).collect::<Vec<_>>();
     let of_4 = ChangeFilter { account: Some(AccountId(4)), ..ChangeFilter::LEDGER };
     assert_eq!(kinds(rows(&mut cluster, of_4.clone(), &Grant::UNRESTRICTED, 1)), ["Posted", "Posted", "Outcome"]);
     let keys = ChangeFilter { of_ledger: false, ..ChangeFilter::ALL };
@@ -383,7 +383,7 @@ fn b10_a_filter_that_selects_nothing_does_not_make_one_window_of_the_whole_histo
 #[test]
 fn b10_the_windows_of_the_opening_accounts_are_bounded_too() {
     let whole = Opening::new(&origin(&story()), &ChangeCursor::start(ClusterId(1)));
-    let rows = |opening: Opening| Vec::from_iter(opening.flat_map(|window| window.rows));
+    let rows = |opening: Opening| opening.flat_map(|window| window.rows).into_iter().collect::<Vec<_>>();
     for bytes in [0, 3_000] {
         let mut opening = whole.clone();
         opening.set_window_bytes(bytes);
@@ -420,7 +420,9 @@ fn b28_postings_with_one_id_find_their_own_sides_wherever_the_accounts_are() {
     let lose_one = |answer: &mut ChangesAnswer| {
         let ChangesAnswer::Rows(page) = answer else { return };
         let credit = page.rows.iter().position(|row| matches!(row.what.sided(), Some((_, Sides::Credit))));
-        credit.into_iter().for_each(|place| drop(page.rows.remove(place)));
+        for place in credit {
+            drop(page.rows.remove(place));
+        }
     };
     let read = read_with(&mut cluster, (ChangeFilter::ALL, &Grant::UNRESTRICTED), usize::MAX, lose_one);
     assert!(matches!(read, Err(StreamError::Unpaired(_))), "{read:?}");
@@ -463,7 +465,7 @@ fn r16_r19_a_replay_follows_the_terms_and_matches_the_check_at_every_cut() {
 
     let mut authors = |by: &Grant| {
         let named = rows(&mut cluster, ChangeFilter::LEDGER, by, usize::MAX).into_iter().filter(|row| row.by.is_some());
-        Vec::from_iter(named.map(|row| row.txn.id))
+        named.map(|row| row.txn.id).into_iter().collect::<Vec<_>>()
     };
     assert_eq!(authors(&manager), [TransferId(1); 2], "its update and its outcome");
     assert_eq!(authors(&names::user(&[UserRole::Poster], Some(1), None)), []);

@@ -274,7 +274,7 @@ fn no_entry_tells_whether_a_name_exists_in_another_ledger() {
                     let id = BundleId { home: G1, target: G2, ballot: attempt(1).ballot, number: 1 };
                     let bundle = Bundle { id, count: 1, body: to_vec(&[to][..]).into(), by: BundleGrants::default() };
                     let prepares = transactions.into_iter().map(|it| Over::new(it, 1).prepare());
-                    Vec::from_iter(prepares.chain([prepare(to, 1, 1), Command::Bundle(bundle)]))
+                    prepares.chain([prepare(to, 1, 1), Command::Bundle(bundle)]).into_iter().collect::<Vec<_>>()
                 }
             };
             let tells = |command: &Command| {
@@ -282,7 +282,7 @@ fn no_entry_tells_whether_a_name_exists_in_another_ledger() {
                 assert!(!with.is_empty());
                 with != without
             };
-            let telling = Vec::from_iter(commands.into_iter().filter(tells));
+            let telling: Vec<_> = commands.into_iter().filter(tells).collect();
             assert!(telling.is_empty(), "{telling:?}");
         }
     }

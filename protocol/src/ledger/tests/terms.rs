@@ -284,7 +284,7 @@ fn the_list_of_updates_names_their_authors_to_managers_and_a_retry_may_have_anot
     assert_eq!(run(&mut world, &[limit(1, 5)]), COMMITTED);
 
     let rows = updates(&world, 1, &manager);
-    assert_eq!(Vec::from_iter(rows.iter().map(|it| (it.at.0, it.by.as_ref()))), [(10, manager.user()), (20, None)]);
+    assert_eq!(rows.iter().map(|it| (it.at.0, it.by.as_ref())).collect::<Vec<_>>(), [(10, manager.user()), (20, None)]);
     assert_eq!((rows[0].transaction.id, rows[1].updated.before), (TransferId(1), rows[0].updated.after));
     assert_eq!(updates(&world, 1, &user(&[Reader], None, None)), rows);
     assert_eq!(updates(&world, 1, &user(&[Poster], Some(1), None))[0].by, None);

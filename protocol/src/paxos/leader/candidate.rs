@@ -231,7 +231,9 @@ impl Candidate {
                 return next;
             }
             let is_open = |node: &NodeId| !self.promises.get(node).is_some_and(|partial| partial.whole);
-            self.asked.iter().copied().filter(is_open).for_each(|node| self.send_prepare(node, cx));
+            for node in self.asked.iter().copied().filter(is_open) {
+                self.send_prepare(node, cx);
+            }
             if cx.common.start_wait.awaits_groups {
                 // The own replica then asks the silent groups again.
                 self.send_prepare(cx.common.config.node, cx);
@@ -245,7 +247,9 @@ impl Candidate {
         let mut nodes = cx.common.membership.electorate();
         planted!(Bug::NewMembersNotAsked => (), else nodes.extend(cx.common.membership.voters().map(|member| member.node)));
         nodes.retain(|node| self.asked.insert(*node));
-        nodes.into_iter().for_each(|node| self.send_prepare(node, cx));
+        for node in nodes {
+            self.send_prepare(node, cx);
+        }
     }
 
     /// Handles a promise of this ballot.

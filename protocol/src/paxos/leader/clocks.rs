@@ -355,7 +355,9 @@ mod tests {
             let now = common.now;
             clocks.readings.clear();
             let clock = Date((NOW.0 + now.0 - 5 * SECOND).checked_add_signed(difference).unwrap());
-            (1..=3).for_each(|id| assert!(clocks.read(ReplicaId(id), clock, now, now)));
+            for id in 1..=3 {
+                assert!(clocks.read(ReplicaId(id), clock, now, now));
+            }
             clocks.agree(common);
         };
         // The clocks are corrected: the date runs at half speed until they have caught up.

@@ -132,9 +132,10 @@ impl Context<'_> {
 
     /// Reports an event of an election to operators, unless it only repeats those of the failed elections before.
     pub(super) fn note_election(&mut self, event: Event, detail: String) {
-        match self.common.backoff.is_active() {
-            true => self.effects.trace(event, || detail),
-            false => self.effects.note(event, detail),
+        if self.common.backoff.is_active() {
+            self.effects.trace(event, || detail)
+        } else {
+            self.effects.note(event, detail)
         }
     }
 

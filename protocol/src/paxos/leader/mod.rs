@@ -206,7 +206,9 @@ impl Leader {
                 }
                 Next::Stand { appointed } => {
                     let candidate = Candidate::stand(appointed, &mut cx);
-                    candidate.into_iter().for_each(|new| *state = LeaderState::Candidate(Box::new(new)));
+                    for new in candidate {
+                        *state = LeaderState::Candidate(Box::new(new));
+                    }
                     Next::Stay
                 }
                 Next::Lead(result) => {

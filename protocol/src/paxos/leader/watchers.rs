@@ -73,7 +73,9 @@ mod tests {
     /// A group whose leader is n1.
     fn group() -> Group {
         let mut group = Group::new(3);
-        ["quiet", "run 1000"].into_iter().for_each(|line| group.command(line));
+        for line in ["quiet", "run 1000"] {
+            group.command(line);
+        }
         assert!(group.leads(NODES[0]));
         group
     }
@@ -90,7 +92,9 @@ mod tests {
     fn a_living_leader_is_named_at_once_or_at_its_next_heartbeat() {
         let mut group = group();
         let first = named(Some(NODES[0]));
-        [(1, 1), (1, 2), (2, 3)].into_iter().for_each(|(node, silent)| watch(&mut group, node, silent));
+        for (node, silent) in [(1, 1), (1, 2), (2, 3)] {
+            watch(&mut group, node, silent);
+        }
         assert_eq!(group.answers(), vec![first.clone(); 3]);
         watch(&mut group, 2, 1);
         assert_eq!(group.answers(), []);
@@ -102,7 +106,9 @@ mod tests {
     fn the_winner_and_its_follower_name_the_successor_as_soon_as_it_is_elected() {
         let mut group = group();
         group.command("cut n1");
-        [2, 3].into_iter().for_each(|node| watch(&mut group, node, 1));
+        for node in [2, 3] {
+            watch(&mut group, node, 1);
+        }
         let winner = (0..400).find_map(|_| {
             let winner = NODES[1..].iter().copied().find(|node| group.leads(*node));
             if winner.is_none() {
@@ -117,13 +123,17 @@ mod tests {
     #[test]
     fn clients_that_wait_for_a_leader_are_bounded_in_number_and_time() {
         let mut group = group();
-        ["cut n1", "cut n3"].into_iter().for_each(|line| group.command(line));
+        for line in ["cut n1", "cut n3"] {
+            group.command(line);
+        }
         watch(&mut group, 2, 1);
         group.command("run 900");
         assert_eq!(group.answers(), []);
         group.command("run 1000");
         assert_eq!(group.answers(), [named(None)]);
-        (0..=WATCHERS_LIMIT).for_each(|_| watch(&mut group, 2, 1));
+        for _ in 0..=WATCHERS_LIMIT {
+            watch(&mut group, 2, 1);
+        }
         let answers = group.answers();
         assert!(matches!(answers[..], [Response::Refused(Refused { why: Why::Overloaded, .. })]), "{answers:?}");
     }

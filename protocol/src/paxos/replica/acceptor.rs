@@ -286,7 +286,9 @@ impl Acceptor {
         }
         self.accepted = ballot;
         self.cut(chosen);
-        entries.iter().for_each(|entry| self.log.append(entry.clone()));
+        for entry in entries.iter() {
+            self.log.append(entry.clone());
+        }
         self.reached = self.log.length();
         self.synchronised = true;
         self.doubt = Doubt::default();

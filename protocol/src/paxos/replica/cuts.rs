@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn sums_take_turns_and_a_user_has_one_at_a_time() {
         let (cuts, _) = ask(&["a", "a", "b", "c", "d", "e"], 1);
-        assert_eq!(Vec::from_iter(cuts.running.iter().map(|(it, _)| it.ticket.origin.connection)), [2, 3, 4, 0]);
+        assert_eq!(cuts.running.iter().map(|(it, _)| it.ticket.origin.connection).collect::<Vec<_>>(), [2, 3, 4, 0]);
         assert_eq!(ask(&["a"; WAITING_LIMIT], 1).0.origins().count(), WAITING_LIMIT / 2);
     }
 
@@ -379,7 +379,7 @@ mod tests {
             matches!(step, Step::Answer(Err(Why::Denied)))
         };
         let fence = CutQuestion::Fence(Fence { ledger: 2, before: Date(1) });
-        assert_eq!(Vec::from_iter(questions.into_iter().chain([fence]).map(is_denied)), [false, true, true, true]);
+        assert_eq!(questions.into_iter().chain([fence]).map(is_denied).collect::<Vec<_>>(), [false, true, true, true]);
     }
 
     #[test]

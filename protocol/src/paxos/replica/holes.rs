@@ -92,7 +92,9 @@ impl Holes {
 
     /// A node has offered a snapshot, so earlier refusals are outdated.
     pub(super) fn on_offer(&mut self) {
-        self.needed.iter_mut().for_each(|(_, refusals)| *refusals = Refusals::default());
+        for (_, refusals) in self.needed.iter_mut() {
+            *refusals = Refusals::default();
+        }
     }
 
     /// Whether a log that begins at `start` would be free of damage if it began at `slot`.

@@ -96,7 +96,9 @@ impl Learner {
 
     /// Postpones the repetition, because the response takes longer.
     pub(super) fn put_off(&mut self, now: Time) {
-        self.catch_up.iter_mut().for_each(|catch_up| catch_up.retry = now + RETRY);
+        for catch_up in self.catch_up.iter_mut() {
+            catch_up.retry = now + RETRY;
+        }
     }
 
     /// Handles a broken connection to a node's process. Returns whether the request has to be repeated.
@@ -171,7 +173,9 @@ impl Learner {
 pub(super) fn ask_around(chosen: Slot, cx: &mut Context<'_>) {
     if planted!(Bug::AdmissionNotSought => false, else cx.common.me.is_none() && !cx.common.is_witness()) {
         let others: Vec<NodeId> = cx.common.others().collect();
-        others.into_iter().for_each(|node| cx.send(node, cx.common.fetch(chosen)));
+        for node in others {
+            cx.send(node, cx.common.fetch(chosen));
+        }
     }
 }
 
@@ -331,9 +335,10 @@ impl Replica {
             return cx.effects.note(Event::IgnoreMalformed, format!("{node}: no election can have used {highest}"));
         }
         // While the state is being restored, entries are appended to the backlog instead of the log.
-        let before = match is_earlier {
-            true => self.executor.backlog.iter().filter_map(|entry| Entry::leader(entry)).max().unwrap_or_default(),
-            false => self.acceptor.log().leader_before(chosen),
+        let before = if is_earlier {
+            self.executor.backlog.iter().filter_map(|entry| Entry::leader(entry)).max().unwrap_or_default()
+        } else {
+            self.acceptor.log().leader_before(chosen)
         };
         if !follow(node, &entries, before.max(led), highest, cx) {
             return;
@@ -417,7 +422,9 @@ impl Replica {
         let index = others.iter().position(|node| *node == from).map_or(0, |index| index + 1);
         // The entries applied so far may be from a time when this node was the only member.
         let next = others.get(index % others.len().max(1)).copied().unwrap_or(from);
-        self.learner.catch_up.iter_mut().for_each(|catch_up| catch_up.from = next);
+        for catch_up in self.learner.catch_up.iter_mut() {
+            catch_up.from = next;
+        }
         self.learner.request(cx.common.fetch(lacks), cx);
     }
 }

@@ -188,7 +188,9 @@ impl LocalReads {
         let (over, waiting): (Vec<_>, Vec<_>) = waiting.partition(|waiting| waiting.until <= now);
         self.first_end = waiting.iter().map(|waiting| waiting.until).min();
         self.waiting = waiting;
-        over.into_iter().for_each(|waiting| refuse(waiting.origin, cx));
+        for waiting in over {
+            refuse(waiting.origin, cx);
+        }
     }
 
     /// Asserts the invariants that hold between two inputs.
@@ -299,11 +301,13 @@ mod tests {
             for input in [input, Input::Turn] {
                 let mut effects = Effects::new(Address { node, group, role: RoleKind::Replica });
                 replica.step(Time(0) + now, input, &mut effects);
-                std::iter::from_fn(|| effects.pop()).for_each(|effect| match effect {
-                    Effect::RunTask(task) => tasks.borrow_mut().push(task),
-                    Effect::Reply { response, .. } => answers.push(response),
-                    _ => {}
-                });
+                for effect in std::iter::from_fn(|| effects.pop()) {
+                    match effect {
+                        Effect::RunTask(task) => tasks.borrow_mut().push(task),
+                        Effect::Reply { response, .. } => answers.push(response),
+                        _ => {}
+                    }
+                }
             }
             answers
         };
@@ -323,9 +327,9 @@ mod tests {
         assert_eq!(step(&mut replica, PATIENCE, ask()), []);
         let mut answers = Vec::new();
         while answers.is_empty() {
-            tasks.take().iter().for_each(|task| {
+            for task in tasks.take().iter() {
                 let Ok(()) = task.carry_out(&mut MemoryDevice::default());
-            });
+            }
             answers = step(&mut replica, PATIENCE, Input::TaskDone);
         }
         assert!(matches!(answers[..], [Response::ReplicaRead(_)]), "{answers:?}");

@@ -62,7 +62,9 @@ impl LogDisk {
     /// The log was truncated at `slot`. Later entries that are on disk, or on their way there, no longer belong to it.
     pub(super) fn cut(&mut self, slot: Slot) {
         self.length = self.length.min(slot);
-        self.lengths.iter_mut().for_each(|(_, length, _)| *length = (*length).min(slot));
+        for (_, length, _) in self.lengths.iter_mut() {
+            *length = (*length).min(slot);
+        }
     }
 
     /// Sends the messages whose claims are on disk. One sync may confirm thousands of entries; of several

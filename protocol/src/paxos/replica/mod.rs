@@ -351,7 +351,9 @@ impl Replica {
         match message {
             LocalMessage::Read(reads) => {
                 let subjects = reads.reads.iter().filter_map(Read::subject);
-                subjects.for_each(|subject| self.executor.ledger.count_read(subject));
+                for subject in subjects {
+                    self.executor.ledger.count_read(subject);
+                }
                 self.reads.on_confirmed(reads, self.executor.serving.is_some(), &mut cx);
             }
             LocalMessage::Follow(follow) => {

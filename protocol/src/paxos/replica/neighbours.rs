@@ -126,7 +126,7 @@ impl Neighbours {
     fn next_receivers(&mut self, own: GroupId, applied: Slot) -> Vec<(GroupId, NodeId)> {
         let repeats = if self.reported.0 == applied { self.reported.1 } else { 0 };
         self.reported = (applied, repeats.saturating_add(1));
-        let mut all = Vec::from_iter(self.replicas.iter().copied());
+        let mut all: Vec<_> = self.replicas.iter().copied().collect();
         if repeats >= REPEATS && all.len() > IDLE_RECEIVERS {
             // Each group begins behind its own id, so that the receivers differ.
             let first = all.partition_point(|(group, _)| *group < own) + repeats / IDLE_TURN * IDLE_RECEIVERS;

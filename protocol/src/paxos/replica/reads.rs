@@ -392,12 +392,14 @@ mod tests {
                 let request = Request { group, call: call.clone() };
                 replica.step(Time(1), Input::Request { origin, request, by }, &mut effects);
             }
-            (0..3).for_each(|_| replica.step(Time(1), Input::Turn, &mut effects));
+            for _ in 0..3 {
+                replica.step(Time(1), Input::Turn, &mut effects);
+            }
             let served = std::iter::from_fn(|| effects.pop()).filter_map(|effect| match effect {
                 Effect::Reply { to, .. } => Some(to.connection),
                 _ => None,
             });
-            assert_eq!(Vec::from_iter(served), [0, 8, 1], "one in each turn");
+            assert_eq!(served.into_iter().collect::<Vec<_>>(), [0, 8, 1], "one in each turn");
         }
     }
 

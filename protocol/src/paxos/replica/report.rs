@@ -66,9 +66,10 @@ impl MembersReport {
     ) {
         let config = &cx.common.config;
         if cx.common.me.is_none() && members.voter(config.node).is_some() {
-            let why = match cx.common.membership.is_vacant(config.node) {
-                true => "this replica is an old copy, or was: the group goes on without it",
-                false => "this replica is not the one that the group admitted",
+            let why = if cx.common.membership.is_vacant(config.node) {
+                "this replica is an old copy, or was: the group goes on without it"
+            } else {
+                "this replica is not the one that the group admitted"
             };
             cx.effects.note(Event::NotMember, why.to_owned());
         }

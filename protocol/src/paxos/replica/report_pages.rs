@@ -144,7 +144,9 @@ mod tests {
                     &mut common.with(&mut effects),
                 );
             }
-            (0..2).for_each(|_| reports.serve(state, &mut common.with(&mut effects)));
+            for _ in 0..2 {
+                reports.serve(state, &mut common.with(&mut effects));
+            }
             let response = |effect| if let Effect::Reply { response, .. } = effect { Some(response) } else { None };
             std::iter::from_fn(|| effects.pop()).filter_map(response).collect()
         }

@@ -116,7 +116,9 @@ impl RowRepair {
 
     /// Ends all pauses, because another attempt may succeed now.
     pub(super) fn hurry(&mut self) {
-        self.open.values_mut().for_each(|progress| progress.next = Time(0));
+        for progress in self.open.values_mut() {
+            progress.next = Time(0);
+        }
     }
 
     /// Another state has replaced this one.

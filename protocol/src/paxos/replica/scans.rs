@@ -94,7 +94,9 @@ impl Surveys {
                 assert!(totals.applied <= ledger.applied(), "totals are those of an earlier state");
                 self.digest = Some(StateDigest { slot: totals.applied, digest: totals.digest });
                 let totals = Response::Operator(OperatorAnswer::Totals(totals));
-                origins.into_iter().for_each(|origin| effects.reply(origin, totals.clone()));
+                for origin in origins {
+                    effects.reply(origin, totals.clone());
+                }
                 self.begin(ledger);
             }
             Err(scan) => self.running = Some((scan, origins)),

@@ -214,9 +214,10 @@ impl InTransit {
         match loader.push(&message.piece) {
             Ok(None) => {
                 run_tasks(|| loader.next_task(), cx.effects);
-                match loader.flush_lags() {
-                    true => learner.put_off(cx.common.now),
-                    false => self.request_piece(learner, cx),
+                if loader.flush_lags() {
+                    learner.put_off(cx.common.now)
+                } else {
+                    self.request_piece(learner, cx)
                 }
                 None
             }

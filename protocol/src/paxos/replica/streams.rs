@@ -98,9 +98,13 @@ impl Streams {
         let now = cx.common.now;
         let Some((origin, call, by)) = self.next(ledger, now, cx.common) else { return };
         let rows = (config.parts * ROWS_PER_PART).max(LEAST_ROWS);
-        let (answer, spent) = effort::measure(|| match ledger.is_busy() {
-            true => Err(Why::Lagging), // The disk may take long.
-            false => or_lagging(|| ledger.changes(&call, &by, &config.genesis, rows)),
+        let (answer, spent) = effort::measure(|| {
+            if ledger.is_busy() {
+                Err(Why::Lagging)
+            } else {
+                // The disk may take long.
+                or_lagging(|| ledger.changes(&call, &by, &config.genesis, rows))
+            }
         });
         self.answer((origin, &by), answer.map_or_else(Response::refused, Response::Changes), spent, cx);
     }

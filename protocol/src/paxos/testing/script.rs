@@ -123,8 +123,16 @@ impl Group {
         let words = Words::new(line);
         let steps = || words.get::<u64>(1) / 5;
         match words.0[0] {
-            "time" => (0..steps()).for_each(|_| self.tick(false)),
-            "run" => (0..steps()).for_each(|_| self.tick(true)),
+            "time" => {
+                for _ in 0..steps() {
+                    self.tick(false);
+                }
+            }
+            "run" => {
+                for _ in 0..steps() {
+                    self.tick(true);
+                }
+            }
             "pause" => self.now = self.now + Span::from_millis(words.get(1)),
             "deliver" if !words.has(1) => self.deliver_all(),
             "deliver" => assert!(self.deliver_some(&words.filter()) > 0, "{line}: no queued message matches"),

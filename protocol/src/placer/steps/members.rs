@@ -62,7 +62,7 @@ pub fn members_order(
 pub fn check_members_zones(goal: &MembersGoal, members: &Members, map: &ClusterMap) -> Result<(), String> {
     let before: Vec<NodeId> = members.voters.iter().map(|member| member.node).collect();
     let after = goal.result(members).into_iter().filter(|(_, role)| *role != MemberRole::ReadOnly);
-    check_zones(map, goal.group, &before, &Vec::from_iter(after.map(|(node, _)| node)))
+    check_zones(map, goal.group, &before, &after.map(|(node, _)| node).into_iter().collect::<Vec<_>>())
 }
 
 /// Whether a group can work with these members.
@@ -210,7 +210,8 @@ impl Change<'_> {
         if let Some(text) = self.removed(cx) {
             return Ok(Progress::To(Stage::Cancelling((order, Skip::new(SkipCause::Refused, text)))));
         }
-        let mut parts = Vec::from_iter(members.in_progress().filter(|_| self.goal.open(members).next().is_some()));
+        let mut parts: Vec<_> =
+            members.in_progress().filter(|_| self.goal.open(members).next().is_some()).into_iter().collect();
         // Once the voters are exchanged, only silent voters delay the end.
         let is_stuck = members.change.is_empty()
             || judge_members(&self.goal.result(members), true, |node| self.lag(node).is_some()).is_err();

@@ -62,9 +62,10 @@ impl Move {
             return Ok(self.arriving());
         }
         self.require_no_rival(page)?;
-        Ok(match owner == to {
-            true => Progress::done(),
-            false => Progress::To(Stage::Sending(Order { verb: Verb::Start, group: owner, version: term.0 })),
+        Ok(if owner == to {
+            Progress::done()
+        } else {
+            Progress::To(Stage::Sending(Order { verb: Verb::Start, group: owner, version: term.0 }))
         })
     }
 

@@ -66,7 +66,9 @@ fn p16_a_reshard_names_the_accounts_that_stay_and_moves_the_others() {
     world.submit(EventKind::Reshard, (0..=MOVES_LIMIT as u128).map(account).collect());
     world.accounts.first_entry().unwrap().get_mut().skipped.push((AccountId(7), Skip::Missing));
     for _ in 0..2 {
-        world.accounts.values_mut().for_each(|it| it.phase = MovePhase::Done);
+        for it in world.accounts.values_mut() {
+            it.phase = MovePhase::Done;
+        }
         world.run(1_000);
     }
     let (state, detail) = world.event(1);

@@ -439,7 +439,9 @@ impl Voting {
         assert!(count > 0, "a bundle has transfers");
         let mut body = Vec::with_capacity(8 + count * 64);
         encode_array_len(&mut body, count);
-        gathered.range(..count).for_each(|(_, transfer)| transfer.encode(&mut body));
+        for (_, transfer) in gathered.range(..count) {
+            transfer.encode(&mut body);
+        }
         let items = gathered.drain(..count).map(|(item, transfer)| (Some(item), transfer)).collect();
         let bundle = Bundle { id, count: count as u32, body: Bytes::from(body), by };
         Voting { bundle, items, own: None, other: None, until }

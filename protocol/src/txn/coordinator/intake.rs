@@ -80,8 +80,16 @@ pub(super) fn on_command(
     let review = cx.now + cx.shared.inquire_after;
     let items = serving.requests.open(origin, by.clone(), (give_up, review), command);
     match asked {
-        Asked::Transactions(all) => items.zip(all).for_each(|(item, it)| admit(serving, item, (it, memory), &by, cx)),
-        Asked::Transfers(all) => items.zip(all).for_each(|(item, it)| admit_transfer(serving, item, it, &by, cx)),
+        Asked::Transactions(all) => {
+            for (item, it) in items.zip(all) {
+                admit(serving, item, (it, memory), &by, cx);
+            }
+        }
+        Asked::Transfers(all) => {
+            for (item, it) in items.zip(all) {
+                admit_transfer(serving, item, it, &by, cx);
+            }
+        }
     }
 }
 

@@ -98,13 +98,17 @@ impl Peers {
 
     /// The same for all groups, at once.
     pub(super) fn probe_all(&mut self, now: Time) {
-        self.0.values_mut().for_each(|peer| peer.at_latest = now);
+        for peer in self.0.values_mut() {
+            peer.at_latest = now;
+        }
     }
 
     /// The connection to a node was lost: probes all groups to which messages went through it.
     pub(super) fn on_link_lost(&mut self, node: NodeId, cx: &Context<'_>) {
         let groups = self.0.iter_mut().filter(|(group, _)| cx.shared.leaders.has_asked(**group, node));
-        groups.for_each(|(_, peer)| peer.at_latest = cx.now);
+        for (_, peer) in groups {
+            peer.at_latest = cx.now;
+        }
     }
 
     /// When the next round of probes begins.

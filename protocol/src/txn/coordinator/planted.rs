@@ -16,7 +16,9 @@ pub(super) fn answer_early(proposals: &[Command], txns: &mut Txns, requests: &mu
         if let Command::Decide(Decide { txn, verdict: Verdict::Commit, .. }) = command
             && let Some(txn) = txns.get_mut(txn)
         {
-            txn.waiters.drain(..).for_each(|waiter| requests.finish(waiter, &done, effects));
+            for waiter in txn.waiters.drain(..) {
+                requests.finish(waiter, &done, effects);
+            }
         }
     }
 }

@@ -316,7 +316,9 @@ impl Serving {
             deadline: give_up.since(cx.now),
         }));
         txn.current = Some(current);
-        txn.others().for_each(|group| send_prepare(id, txn, group, cx));
+        for group in txn.others() {
+            send_prepare(id, txn, group, cx);
+        }
         self.arm(id, Some(give_up));
     }
 
@@ -450,7 +452,9 @@ impl Serving {
         }
         if waiters.len() > 0 {
             let again = TransactionDone { replayed: done.result.is_outcome(), ..done.clone() };
-            waiters.for_each(|waiter| self.requests.finish(waiter, &again, cx.effects));
+            for waiter in waiters {
+                self.requests.finish(waiter, &again, cx.effects);
+            }
         }
     }
 
@@ -462,7 +466,9 @@ impl Serving {
         if txn.waiters.is_empty() && !is_due {
             return self.finish(id, &TransferResult::Unknown.into(), cx);
         }
-        txn.waiters.iter().for_each(|waiter| self.requests.defer(*waiter, cx.effects));
+        for waiter in txn.waiters.iter() {
+            self.requests.defer(*waiter, cx.effects);
+        }
         let pause = BACKOFF.0 << txn.tries.min(BACKOFF_DOUBLINGS);
         txn.tries += 1;
         let pause = Span(pause / 2 + cx.shared.rng.below(pause));
@@ -502,9 +508,15 @@ impl Serving {
             return ignore::<Serving>("a bundle with too many steps", cx);
         }
         self.peers.heard(reply.group, from.node, cx);
-        reply.votes().for_each(|vote| self.on_vote(from, &vote, cx));
-        reply.resolved.iter().for_each(|key| self.decisions.acknowledged(*key, reply.group, &mut self.peers, cx.now));
-        reply.waiting.iter().for_each(|(txn, _)| defer(self, *txn, cx));
+        for vote in reply.votes() {
+            self.on_vote(from, &vote, cx);
+        }
+        for key in reply.resolved.iter() {
+            self.decisions.acknowledged(*key, reply.group, &mut self.peers, cx.now);
+        }
+        for (txn, _) in reply.waiting.iter() {
+            defer(self, *txn, cx);
+        }
     }
 
     // Handles a vote on an attempt that is not in progress. A yes vote counts as an inquiry, unless the decision is on
@@ -592,7 +604,9 @@ impl Service for Serving {
         let coordinated = std::mem::take(&mut serve.coordinated);
         let mut serving = Serving::new(serve.ballot, serve.counter, cx.shared.limits.seed);
         serving.bundles.recover(&mut serve, &mut serving.peers, cx);
-        coordinated.into_iter().for_each(|record| serving.recover(record, serve.time, cx));
+        for record in coordinated {
+            serving.recover(record, serve.time, cx);
+        }
         serving.peers.probe_all(cx.now);
         serving
     }
@@ -744,7 +758,7 @@ impl Service for Serving {
     fn on_turn(&mut self, cx: &mut Context<'_>) {
         planted!(
             Bug::BundleEndsTogether =>
-                Vec::from_iter(self.txns.keys().copied()).into_iter().for_each(|id| self.propose_decision(id)),
+                self.txns.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.propose_decision(id)),
             else {}
         );
         self.begin_queued(cx);

@@ -216,11 +216,15 @@ impl Serving {
             MoveMessage::End(end) => self.proposals.push(MoveCommand::End(end)),
             MoveMessage::Progress(progress) => {
                 let source = self.sources.get_mut(&progress.stream.id).filter(|source| source.target() == from.group);
-                source.into_iter().for_each(|source| source.on_progress(&progress, &mut self.proposals, cx));
+                for source in source {
+                    source.on_progress(&progress, &mut self.proposals, cx);
+                }
             }
             MoveMessage::Ended((id, _)) => {
                 let source = self.sources.get_mut(&id).filter(|source| source.target() == from.group);
-                source.into_iter().for_each(|source| source.on_ended(&mut self.proposals));
+                for source in source {
+                    source.on_ended(&mut self.proposals);
+                }
             }
         }
         if is_new_leader {
@@ -247,13 +251,17 @@ impl Serving {
                 return;
             }
             self.pace.0.add(bytes, rate, cx.now);
-            self.sources.get_mut(&id).into_iter().for_each(|source| source.send_held(cx));
+            for source in self.sources.get_mut(&id) {
+                source.send_held(cx);
+            }
         }
     }
 
     /// Messages to these targets may be lost: asks them at once.
     fn hurry(&mut self, is_lost: impl Fn(GroupId) -> bool, now: Time) {
-        self.sources.values_mut().filter(|source| is_lost(source.target())).for_each(|source| source.hurry(now));
+        for source in self.sources.values_mut().filter(|source| is_lost(source.target())) {
+            source.hurry(now);
+        }
     }
 
     /// Tells the leader which shards take every write, before it gets the command that closes one (hazard G29).
@@ -305,10 +313,14 @@ impl Service for Serving {
         let here = cx.shared.me.group;
         match event {
             MoveOutput::Ordered(number, result) => {
-                self.orders.remove(&number).into_iter().for_each(|origin| answer(origin, result, cx));
+                for origin in self.orders.remove(&number) {
+                    answer(origin, result, cx);
+                }
             }
             MoveOutput::AccountsOrdered(number, result) => {
-                self.orders.remove(&number).into_iter().for_each(|origin| answer_for_accounts(origin, result, cx));
+                for origin in self.orders.remove(&number) {
+                    answer_for_accounts(origin, result, cx);
+                }
             }
             MoveOutput::Closed(number, result) => {
                 if let Some(origin) = self.orders.remove(&number) {
@@ -317,7 +329,9 @@ impl Service for Serving {
             }
             MoveOutput::Raised(level) => {
                 self.level = level;
-                self.sources.values_mut().for_each(|source| source.on_raised(level, cx));
+                for source in self.sources.values_mut() {
+                    source.on_raised(level, cx);
+                }
             }
             MoveOutput::Changed(record) => {
                 let source = self.sources.entry(record.id).or_insert_with(|| Source::new(record, cx.now));

@@ -39,12 +39,16 @@ impl Restoring {
             let is_refused = matches!(progress.state, CopyState::Differs | CopyState::LevelsDiffer);
             *shard == progress.stream.id.shard && (*pieces <= progress.pieces || is_refused)
         };
-        self.calls.extract_if(.., is_answered).for_each(|(origin, ..)| answer(origin, Some(progress), cx));
+        for (origin, ..) in self.calls.extract_if(.., is_answered) {
+            answer(origin, Some(progress), cx);
+        }
     }
 
     pub(super) fn on_ended(&mut self, id: MoveId, cx: &mut Context<'_>) {
         self.awaited.remove(&id.shard);
-        self.calls.extract_if(.., |(_, shard, _)| *shard == id.shard).for_each(|(origin, ..)| answer(origin, None, cx));
+        for (origin, ..) in self.calls.extract_if(.., |(_, shard, _)| *shard == id.shard) {
+            answer(origin, None, cx);
+        }
     }
 }
 

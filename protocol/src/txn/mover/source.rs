@@ -84,8 +84,12 @@ impl Source {
 
     /// Messages to the target may be lost.
     pub(super) fn hurry(&mut self, now: Time) {
-        self.stream.iter_mut().for_each(|stream| stream.hurry(now));
-        self.tell.iter_mut().for_each(|tell| tell.at = now);
+        for stream in self.stream.iter_mut() {
+            stream.hurry(now);
+        }
+        for tell in self.tell.iter_mut() {
+            tell.at = now;
+        }
     }
 
     /// The time for each step of the current attempt.
@@ -112,11 +116,15 @@ impl Source {
             _ => cx.effects.note(Event::Move, detail),
         }
         if before.to != record.to {
-            self.stream.iter_mut().for_each(|stream| stream.reset_pace(cx.now));
+            for stream in self.stream.iter_mut() {
+                stream.reset_pace(cx.now);
+            }
         }
         if matches!(before.phase, DeparturePhase::Paused(_)) {
             // The last round says nothing about what was written during the pause.
-            self.stream.iter_mut().for_each(|stream| stream.rounds.rest(cx.now));
+            for stream in self.stream.iter_mut() {
+                stream.rounds.rest(cx.now);
+            }
         }
         let limit = self.limit();
         match &mut self.attempt {
@@ -154,7 +162,9 @@ impl Source {
 
     fn fail_attempt(&mut self, rest: Span, now: Time) {
         self.end_attempt(now);
-        self.stream.iter_mut().for_each(|stream| stream.rounds.rest(now + rest));
+        for stream in self.stream.iter_mut() {
+            stream.rounds.rest(now + rest);
+        }
     }
 
     /// Handles a piece from the replica.
@@ -189,7 +199,9 @@ impl Source {
     /// Sends the piece that has waited.
     pub(super) fn send_held(&mut self, cx: &mut Context<'_>) {
         let need = self.need();
-        self.stream.iter_mut().for_each(|stream| stream.send(&self.record, need, cx));
+        for stream in self.stream.iter_mut() {
+            stream.send(&self.record, need, cx);
+        }
     }
 
     /// Handles a report of the target.

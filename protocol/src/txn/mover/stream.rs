@@ -241,7 +241,9 @@ impl Stream {
 
     /// Asks the target at once, if it owes a response.
     pub(super) fn hurry(&mut self, now: Time) {
-        self.probe.iter_mut().for_each(|probe| probe.at = now);
+        for probe in self.probe.iter_mut() {
+            probe.at = now;
+        }
     }
 
     /// Forgets the pause that an earlier rate has caused.
@@ -308,7 +310,9 @@ impl Stream {
             return;
         }
         self.probe = None;
-        self.seal.iter_mut().for_each(|(.., is_confirmed)| *is_confirmed |= progress.state == CopyState::Complete);
+        for (.., is_confirmed) in self.seal.iter_mut() {
+            *is_confirmed |= progress.state == CopyState::Complete;
+        }
         if self.rounds.rows_left == 0 && !self.is_pulling && self.rounds.current.is_some() {
             self.rounds.end(cx.now);
             let pause = if self.rounds.waits_for.is_some() { WHILE_WAITING } else { BETWEEN_ROUNDS };

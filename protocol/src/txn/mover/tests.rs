@@ -119,7 +119,9 @@ impl World {
             written: 0,
             said,
         };
-        (0..2).for_each(|group| world.lead(group));
+        for group in 0..2 {
+            world.lead(group);
+        }
         world.settle();
         world
     }
@@ -326,15 +328,16 @@ impl World {
         let age = Age::default();
         let deadline = Span(1);
         let by = Grant::UNRESTRICTED;
-        let command = match is_held {
-            true => Command::Prepare(Prepare { txn, attempt, age, participants, action: action.into(), deadline, by }),
-            false => Command::Resolve(Resolve {
+        let command = if is_held {
+            Command::Prepare(Prepare { txn, attempt, age, participants, action: action.into(), deadline, by })
+        } else {
+            Command::Resolve(Resolve {
                 txn,
                 attempt,
                 verdict: Verdict::Abort,
                 at: Moment::default(),
                 values: Vec::new(),
-            }),
+            })
         };
         self.apply(0, Content::Commands(vec![command]));
     }

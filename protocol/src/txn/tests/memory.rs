@@ -23,7 +23,9 @@ impl Serving {
 
     fn step(&mut self, input: Input) -> Vec<Effect> {
         let mut effects = Effects::new(self.0.me);
-        [input, Input::Turn].into_iter().for_each(|input| self.0.role.step(Time(0), input, &mut effects));
+        for input in [input, Input::Turn] {
+            self.0.role.step(Time(0), input, &mut effects);
+        }
         std::iter::from_fn(|| effects.pop()).collect()
     }
 
@@ -68,7 +70,9 @@ fn d18_a_participant_without_memory_logs_only_releases_and_decisions() {
     assert_eq!(prepare(&mut role, 2, release), (true, None));
     let resolve = role.parse("resolve n1 3@1 5#1 commit");
     assert!(proposes(&role.step(resolve)));
-    ["follow", "serve ballot=6"].into_iter().for_each(|command| drop(role.0.run(true, command)));
+    for command in ["follow", "serve ballot=6"] {
+        drop(role.0.run(true, command));
+    }
     assert_eq!(prepare(&mut role, 1, hold), (true, None), "a new leadership begins with memory");
 }
 
@@ -89,15 +93,18 @@ fn d18_a_coordinator_without_memory_begins_only_the_releases_of_a_batch() {
     let batch = hold_and_release();
     let refused = send(&batch[..1]);
     assert!(!proposes(&refused) && format!("{refused:?}").contains(&format!("{:?}", Why::Overloaded)), "{refused:?}");
-    let begun = Vec::from_iter(send(&batch).into_iter().flat_map(|effect| match effect {
-        Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => commands,
-        Effect::Reply { response: Response::Transactions(done), .. } => {
-            assert_eq!((done.items[0].index, done.items[0].done.result), (0, TransferResult::Retry));
-            Vec::new()
-        }
-        _ => Vec::new(),
-    }));
-    assert_eq!(Vec::from_iter(begun.iter().map(|it| it.transaction().map(|txn| txn.id))), [Some(TransferId(2))]);
+    let begun: Vec<_> = send(&batch)
+        .into_iter()
+        .flat_map(|effect| match effect {
+            Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => commands,
+            Effect::Reply { response: Response::Transactions(done), .. } => {
+                assert_eq!((done.items[0].index, done.items[0].done.result), (0, TransferResult::Retry));
+                Vec::new()
+            }
+            _ => Vec::new(),
+        })
+        .collect();
+    assert_eq!(begun.iter().map(|it| it.transaction().map(|txn| txn.id)).collect::<Vec<_>>(), [Some(TransferId(2))]);
 }
 
 #[test]

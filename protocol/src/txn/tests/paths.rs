@@ -57,7 +57,9 @@ impl Cluster {
     fn step(&mut self, me: Address, input: Input) {
         let role = self.roles.get_mut(&me).expect("a role");
         let mut effects = Effects::new(me);
-        [input, Input::Turn].into_iter().for_each(|input| role.step(self.now, input, &mut effects));
+        for input in [input, Input::Turn] {
+            role.step(self.now, input, &mut effects);
+        }
         while let Some(effect) = effects.pop() {
             match effect {
                 Effect::Send { to, message: Message::Txn(message) } => self.wire.push_back((me, to, message)),
@@ -83,7 +85,9 @@ impl Cluster {
                 self.step(to, Input::Message { from, message: Message::Txn(message) });
             }
             let due = self.roles.iter().filter(|(_, role)| role.deadline().is_some_and(|due| due <= self.now));
-            due.map(|(me, _)| *me).collect::<Vec<_>>().into_iter().for_each(|me| self.step(me, Input::Timer));
+            for me in due.map(|(me, _)| *me).collect::<Vec<_>>() {
+                self.step(me, Input::Timer);
+            }
         }
     }
 
@@ -111,7 +115,9 @@ fn a_silent_link_between_leaders_is_bypassed_in_either_direction() {
 #[test]
 fn a_leader_without_any_connection_to_the_other_group_goes_through_its_own_followers() {
     let mut cluster = Cluster::new(&[(1, 4), (1, 5), (1, 6), (4, 1), (5, 1), (6, 1)]);
-    (4..=6).for_each(|node| cluster.give(COORDINATOR, &format!("link n{node} down")));
+    for node in 4..=6 {
+        cluster.give(COORDINATOR, &format!("link n{node} down"));
+    }
     cluster.assert_votes(200);
 }
 

@@ -70,10 +70,13 @@ impl Cluster {
             let credit = AccountId(credit);
             Operation::Transfer(Transfer { debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() })
         };
-        let all = Vec::from_iter(payments.iter().map(|legs| {
-            self.last_id += 1;
-            Transaction::new(TransferId(self.last_id), Vec::new(), legs.iter().map(leg).collect())
-        }));
+        let all: Vec<_> = payments
+            .iter()
+            .map(|legs| {
+                self.last_id += 1;
+                Transaction::new(TransferId(self.last_id), Vec::new(), legs.iter().map(leg).collect())
+            })
+            .collect();
         let kind = CommandKind::TransactionsAcrossAtOnce;
         let count = all.len() as u32;
         let body = to_vec(&all).into();
@@ -88,12 +91,16 @@ impl Cluster {
         for _ in 0..millis {
             self.now = self.now + Span::from_millis(1);
             let mut inputs = std::mem::take(&mut self.inputs);
-            for me in Vec::from_iter(self.roles.keys().copied()) {
+            for me in self.roles.keys().copied().collect::<Vec<_>>() {
                 let role = self.roles.get_mut(&me).expect("a role");
                 let mut effects = Effects::new(me);
                 let all = inputs.remove(&me).into_iter().flatten().chain([Input::Turn]);
-                all.for_each(|input| role.step(self.now, input, &mut effects));
-                std::iter::from_fn(|| effects.pop()).for_each(|effect| self.execute(me, effect));
+                for input in all {
+                    role.step(self.now, input, &mut effects);
+                }
+                for effect in std::iter::from_fn(|| effects.pop()) {
+                    self.execute(me, effect);
+                }
             }
         }
     }
@@ -133,7 +140,8 @@ impl Cluster {
     fn log(&self, group: u16) -> Vec<String> {
         let step = |step: Command| step.transaction().map(|txn| format!("{} {}", step.kind(), txn.id.0));
         let commands = self.logged.iter().filter(|(of, _)| of.0 == group);
-        let lines = commands.map(|(_, command)| Vec::from_iter(command.steps().filter_map(step)).join(", "));
+        let lines =
+            commands.map(|(_, command)| command.steps().filter_map(step).into_iter().collect::<Vec<_>>().join(", "));
         lines.filter(|line| !line.is_empty()).collect()
     }
 

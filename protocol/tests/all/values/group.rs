@@ -314,7 +314,9 @@ pub(super) fn claims() -> impl Strategy<Value = Claims> {
 pub(super) fn lineage() -> impl Strategy<Value = Lineage> {
     vec(mark(), 0..4).prop_map(|marks| {
         let mut lineage = Lineage::default();
-        marks.iter().for_each(|mark| lineage.push(mark.leadership));
+        for mark in marks.iter() {
+            lineage.push(mark.leadership);
+        }
         lineage
     })
 }

@@ -117,9 +117,12 @@ pub(super) fn command() -> BoxedStrategy<Command> {
 }
 
 pub(super) fn message() -> BoxedStrategy<TxnMessage> {
-    let both = (group_id(), u64s(), any::<bool>()).prop_map(|(group, number, is_call)| match is_call {
-        true => TxnMessage::Call(PlacerCall { group, number, call: OperatorCall::Moves(NoArguments {}) }.into()),
-        false => TxnMessage::Answer(PlacerAnswer { group, number, response: Response::refused(Why::NotLeader) }.into()),
+    let both = (group_id(), u64s(), any::<bool>()).prop_map(|(group, number, is_call)| {
+        if is_call {
+            TxnMessage::Call(PlacerCall { group, number, call: OperatorCall::Moves(NoArguments {}) }.into())
+        } else {
+            TxnMessage::Answer(PlacerAnswer { group, number, response: Response::refused(Why::NotLeader) }.into())
+        }
     });
     both.boxed()
 }

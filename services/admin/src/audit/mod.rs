@@ -295,8 +295,12 @@ impl Audit {
             }
             here = next;
             there = other_next;
-            rows.into_iter().for_each(|row| comparison.reference(row));
-            others.into_iter().for_each(|row| comparison.other(row));
+            for row in rows {
+                comparison.reference(row);
+            }
+            for row in others {
+                comparison.other(row);
+            }
         }
         let differences = comparison.differences();
         if differences.is_empty() {
@@ -439,7 +443,9 @@ impl Audit {
             let has_stayed = round.placement.has_stayed(transfer.debit) && round.placement.has_stayed(transfer.credit);
             let of_credit = groups_of(transfer.credit).filter(|group| has_stayed || unmoved.contains(group));
             let owners: BTreeSet<GroupId> = groups_of(transfer.debit).chain(of_credit).collect();
-            owners.into_iter().for_each(|group| places.entry(group).or_default().push(place));
+            for group in owners {
+                places.entry(group).or_default().push(place);
+            }
         }
         let seen = round.groups.iter().flat_map(|view| view.seen().map(|(node, _)| (view.group, node)));
         seen.filter_map(|(group, node)| Some((group, node, places.get(&group)?.clone()))).collect()

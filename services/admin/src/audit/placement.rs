@@ -33,7 +33,9 @@ impl Placement {
         let mut lists = Vec::new();
         for (group, own) in listed {
             let (shards, guests) = own.unwrap_or_default();
-            shards.iter().for_each(|it| groups.entry(it.shard).or_default().push(group));
+            for it in shards.iter() {
+                groups.entry(it.shard).or_default().push(group);
+            }
             map.learn(shards);
             lists.extend(guests);
         }

@@ -216,14 +216,16 @@ impl Matching {
             judgement.posted_twice(&row.transfer, finding);
         }
         let side = |row: &Posted| format!("the {} side of {}", side(row), name(&row.transfer));
-        for halves in BTreeMap::from_iter(self.half).into_values() {
+        for halves in self.half.into_iter().collect::<BTreeMap<_, _>>().into_values() {
             match &halves[..] {
                 [(first, half), (group, row)] if half.sides != row.sides => {
                     judgement.report.violated(format!("{first} has posted {}, but {group} {}", side(half), side(row)));
                 }
-                _ => halves.iter().for_each(|(group, row)| {
-                    judgement.lost(&row.transfer, format!("{group} has posted {}, no group the other", side(row)));
-                }),
+                _ => {
+                    for (group, row) in halves.iter() {
+                        judgement.lost(&row.transfer, format!("{group} has posted {}, no group the other", side(row)));
+                    }
+                }
             }
         }
     }

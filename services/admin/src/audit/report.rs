@@ -93,7 +93,9 @@ impl AuditReport {
         self.doubled += other.doubled;
         self.in_doubt += other.in_doubt;
         self.replicas += other.replicas;
-        other.findings.into_iter().for_each(|finding| self.find(finding));
+        for finding in other.findings {
+            self.find(finding);
+        }
     }
 
     /// Adds a finding without changing the verdict.

@@ -71,8 +71,12 @@ fn rows() -> Vec<Posted> {
 
 fn compared(reference: &[Posted], other: &[Posted]) -> Vec<Difference> {
     let mut comparison = Comparison::default();
-    reference.iter().for_each(|row| comparison.reference(*row));
-    other.iter().for_each(|row| comparison.other(*row));
+    for row in reference.iter() {
+        comparison.reference(*row);
+    }
+    for row in other.iter() {
+        comparison.other(*row);
+    }
     comparison.differences()
 }
 
@@ -135,7 +139,9 @@ fn a_waiting_transaction_makes_the_audit_incomplete() {
 #[test]
 fn without_a_group_the_sums_say_nothing() {
     let mut groups = cluster();
-    groups[1].replicas.iter_mut().for_each(|replica| replica.totals = None);
+    for replica in groups[1].replicas.iter_mut() {
+        replica.totals = None;
+    }
     let report = judged(&groups);
     assert_eq!((report.verdict, report.conserved, report.findings.len()), (Verdict::Incomplete, None, 3));
     assert!(!sums_differ(&groups));
@@ -230,7 +236,9 @@ fn something_in_doubt_is_counted_once_a_group_and_keeps_the_audit_incomplete() {
 #[test]
 fn a_transaction_may_post_more_than_one_transfer_under_its_id() {
     let mut groups = cluster();
-    (0..3).for_each(|replica| change(&mut groups, 0, replica, |totals| totals.posted = totals.ids + 5));
+    for replica in 0..3 {
+        change(&mut groups, 0, replica, |totals| totals.posted = totals.ids + 5);
+    }
     assert_eq!(judged(&groups).verdict, Verdict::Clean);
 }
 
@@ -300,7 +308,9 @@ fn accounts_follow_from_the_opening_balances_and_the_postings() {
 
 fn matched(rows: &[(u16, Posted)]) -> AuditReport {
     let mut matching = Matching::default();
-    rows.iter().for_each(|(group, row)| matching.posted(GroupId(*group), *row));
+    for (group, row) in rows.iter() {
+        matching.posted(GroupId(*group), *row);
+    }
     let mut judgement = Judgement::default();
     matching.judge(&mut judgement);
     judgement.finish()
@@ -433,7 +443,9 @@ fn audits_are_summed_and_the_worst_verdict_stays() {
 #[test]
 fn findings_are_bounded() {
     let mut report = AuditReport::default();
-    (0..3 * FINDINGS_LIMIT).for_each(|number| report.violated(number.to_string()));
+    for number in 0..3 * FINDINGS_LIMIT {
+        report.violated(number.to_string());
+    }
     assert_eq!(report.findings.len(), FINDINGS_LIMIT + 1);
 }
 
@@ -451,7 +463,7 @@ fn b28_a_client_may_use_a_derived_id_once() {
     let within = |amount, sides| Posted { transaction: Some(txn), ..alone(amount, sides) };
     let across = |rows: &[Posted]| {
         let side = |group, sides| rows.iter().map(move |row| (group, Posted { sides, ..*row }));
-        matched(&Vec::from_iter(side(1, Sides::Debit).chain(side(2, Sides::Credit).rev())))
+        matched(&side(1, Sides::Debit).chain(side(2, Sides::Credit).rev()).into_iter().collect::<Vec<_>>())
     };
     let derived = within(1, Sides::Both);
     let twin = within(2, Sides::Both);

@@ -52,7 +52,9 @@ impl Direct {
     /// Advances the event, or else waits for the next response or timeout.
     pub(super) async fn step(&mut self, admin: &Admin) -> EventPage {
         let Work { advances, calls } = self.driver.run(self.now(), &self.catalog, &|_, _, _| None);
-        calls.into_iter().for_each(|call| self.send(admin.clone(), call));
+        for call in calls {
+            self.send(admin.clone(), call);
+        }
         if advances.is_empty() {
             let deadline = self.driver.deadline().map(|at| self.begun + Duration::from_micros(at.0));
             tokio::select! {
@@ -60,7 +62,9 @@ impl Direct {
                 () = sleep_until(deadline.unwrap_or_else(|| Instant::now() + MAP_PAUSE)) => {}
             }
         }
-        advances.into_iter().for_each(|advance| self.apply(CatalogCommand::Advance(advance)));
+        for advance in advances {
+            self.apply(CatalogCommand::Advance(advance));
+        }
         self.page()
     }
 
@@ -68,7 +72,9 @@ impl Direct {
         match arrival {
             Arrival::Response(node, number, response) => self.driver.on_response(self.now(), node, number, *response),
             Arrival::Map(map) => {
-                map.into_iter().for_each(|map| self.driver.on_map(Arc::new(map)));
+                for map in map {
+                    self.driver.on_map(Arc::new(map));
+                }
                 self.fetch_map(admin.clone());
             }
         }

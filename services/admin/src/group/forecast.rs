@@ -110,7 +110,7 @@ fn traffic(sample: Option<&[[ShardId; 3]]>) -> Traffic {
 /// The newest transfers of each group that has shards and a leader.
 async fn newest(admin: &Admin, survey: &Survey) -> Result<BTreeMap<GroupId, PostedPage>, Error> {
     let mut pages = BTreeMap::new();
-    for group in BTreeSet::from_iter(survey.map().owners.clone()) {
+    for group in survey.map().owners.clone().into_iter().collect::<BTreeSet<_>>() {
         let Some(leader) = survey.leader(group) else { continue };
         let total = estimate::postings(admin, group, leader, PageCall { from: 0, limit: 0 }).await?.total;
         let page = PageCall { from: total.saturating_sub(SAMPLE.into()), limit: SAMPLE };

@@ -15,7 +15,7 @@ pub(super) fn is_founded(map: &ClusterMap, order: &GroupFact) -> Result<bool, Er
     if [GroupId(0), GroupId::NONE].contains(&group) || map.is_placement(group) {
         return Err(Error::GroupIdReserved { group, free });
     }
-    let set = |nodes: &[NodeId]| BTreeSet::from_iter(nodes.iter().copied());
+    let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
     let is_same = |it: &GroupFact| (set(&it.voters), set(&it.witnesses)) == (set(&order.voters), set(&order.witnesses));
     match map.group(group).map(|known| (known.stage, known)) {
         None | Some((GroupStage::Reserved, _)) => Ok(false),

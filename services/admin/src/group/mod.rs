@@ -47,7 +47,8 @@ impl Place {
 
     /// The founding order, which does not depend on the order of the nodes.
     fn founding(&self) -> GroupFact {
-        let [full, witnesses] = [&self.nodes, &self.witnesses].map(|nodes| BTreeSet::from_iter(nodes.iter().copied()));
+        let [full, witnesses] =
+            [&self.nodes, &self.witnesses].map(|nodes| nodes.iter().copied().collect::<BTreeSet<_>>());
         let founders = full.iter().chain(&witnesses).copied().collect();
         GroupFact::founding(self.group, founders, witnesses.into_iter().collect())
     }
@@ -109,7 +110,8 @@ impl Addition {
         let exists = life::is_founded(&map, &order)?;
         if !exists {
             let level = map.founding_level();
-            checks::can_host(admin, &map, &Vec::from_iter(order.founders.iter().map(|node| (*node, level)))).await?;
+            checks::can_host(admin, &map, &order.founders.iter().map(|node| (*node, level)).collect::<Vec<_>>())
+                .await?;
             checks::majority(admin, &map, group).await?;
         }
         if empty {
@@ -146,7 +148,7 @@ impl Addition {
     pub fn event(&self) -> Result<Option<EventRequest>, Error> {
         // The order may have reached only nodes that the others do not believe.
         let is_needed = !self.exists || self.map.group(self.order.group) == Some(&self.order);
-        let mut goals = Vec::from_iter(is_needed.then(|| Goal::Found(Box::new(self.order.clone()))));
+        let mut goals: Vec<_> = is_needed.then(|| Goal::Found(Box::new(self.order.clone()))).into_iter().collect();
         goals.extend(self.rebalance.as_ref().map(Rebalance::goals).transpose()?.into_iter().flatten());
         let empty = if self.rebalance.is_none() { " (empty)" } else { "" };
         let subject = format!("{} on {}{empty}", self.order.group, member::sorted(self.nodes()));
@@ -228,8 +230,9 @@ pub async fn relocate(admin: &Admin, place: &Place) -> Result<member::Plan, Erro
     let mut roles: BTreeMap<NodeId, Option<Role>> =
         led.members.nodes().filter(|node| !led.members.read_only.contains(node)).map(|node| (node, None)).collect();
     roles.extend(wanted.into_iter().map(|(node, role)| (node, Some(role))));
-    let goal = MembersGoal { group: place.group, roles: Vec::from_iter(roles), even: place.even };
+    let goal = MembersGoal { group: place.group, roles: roles.into_iter().collect(), even: place.even };
     let witnesses = place.witnesses.iter().map(|node| format!(", {node} (witness)"));
-    let subject = format!("{} to {}{}", place.group, member::sorted(&place.nodes), String::from_iter(witnesses));
+    let subject =
+        format!("{} to {}{}", place.group, member::sorted(&place.nodes), witnesses.into_iter().collect::<String>());
     member::Plan::new(admin, &map, (EventKind::Relocate, subject), vec![(led, goal)]).await
 }

@@ -166,7 +166,7 @@ fn without(group: GroupId, nodes: &[NodeId]) -> MembersGoal {
 
 /// Nodes in an event's subject, which must be the same when a command is repeated.
 pub(crate) fn sorted(nodes: &[NodeId]) -> String {
-    list(BTreeSet::from_iter(nodes))
+    list(nodes.into_iter().collect::<BTreeSet<_>>())
 }
 
 /// The goal that takes nodes out of the placement group, with successors among the nodes that are `up`. If the cluster has too few
@@ -179,9 +179,10 @@ fn leave_placement(
 ) -> Result<MembersGoal, Error> {
     let future = |node: &NodeId| Standing::of(&led.members, *node).and_then(Standing::future);
     let is_free = |node: &NodeId| Standing::of(&led.members, *node).is_none() && !old.contains(node);
-    let staying = Vec::from_iter(led.members.nodes().filter(|node| future(node).is_some() && !old.contains(node)));
+    let staying: Vec<_> =
+        led.members.nodes().filter(|node| future(node).is_some() && !old.contains(node)).into_iter().collect();
     let roles: Vec<Role> = old.iter().filter_map(future).collect();
-    let new = map.complete_placement(&staying, &Vec::from_iter(up.iter().copied().filter(is_free)), roles.len());
+    let new = map.complete_placement(&staying, &up.iter().copied().filter(is_free).collect::<Vec<_>>(), roles.len());
     if new.len() < roles.len().min(checks::present(map).into_iter().filter(is_free).count()) {
         return Err(Error::NoSuccessor { node: old[0], group: led.group });
     }

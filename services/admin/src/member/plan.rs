@@ -79,7 +79,7 @@ impl Plan {
         let mut unchanged = Vec::new();
         let mut new = Vec::new();
         for (LeaderView { group, leader, members }, goal) in goals {
-            let mut roles = Vec::from_iter(goal.open(&members));
+            let mut roles: Vec<_> = goal.open(&members).into_iter().collect();
             if roles.is_empty() {
                 unchanged.push((group, members));
                 continue;
@@ -115,7 +115,7 @@ impl Plan {
     /// The event that makes the changes, if there are any. Groups change one after another, because their copies would compete
     /// for the same nodes.
     pub fn event(&self) -> Option<EventRequest> {
-        let goals = Vec::from_iter(self.steps.iter().map(|step| Goal::Members(step.goal.clone())));
+        let goals: Vec<_> = self.steps.iter().map(|step| Goal::Members(step.goal.clone())).collect();
         (!goals.is_empty()).then(|| event::request(self.kind, self.subject.clone(), goals))
     }
 }

@@ -479,7 +479,9 @@ impl LogReplay {
                 }
             }
         }
-        balances.into_iter().for_each(|(account, balance)| records.push(txn, Event::Update(account, balance)));
+        for (account, balance) in balances {
+            records.push(txn, Event::Update(account, balance));
+        }
     }
 
     fn post(&mut self, id: AccountId, amount: u128, debit: bool) -> Balance {

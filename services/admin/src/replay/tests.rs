@@ -434,7 +434,7 @@ fn the_steps_of_a_bundle_are_told_one_by_one_with_their_users() {
 
         let mut rest = Rest::new(Settings::by_range().shard_map(), Slot(40));
         let page = rest.read(&entry(Content::Commands([prepares, commits].concat()))).unwrap();
-        let events = Vec::from_iter(rest.records(&page, &BTreeMap::new()).into_iter().map(|record| record.event));
+        let events: Vec<_> = rest.records(&page, &BTreeMap::new()).into_iter().map(|record| record.event).collect();
         assert_eq!(events, [Event::Start, Event::Start, Event::Commit, Event::Commit]);
     }
 }

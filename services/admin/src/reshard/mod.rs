@@ -38,7 +38,7 @@ pub(crate) async fn locate(admin: &Admin, survey: &Survey) -> Result<Present, Er
     let map = survey.map().clone();
     let mut lists = Vec::new();
     let hosting = map.owners.iter().zip(&map.guests).filter(|(_, tally)| tally.count > 0).map(|(group, _)| *group);
-    for group in BTreeSet::from_iter(hosting) {
+    for group in hosting.into_iter().collect::<BTreeSet<_>>() {
         if let Some(leader) = survey.leader(group) {
             lists.extend(guests::lists(&admin.client, (leader, group), admin.timeout).await?);
         }
@@ -78,7 +78,7 @@ pub struct Mistake {
 pub fn check(map: &MapDone, moves: &[PlannedMove]) -> Result<(), Mistake> {
     let groups: BTreeSet<GroupId> = map.groups.iter().map(|it| it.group).collect();
     let shards = &map.map;
-    let owners = BTreeSet::from_iter(&map.map.owners);
+    let owners: BTreeSet<_> = map.map.owners.iter().collect();
     let unknown = |group| format!("there is no group {group} with accounts; the groups are {}", list(&groups));
     for (index, PlannedMove { account, from, to, host }) in moves.iter().copied().enumerate() {
         let (part, message) = match host {

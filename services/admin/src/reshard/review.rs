@@ -140,9 +140,11 @@ impl Review {
             bytes += goal.encoded_len();
             bytes <= REQUEST_BYTES
         };
-        let goals = Vec::from_iter(self.moves.iter().cloned().map(Goal::Accounts).take_while(fits).take(STEPS_LIMIT));
+        let goals: Vec<_> = self.moves.iter().cloned().map(Goal::Accounts).take_while(fits).take(STEPS_LIMIT).collect();
         let mut digest = DefaultHasher::new();
-        plan.iter().for_each(|it| (it.account, it.to, it.host).hash(&mut digest));
+        for it in plan.iter() {
+            (it.account, it.to, it.host).hash(&mut digest);
+        }
         let name: String = name.chars().filter(|it| !it.is_control()).take(TEXT_LIMIT / 8).collect();
         let subject = format!("{name} #{:08x}", digest.finish() as u32);
         (!goals.is_empty()).then(|| request(EventKind::Reshard, subject, goals))
@@ -159,9 +161,10 @@ impl Review {
         for AccountsGoal { from, to, accounts } in std::mem::take(&mut self.moves) {
             self.stays.extend(accounts.into_iter().map(|AccountMove { account, host, .. }| {
                 let reason = reasons.get(&account).copied().unwrap_or("the event has ended without it");
-                let stay = match self.moving.contains(&account) {
-                    true => Stay::Skipped(Skip::Moving),
-                    false => Stay::NotMoved(reason.to_owned()),
+                let stay = if self.moving.contains(&account) {
+                    Stay::Skipped(Skip::Moving)
+                } else {
+                    Stay::NotMoved(reason.to_owned())
                 };
                 (PlannedMove { account, from, to, host: Some(host) }, stay)
             }));
@@ -209,7 +212,9 @@ async fn find(admin: &Admin, plan: &[PlannedMove]) -> Result<(ShardMap, BTreeMap
     let mut asked: BTreeMap<GroupId, Vec<AccountId>> = BTreeMap::new();
     for PlannedMove { account, to, .. } in plan {
         asked.entry(*to).or_default();
-        present.group_of(*account).into_iter().for_each(|group| asked.entry(group).or_default().push(*account));
+        for group in present.group_of(*account) {
+            asked.entry(group).or_default().push(*account);
+        }
     }
     let mut found = BTreeMap::new();
     for (group, accounts) in asked {
@@ -286,7 +291,7 @@ mod tests {
             ["elsewhere", "no_such_account", "moving", "too_many_holds", "no_host", "host_full"]
         );
         assert_eq!(
-            (review.arrived, Vec::from_iter(review.moves[0].accounts.iter().map(|it| it.host.0))),
+            (review.arrived, review.moves[0].accounts.iter().map(|it| it.host.0).collect::<Vec<_>>()),
             (1, vec![1, 2])
         );
     }
@@ -295,7 +300,7 @@ mod tests {
     fn a_move_has_at_most_512_accounts_and_2048_holds() {
         let holds = [0; 600].into_iter().chain([2000, 48, 1]);
         let review = review(&map(2), holds.map(|holds| (None, live(G1, holds))));
-        assert_eq!(Vec::from_iter(review.moves.iter().map(|goal| goal.accounts.len())), [512, 90, 1]);
+        assert_eq!(review.moves.iter().map(|goal| goal.accounts.len()).collect::<Vec<_>>(), [512, 90, 1]);
     }
 
     #[test]

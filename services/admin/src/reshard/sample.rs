@@ -27,7 +27,7 @@ const PAGES_LIMIT: usize = 4 * SAMPLE_LIMIT / PAGE as usize;
 /// If a group has no replica that responds.
 pub async fn sample(admin: &Admin, since: Date, mut progress: impl FnMut(usize)) -> Result<Sample, Error> {
     let mut pages = Vec::new();
-    for group in BTreeSet::from_iter(admin.client.map().map.owners) {
+    for group in admin.client.map().map.owners.into_iter().collect::<BTreeSet<_>>() {
         let (node, total) = reader(admin, group).await?;
         let start = start(admin, (node, group), total, since).await?;
         pages.extend((start..total).step_by(PAGE as usize).map(|from| (node, group, from)));
@@ -36,7 +36,9 @@ pub async fn sample(admin: &Admin, since: Date, mut progress: impl FnMut(usize))
     let mut found = Transactions::default();
     for (node, group, from) in pages.into_iter().take(PAGES_LIMIT) {
         let page = estimate::postings(admin, group, node, PageCall { from, limit: PAGE }).await?;
-        page.rows.iter().filter(|row| row.posted_at >= since).for_each(|row| found.add(row));
+        for row in page.rows.iter().filter(|row| row.posted_at >= since) {
+            found.add(row);
+        }
         progress(found.len());
         if found.len() == SAMPLE_LIMIT {
             break;
@@ -104,11 +106,13 @@ impl Transactions {
 
     fn into_sample(self) -> Sample {
         let transfers = self.transfers.iter().map(|(date, accounts)| (*date, &accounts[..]));
-        let mut all =
-            Vec::from_iter(transfers.chain(self.chains.values().map(|(date, accounts)| (*date, &accounts[..]))));
+        let mut all: Vec<_> =
+            transfers.chain(self.chains.values().map(|(date, accounts)| (*date, &accounts[..]))).collect();
         all.sort_by_key(|(date, _)| *date);
         let mut sample = Sample::default();
-        all.into_iter().for_each(|(_, accounts)| sample.push(accounts.iter().copied()));
+        for (_, accounts) in all {
+            sample.push(accounts.iter().copied());
+        }
         sample
     }
 }

@@ -172,13 +172,13 @@ fn a_learner_that_is_too_old_for_its_group_is_restarted_first() {
         health.reports.0.insert(NodeId(4), vec![problem]);
     });
     assert_eq!(free(&view), [4, 5]);
-    assert_eq!(Vec::from_iter(view.plan(&[], false).unwrap().iter().map(|step| step.node.0)), [4, 1, 2, 3, 5]);
+    assert_eq!(view.plan(&[], false).unwrap().iter().map(|step| step.node.0).collect::<Vec<_>>(), [4, 1, 2, 3, 5]);
 }
 
 #[test]
 fn nodes_that_are_down_come_first() {
     let view = view(&[VOTER; 3], |health| stop(health, 3));
-    let order = |nodes: &[NodeId]| Vec::from_iter(view.plan(nodes, false).unwrap().iter().map(|step| step.node.0));
+    let order = |nodes: &[NodeId]| view.plan(nodes, false).unwrap().iter().map(|step| step.node.0).collect::<Vec<_>>();
     assert_eq!(order(&[]), [3, 1, 2, 4, 5]);
     assert_eq!(order(&[5, 2, 2].map(NodeId)), [2, 5]);
     assert!(matches!(view.plan(&[NodeId(6)], false), Err(Error::NoSuchNode(NodeId(6)))));
@@ -200,7 +200,7 @@ fn a_group_that_cannot_spare_a_node_needs_permission() {
 fn a_successor_is_a_caught_up_full_voter_and_preferably_restarted() {
     let successors = |view: View, restarted: &[u16]| {
         let restarted: Vec<NodeId> = restarted.iter().copied().map(NodeId).collect();
-        Vec::from_iter(view.transfers(NodeId(1), &[], &restarted).iter().map(|(_, successor)| successor.0))
+        view.transfers(NodeId(1), &[], &restarted).iter().map(|(_, successor)| successor.0).collect::<Vec<_>>()
     };
     assert_eq!(successors(view(&[VOTER; 3], |_| {}), &[3]), [3]);
     assert_eq!(successors(view(&[VOTER; 5], |health| replay(health, 3)), &[3]), [2]);

@@ -90,9 +90,9 @@ impl Plan {
 
     /// The event that makes the moves, if there are any. Those that are in progress or paused continue at its pace.
     pub fn event(&self) -> Option<EventRequest> {
-        let shards = Vec::from_iter(self.steps.iter().map(|step| step.shard));
+        let shards: Vec<_> = self.steps.iter().map(|step| step.shard).collect();
         let subject =
-            format!("{} to {}", ranges(&shards), list(BTreeSet::from_iter(self.steps.iter().map(|step| step.to))));
+            format!("{} to {}", ranges(&shards), list(self.steps.iter().map(|step| step.to).collect::<BTreeSet<_>>()));
         (!shards.is_empty()).then(|| event::request(self.kind, subject, self.steps.iter().map(Step::goal).collect()))
     }
 
@@ -108,7 +108,11 @@ fn groups(admin: &Admin) -> BTreeSet<GroupId> {
 
 fn check_group(admin: &Admin, group: GroupId) -> Result<(), Error> {
     let groups = groups(admin);
-    if groups.contains(&group) { Ok(()) } else { Err(Error::NoSuchGroup { group, groups: Vec::from_iter(groups) }) }
+    if groups.contains(&group) {
+        Ok(())
+    } else {
+        Err(Error::NoSuchGroup { group, groups: groups.into_iter().collect() })
+    }
 }
 
 /// A group for each shard, so that these groups have equal shares after the fewest moves. `None` if there is no group.

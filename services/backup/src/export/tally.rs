@@ -171,7 +171,7 @@ impl Tally {
 
     /// Adds the holds that are still open to their accounts.
     pub(super) fn finish(mut self) -> Result<Tally, ExportError> {
-        for it in Vec::from_iter(self.open_holds().map(|(hold, _)| hold.transfer)) {
+        for it in self.open_holds().map(|(hold, _)| hold.transfer).into_iter().collect::<Vec<_>>() {
             self.book(it.debit, it.amount, |account| &mut account.debits_pending)?;
             self.book(it.credit, it.amount, |account| &mut account.credits_pending)?;
         }
@@ -201,8 +201,8 @@ impl Tally {
     /// The accounts by ledger, name and number. Reserved ones are included only if the sums need them.
     pub(super) fn accounts(&self) -> Vec<&Entry> {
         let is_used = |it: &Account| it.debits_posted | it.credits_posted | it.debits_pending | it.credits_pending != 0;
-        let mut all =
-            Vec::from_iter(self.accounts.values().filter(|it| it.exists && (!it.is_reserved || is_used(&it.account))));
+        let mut all: Vec<_> =
+            self.accounts.values().filter(|it| it.exists && (!it.is_reserved || is_used(&it.account))).collect();
         all.sort_unstable_by_key(|it| (it.account.ledger, it.name.clone(), it.account.id));
         all
     }
@@ -210,7 +210,7 @@ impl Tally {
     /// The ledgers that have a definition or an account, by number.
     pub(super) fn ledgers(&self) -> impl Iterator<Item = Ledger> {
         let defined = self.definitions.iter().filter(|(_, (_, counts))| *counts);
-        let mut has_name = BTreeMap::from_iter(defined.map(|(number, _)| (*number, true)));
+        let mut has_name: BTreeMap<_, _> = defined.map(|(number, _)| (*number, true)).into_iter().collect();
         for entry in self.accounts() {
             *has_name.entry(entry.account.ledger).or_default() |=
                 entry.name.is_some() || matches!(self.end, End::Effective(..));
@@ -291,7 +291,7 @@ mod tests {
             };
             tally.add(&[row], &mut each).unwrap();
         }
-        assert_eq!(Vec::from_iter(tally.accounts().iter().map(|it| it.account.balance().to_string())), ["5", "-5"]);
+        assert_eq!(tally.accounts().iter().map(|it| it.account.balance().to_string()).collect::<Vec<_>>(), ["5", "-5"]);
         assert_eq!(tally.counts_by_code(1).values().sum::<u64>(), 2);
         assert_eq!(posted, [5]);
     }

@@ -74,7 +74,7 @@ fn running(survivor: &Survivor) -> Vec<NodeId> {
     };
     std::thread::scope(|scope| {
         let asked = survivor.map.present_nodes().map(|it| scope.spawn(move || listens(&it.address).then_some(it.node)));
-        Vec::from_iter(asked).into_iter().filter_map(|thread| thread.join().ok().flatten()).collect()
+        asked.into_iter().collect::<Vec<_>>().into_iter().filter_map(|thread| thread.join().ok().flatten()).collect()
     })
 }
 
@@ -86,10 +86,14 @@ pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: F
             let remark = it.incarnation.is_witness().then_some("witness").into_iter().chain(doubt);
             let place = [Cell::text(survivor.path.display()), Cell::text(it.node), Cell::text(it.group)];
             let log = [Cell::number(it.length), Cell::number(it.chosen), Cell::list(remark)];
-            Vec::from_iter(place.into_iter().chain(log))
+            place.into_iter().chain(log).collect::<Vec<_>>()
         })
     });
-    output::print(format, &["directory", "node", "group", "length", "chosen", "remark"], &Vec::from_iter(rows))?;
+    output::print(
+        format,
+        &["directory", "node", "group", "length", "chosen", "remark"],
+        &rows.into_iter().collect::<Vec<_>>(),
+    )?;
     let target = |node| file::path(out, node);
     for it in &survivors {
         // A damaged file is replaced, but not the only copy of another cluster's data.
@@ -166,14 +170,18 @@ fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
             None => None,
         };
         drop(bar);
-        contents.iter().for_each(|contents| remark_losses(contents, &name));
+        for contents in contents.iter() {
+            remark_losses(contents, &name);
+        }
         let cluster = survivor.identity.cluster;
         let origin = survivor.origin();
         file.add(Salvage { cluster, origin, replica: Some(replica), contents, marks: Marks::default() });
     }
     let cluster = survivor.identity.cluster;
     file.add(Salvage { cluster, origin: survivor.origin(), replica: None, contents: None, marks: survivor.marks() });
-    warnings.iter().for_each(|warning| output::remark(format!("warning: {warning}")));
+    for warning in warnings.iter() {
+        output::remark(format!("warning: {warning}"));
+    }
     let now = Date(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
     let stored = storage::stored_access(&survivor.path).map_err(unusable)?;
     let users = (stored.list.as_deref().cloned(), stored.denials);

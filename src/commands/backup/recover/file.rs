@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn the_head_of_a_large_file_may_exceed_the_limits_of_arrays_and_objects() {
         // Long hashes stand in for millions of blocks. They repeat too far apart for LZ4 to shorten them.
-        let noise = Bytes::from_iter((0..24 * 1024u64).flat_map(|it| xxh3_64(&it.to_be_bytes()).to_be_bytes()));
+        let noise: Bytes = (0..24 * 1024u64).flat_map(|it| xxh3_64(&it.to_be_bytes()).to_be_bytes()).collect();
         let hashes = noise.chunks(192).map(|it| noise.slice_ref(it)).cycle();
         let blocks: Vec<Extent> = (0..360_000).zip(hashes).map(|(offset, hash)| (offset, 1, hash)).collect();
         let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() };

@@ -89,8 +89,9 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
         }
         users.list = None;
     }
-    let places = Vec::from_iter(files.iter().flat_map(|file| (0..file.salvages.len()).map(move |index| (file, index))));
-    let salvages = Vec::from_iter(places.iter().map(|(file, index)| file.salvages[*index].0.clone()));
+    let places: Vec<_> =
+        files.iter().flat_map(|file| (0..file.salvages.len()).map(move |index| (file, index))).collect();
+    let salvages: Vec<_> = places.iter().map(|(file, index)| file.salvages[*index].0.clone()).collect();
     salvages.iter().try_for_each(|it| drachma_backup::fits_memory(&it.origin))?;
     let total: usize = places.iter().map(|(file, index)| file.salvages[*index].1.len()).sum();
     let draft = unfinished(&result);
@@ -181,7 +182,8 @@ fn open_all(directory: &Path) -> Result<Collected, Failure> {
         return Err(Failure::usage(format!("{} has no salvage files", directory.display()))
             .hint("`drachma backup recover collect` writes them"));
     };
-    let absent = Vec::from_iter(map.present_nodes().map(|it| it.node).filter(|node| !files.contains_key(node)));
+    let absent: Vec<_> =
+        map.present_nodes().map(|it| it.node).filter(|node| !files.contains_key(node)).into_iter().collect();
     if !absent.is_empty() {
         warnings.push(format!(
             "NOT COLLECTED: {}. Continue only if their disks are lost, and they can never start again: a node that still runs may \

@@ -95,7 +95,8 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
 
 /// Describes what a merge depends on. A node that has run since has other logs.
 fn inputs(args: &RecoverArgs, survivors: &[Survivor]) -> String {
-    let logs = BTreeMap::from_iter(survivors.iter().map(|it| (it.identity.node, (it.identity.cluster, &it.replicas))));
+    let logs: BTreeMap<_, _> =
+        survivors.iter().map(|it| (it.identity.node, (it.identity.cluster, &it.replicas))).collect();
     format!("backup {:?}\nlogs {logs:?}\n", args.merge.backup)
 }
 

@@ -43,12 +43,14 @@ impl Report {
 
     /// Shows what is known before the merge runs.
     pub(super) fn show_plan(&self, format: Format) -> Result<(), Failure> {
-        self.warnings.iter().for_each(|warning| output::remark(format!("warning: {warning}")));
+        for warning in self.warnings.iter() {
+            output::remark(format!("warning: {warning}"));
+        }
         if format == Format::Json {
             return Ok(());
         }
         let Plan { groups, damaged, missing, awaited, .. } = &self.plan;
-        output::print(format, &GROUPS, &Vec::from_iter(groups.iter().map(group_row)))?;
+        output::print(format, &GROUPS, &groups.iter().map(group_row).collect::<Vec<_>>())?;
         for (shards, what) in [(damaged, "Shards without a healthy group"), (missing, "Shards on no surviving disk")] {
             if !shards.is_empty() {
                 let rest =
@@ -83,17 +85,17 @@ impl Report {
     pub(super) fn end(mut self, verified: &Verified, resend_from: Option<Date>, format: Format) -> Result<(), Failure> {
         let Plan { groups, damaged, missing, awaited, .. } = &self.plan;
         let lost = groups.iter().flat_map(|it| it.lost.iter().map(|rows| (it.group, rows)));
-        let lost = Vec::from_iter(lost.map(|(group, LostRows { what, count, from, to })| {
+        let lost: Vec<_> = lost.map(|(group, LostRows { what, count, from, to })| {
             json!({ "group": group.to_string(), "what": what, "count": count, "from": shown(*from), "to": shown(*to) })
-        }));
+        }).into_iter().collect();
         let groups = groups.iter().map(|group| Object(GROUPS.into_iter().zip(group_row(group)).collect()));
-        let [damaged, missing] = [damaged, missing].map(|all| Vec::from_iter(all.iter().map(ToString::to_string)));
-        let counts = BTreeMap::from_iter(self.kinds.iter().map(|(kind, (count, _))| (*kind, *count)));
+        let [damaged, missing] = [damaged, missing].map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>());
+        let counts: BTreeMap<_, _> = self.kinds.iter().map(|(kind, (count, _))| (*kind, *count)).collect();
         let resend = resend_from.map(|date| date.0);
         let summary = json!({
             "kind": "summary", "resend_from": resend.map(date::show), "resend_from_us": resend,
-            "groups": Vec::from_iter(groups), "damaged_shards": damaged, "missing_shards": missing, "lost_rows": lost,
-            "awaited_groups": Vec::from_iter(awaited.iter().map(ToString::to_string)),
+            "groups": groups.into_iter().collect::<Vec<_>>(), "damaged_shards": damaged, "missing_shards": missing, "lost_rows": lost,
+            "awaited_groups": awaited.iter().map(ToString::to_string).collect::<Vec<_>>(),
             "transactions": verified.transactions, "findings": counts, "warnings": self.warnings,
         });
         writeln!(self.file, "{summary}").and_then(|()| self.file.flush()).map_err(at(&self.path))?;
@@ -103,7 +105,7 @@ impl Report {
         if !self.kinds.is_empty() {
             let rows =
                 self.kinds.iter().map(|(kind, it)| vec![Cell::text(kind), Cell::number(it.0), Cell::list(&it.1)]);
-            output::print(format, &["finding", "count", "first"], &Vec::from_iter(rows))?;
+            output::print(format, &["finding", "count", "first"], &rows.into_iter().collect::<Vec<_>>())?;
         }
         output::line(format!("The result is verified: it has {} transactions.", verified.transactions))?;
         let Some(resend) = resend.map(date::show) else { return Ok(output::line("Nothing is lost.")?) };

@@ -144,7 +144,7 @@ fn keys(text: &str) -> Option<Vec<hmac::Key>> {
 fn signatures(keys: &[hmac::Key], id: &str, timestamp: u64, body: &[u8]) -> String {
     let signed = [format!("{id}.{timestamp}.").as_bytes(), body].concat();
     let signature = |key: &hmac::Key| format!("v1,{}", BASE64_STANDARD.encode(hmac::sign(key, &signed)));
-    Vec::from_iter(keys.iter().map(signature)).join(" ")
+    keys.iter().map(signature).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

@@ -101,7 +101,7 @@ impl Book {
             self.fails("second-hold", "condition", self.only_hold()),
             // A name with a leading sign is stored in another form.
             self.commits("-signed", self.payment("bank", "card:eve", "1")),
-            command(1, format!("txn holds.txn --id {n}13")).with(String::from_iter((0..TOO_MANY_HOLDS).map(hold))),
+            command(1, format!("txn holds.txn --id {n}13")).with((0..TOO_MANY_HOLDS).map(hold).collect::<String>()),
             command(1, format!("txn show --id {n}13 --account 9")).gives(json!([{"code": "holds_limit"}])),
         ]
     }

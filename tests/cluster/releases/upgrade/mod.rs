@@ -149,7 +149,9 @@ impl Reader {
         let mut new = Reader::new();
         self.catch_up(api);
         new.catch_up(api);
-        new.transactions.iter().zip(&self.transactions).for_each(|(now, then)| assert_has(now, then));
+        for (now, then) in new.transactions.iter().zip(&self.transactions) {
+            assert_has(now, then);
+        }
         assert_eq!(new.transactions.len(), self.transactions.len());
     }
 }

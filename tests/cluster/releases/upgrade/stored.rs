@@ -52,7 +52,9 @@ pub(super) fn fill(rig: &Rig, api: &Api) -> Answers {
     }
     await_expiry(api, "expired-1");
     await_expiry(api, "expired-2");
-    (0..4).for_each(|batch| pay_customers(api, batch));
+    for batch in 0..4 {
+        pay_customers(api, batch);
+    }
     for line in ["account move 11 g2", "account move 12 g3", "shard move s0 g2", "shard move s3 g1"] {
         rig.says(0, line);
     }

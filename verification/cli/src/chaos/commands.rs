@@ -60,9 +60,10 @@ impl Backup {
         let has_run = self.process.try_wait().is_ok_and(|status| status.is_none())
             && kill_process(Pid::from_child(&self.process), Signal::TERM).is_ok()
             && self.process.wait().is_ok_and(|status| status.success());
-        let followed = match has_run {
-            true => Ok(()),
-            false => Err(format!("it has failed: {}", std::fs::read_to_string(&self.log).unwrap_or_default().trim())),
+        let followed = if has_run {
+            Ok(())
+        } else {
+            Err(format!("it has failed: {}", std::fs::read_to_string(&self.log).unwrap_or_default().trim()))
         };
         let verified = followed
             .and_then(|()| run(command(local, &["backup"]).arg(&self.place)))

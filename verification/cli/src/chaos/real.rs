@@ -191,13 +191,14 @@ impl Stage<'_> {
         self.nodes.heal()?;
         let begun = Instant::now();
         self.await_recovery().await?;
-        let well = match self.nodes.is_well() {
-            true => Ok(format!("all nodes healthy {:.1} s after the last fault ended", begun.elapsed().as_secs_f64())),
-            false => Err(format!(
+        let well = if self.nodes.is_well() {
+            Ok(format!("all nodes healthy {:.1} s after the last fault ended", begun.elapsed().as_secs_f64()))
+        } else {
+            Err(format!(
                 "not all nodes are healthy {} s after the last fault ended: {}",
                 HEALS.as_secs(),
                 self.nodes.complaint()
-            )),
+            ))
         };
         let begun = Instant::now();
         let left = self.load.stop(ENDS).await;
@@ -240,15 +241,16 @@ impl Stage<'_> {
             audit::Verdict::Incomplete => State::Undecided,
             audit::Verdict::Violated => State::Bad,
         };
-        let text = match report.findings.is_empty() {
-            true => format!(
+        let text = if report.findings.is_empty() {
+            format!(
                 "{} {}, money is conserved, {} {} there",
                 count(report.replicas, "replica"),
                 if report.replicas == 1 { "is consistent" } else { "agree" },
                 count(report.acknowledged, "committed transfer"),
                 if report.acknowledged == 1 { "is" } else { "are" }
-            ),
-            false => report.findings.join("; "),
+            )
+        } else {
+            report.findings.join("; ")
         };
         vec![workload, Verdict { checker: "audit", state, text }]
     }

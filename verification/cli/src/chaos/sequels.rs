@@ -53,7 +53,7 @@ impl Sequels {
     /// Recovers from the loss of all but one disk of the last group. The nodes have stopped, and never start again.
     pub(super) async fn recover(&mut self, local: &LocalCluster) -> Result<String, String> {
         let has_state = |fact: &GroupFact, node: &NodeId| !fact.witnesses.contains(node);
-        let mut survivors = BTreeSet::from_iter(self.groups.iter().flat_map(|fact| fact.voters.iter().copied()));
+        let mut survivors: BTreeSet<_> = self.groups.iter().flat_map(|fact| fact.voters.iter().copied()).collect();
         survivors.retain(|node| self.groups.last().is_none_or(|last| !last.voters.contains(node)));
         survivors
             .extend(self.groups.iter().filter_map(|fact| fact.voters.iter().copied().find(|it| has_state(fact, it))));

@@ -168,7 +168,9 @@ impl Shop {
         let mut clients = JoinSet::new();
         // The first read fixes the totals from which the checker counts.
         reader.clone().read().await;
-        (0..CLIENTS).for_each(|_| drop(clients.spawn(service().run())));
+        for _ in 0..CLIENTS {
+            drop(clients.spawn(service().run()));
+        }
         Ok(Shop { reader, clients })
     }
 

@@ -41,7 +41,9 @@ pub(super) fn run(plan: &Plan) -> Report {
             // Formatting a trace takes a quarter of the time, so only a run that failed is repeated with one. Lines are
             // shortened, because long batches in hexadecimal are useless.
             let (again, _) = simulate(plan, LINES);
-            again.lines.iter().for_each(|line| eprintln!("{}", line.chars().take(400).collect::<String>()));
+            for line in again.lines.iter() {
+                eprintln!("{}", line.chars().take(400).collect::<String>());
+            }
             Verdict::of("simulator", Err(outcome.ending.to_string()))
         }
         Ending::NotJudged(_) => {

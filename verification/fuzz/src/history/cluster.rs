@@ -61,7 +61,7 @@ pub(super) fn empty(genesis: &Genesis) -> Ledger {
 
 impl Cluster {
     pub(super) fn found(map: &ShardMap, level: u8, ancestors: Vec<(ClusterId, Timestamp)>) -> Cluster {
-        let ids = Vec::from_iter((1..).map(GroupId).take_while(|group| map.owners.contains(group)));
+        let ids: Vec<_> = (1..).map(GroupId).take_while(|group| map.owners.contains(group)).collect();
         let group = |group: &GroupId| {
             let map = map.clone();
             let limits = Limits::default();
@@ -101,7 +101,9 @@ impl Cluster {
     }
 
     fn everywhere(&mut self, content: &Content) {
-        self.ids().into_iter().for_each(|group| drop(self.append(group, content.clone())));
+        for group in self.ids() {
+            drop(self.append(group, content.clone()));
+        }
     }
 
     pub(super) fn run(&mut self, group: GroupId, command: Command) -> Vec<Output> {
@@ -177,9 +179,10 @@ impl Cluster {
             let participants = participants.clone();
             let action = action.clone().into();
             let by = Grant::UNRESTRICTED;
-            let command = match group == home {
-                true => Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by }),
-                false => Command::Prepare(Prepare { txn, attempt, age, participants, action, deadline, by }),
+            let command = if group == home {
+                Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by })
+            } else {
+                Command::Prepare(Prepare { txn, attempt, age, participants, action, deadline, by })
             };
             let outputs = self.run(group, command);
             match outputs.last() {

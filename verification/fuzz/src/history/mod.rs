@@ -45,7 +45,7 @@ pub fn history(data: &[u8]) -> Checked {
 
     let backup = Backup::take(&mut cluster);
     backup.restore(&other);
-    let all = Vec::from_iter(cluster.groups.iter().map(|it| Remains::Majority(it.log.len())));
+    let all: Vec<_> = cluster.groups.iter().map(|it| Remains::Majority(it.log.len())).collect();
     let recovered = backup.recover(&cluster, &all);
     assert_eq!(readers::sorted(recovered.rows()), readers::sorted(backup.rows()), "without a loss, nothing changes");
     for loss in 0..LOSSES {

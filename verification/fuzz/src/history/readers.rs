@@ -54,7 +54,7 @@ pub(super) enum Remains {
 
 /// Rows in an order that depends only on their contents.
 pub(super) fn sorted<'a>(rows: impl Iterator<Item = &'a Change>) -> Vec<&'a Change> {
-    let mut rows = Vec::from_iter(rows);
+    let mut rows: Vec<_> = rows.into_iter().collect();
     rows.sort_by_cached_key(|row| (row.at.timestamp, to_vec(*row)));
     rows
 }
@@ -259,7 +259,9 @@ impl Backup {
         let cut = self.parts.last().map_or(FIRST, |(_, tip)| tip.end);
         let mut restore = Restore::new(&self.origin.layout, cut);
         let books = self.replay(|rows, books| restore.add(rows, books));
-        restore.tables(&books).into_iter().for_each(|tables| restore.seal(tables).expect("a shard takes its tables"));
+        for tables in restore.tables(&books) {
+            restore.seal(tables).expect("a shard takes its tables");
+        }
         let mut cluster = Cluster::found(map, FORMAT, vec![(CLUSTER, cut)]);
         cluster.date = self.rows().map(|row| row.at.date).fold(cluster.date, Date::max);
         let shards = (0..map.owners.len() as u16).map(ShardId);

@@ -255,7 +255,9 @@ impl Checker for Grants {
     }
 
     fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
-        self.owners.iter_mut().for_each(|owners| owners.see(shards));
+        for owners in self.owners.iter_mut() {
+            owners.see(shards);
+        }
         Ok(())
     }
 
@@ -311,7 +313,9 @@ impl Checker for Grants {
         for Arrival { items, may_part, .. } in arrivals.iter_mut() {
             let parted =
                 may_part.iter().filter(|(_, accounts)| accounts.iter().any(|account| owners.has_moved(*account)));
-            parted.for_each(|(index, _)| items[*index] = Allowed::AtHome);
+            for (index, _) in parted {
+                items[*index] = Allowed::AtHome;
+            }
         }
         // A session repeats its stored response, whatever the rights are by then. New accounts are checked at the end.
         if matches!(reply.response, Response::Created(_)) || arrivals.iter().any(|it| it.explains(reply.response)) {

@@ -121,7 +121,9 @@ impl Graph {
     pub fn cycle(&self) -> Option<Cycle> {
         let components = self.components();
         let mut sizes = vec![0usize; self.names.len()];
-        components.iter().for_each(|component| sizes[*component] += 1);
+        for component in components.iter() {
+            sizes[*component] += 1;
+        }
         let mut best: Option<Vec<Node>> = None;
         let mut budget = SEARCH;
         for start in (0..self.names.len()).filter(|node| self.names[*node].is_some()) {

@@ -61,9 +61,10 @@ impl Guests {
         if !is_moved {
             return Err(format!("{group} has account {account} in {shard:?} now, without a committed move"));
         }
-        match term.is_some() && term <= before {
-            true => Err(format!("account {account} arrives in {group} at {term:?}, and has had {before:?}")),
-            false => Ok(()),
+        if term.is_some() && term <= before {
+            Err(format!("account {account} arrives in {group} at {term:?}, and has had {before:?}"))
+        } else {
+            Ok(())
         }
     }
 

@@ -183,7 +183,9 @@ impl Checker for Members {
         let log = self.logs.entry((group, node)).or_default();
         let durable = std::iter::from_fn(|| log.pending.pop_front_if(|(given, ..)| *given <= token)).last();
         let incarnation = log.incarnation;
-        durable.into_iter().for_each(|(_, chosen, length)| self.store(group, incarnation, chosen, length));
+        for (_, chosen, length) in durable {
+            self.store(group, incarnation, chosen, length);
+        }
         Ok(())
     }
 

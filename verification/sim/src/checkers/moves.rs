@@ -126,9 +126,10 @@ impl Checker for Moves {
             (id.shard, id.term, id.source) == (order.shard, order.term, reply.from.group)
                 && !matches!(order.action, MoveAction::Start(wanted) if wanted.target != to.target)
         };
-        match self.records.values().any(is_meant) {
-            true => Ok(()),
-            false => Err(format!("{} accepts {order:?}, and has no such move", reply.from.group)),
+        if self.records.values().any(is_meant) {
+            Ok(())
+        } else {
+            Err(format!("{} accepts {order:?}, and has no such move", reply.from.group))
         }
     }
 

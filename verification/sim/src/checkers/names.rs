@@ -190,7 +190,7 @@ impl Names {
 
 /// Checks that the postings under a name are those of one content, if it has committed, and have the decision's date.
 fn postings(name: &Name, rows: &[&Posted]) -> Verdict {
-    let posted = Vec::from_iter(rows.iter().map(|row| row.transfer));
+    let posted: Vec<_> = rows.iter().map(|row| row.transfer).collect();
     let explains = |transaction: &Transaction| {
         let mut rest = posted.clone();
         let all_posted = transaction.transfers().all(|asked| {
@@ -329,7 +329,9 @@ impl Checker for Names {
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
         let mut posted: BTreeMap<TransferId, Vec<&Posted>> = BTreeMap::new();
         for row in end.furthest().flat_map(|(_, replica)| &replica.posted).filter(|row| row.sides != Sides::Credit) {
-            row.transaction.into_iter().for_each(|txn| posted.entry(txn.id).or_default().push(row));
+            for txn in row.transaction {
+                posted.entry(txn.id).or_default().push(row);
+            }
         }
         for (id, name) in &self.names {
             let checked = postings(name, posted.get(id).map_or(&[], Vec::as_slice)).and(self.conditions(name));

@@ -55,7 +55,9 @@ impl Owners {
             };
             see(self.named.entry(*account).or_insert_with(of_birth), shard.is_some());
         }
-        self.stays.iter_mut().zip(&shards.map.owners).for_each(|(stays, owner)| see(stays, *owner == group));
+        for (stays, owner) in self.stays.iter_mut().zip(&shards.map.owners) {
+            see(stays, *owner == group);
+        }
     }
 
     /// The groups that have a shard now.

@@ -48,7 +48,9 @@ impl Checker for Ownership {
     }
 
     fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
-        self.owners.iter_mut().for_each(|owners| owners.see(shards));
+        for owners in self.owners.iter_mut() {
+            owners.see(shards);
+        }
         Ok(())
     }
 

@@ -176,7 +176,7 @@ impl<'a> Books<'a> {
             [("posted", &posting[..], name.posted.clone()), ("held", &[Effect::Held], held)]
         {
             let told = |it: &Line| (it.from.id(it.ledger.number), it.to.id(it.ledger.number), units(it));
-            let mut told = Vec::from_iter(name.lines(effects).into_iter().map(told).filter(|it| it.2 > 0));
+            let mut told: Vec<_> = name.lines(effects).into_iter().map(told).filter(|it| it.2 > 0).collect();
             told.sort_unstable();
             found.sort_unstable();
             require(told == found, || format!("the ledger has {what} {found:?}"))?;
@@ -188,7 +188,7 @@ impl<'a> Books<'a> {
     /// were given a true reason.
     fn hold(&self, name: &Name<'_>) -> Verdict {
         let of = &name.receipt.name;
-        let ends = Vec::from_iter(self.ends(of).filter(|end| end.has_committed()).map(|end| end.receipt));
+        let ends: Vec<_> = self.ends(of).filter(|end| end.has_committed()).map(|end| end.receipt).into_iter().collect();
         require(ends.len() <= 1, || format!("it has several ends: {ends:?}"))?;
         for row in &name.held {
             let is_right = row.ended_by.map(|txn| txn.id) == ends.first().map(|end| end.name.id());
@@ -325,7 +325,7 @@ impl<'a> Books<'a> {
         let of = &name.receipt.name;
         let invoked = *during.start();
         let lines = name.reversible();
-        let reversed = Vec::from_iter(details.reversed.iter().flatten().map(|amount| amount.digits()));
+        let reversed: Vec<_> = details.reversed.iter().flatten().map(|amount| amount.digits()).collect();
         let is_between = |(index, it): (usize, &u128)| {
             let is_hidden = lines.get(index).is_some_and(|line| hides_reversals(history, line, during));
             let least = if is_hidden { 0 } else { self.reversed(of, index, invoked) };
@@ -371,5 +371,5 @@ fn swept<'a>(name: &'a Name<'_>, payment: &'a Payment, from: &AccountRef) -> imp
     let amounts = calls().flat_map(|call| &call.read).map(|it| available(it).saturating_sub(others));
     // A user that lacked the ledger during its read has found no account. That must end in a rejection, never in a commit of nothing.
     let is_missed = name.is_rejected(Reason::NoSuchAccount) && calls().any(|call| call.misses_account);
-    Vec::from_iter(amounts.chain(is_missed.then_some(0))).into_iter()
+    amounts.chain(is_missed.then_some(0)).into_iter().collect::<Vec<_>>().into_iter()
 }

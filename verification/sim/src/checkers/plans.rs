@@ -17,7 +17,9 @@ pub(crate) fn broken_promise(seed: u64) -> Option<Violation> {
     let mut partners = Communities::new(settings, seed);
     let [history, fresh] = [(); 2].map(|()| {
         let mut sample = Sample::default();
-        (0..6000).for_each(|_| sample.push(partners.draw()));
+        for _ in 0..6000 {
+            sample.push(partners.draw());
+        }
         sample
     });
     let present = Present::new(ShardMap::new(Layout::hash(3), (1..=3).map(GroupId).collect()));

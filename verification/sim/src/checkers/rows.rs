@@ -111,7 +111,11 @@ impl Stored {
             stored.updates.extend(rows!(ledger, Updates, list(ListOf::Updates(account), 2)));
         }
         let mut postings: BTreeMap<AccountId, Vec<&Posted>> = BTreeMap::new();
-        posted.iter().for_each(|row| sides_of(row).for_each(|(own, _)| postings.entry(own).or_default().push(row)));
+        for row in posted.iter() {
+            for (own, _) in sides_of(row) {
+                postings.entry(own).or_default().push(row);
+            }
+        }
         // Half of them store their balances. Those whose dates go back come first.
         let mut used: Vec<&Account> = accounts.iter().filter(|it| postings.contains_key(&it.id)).collect();
         used.sort_by_key(|it| postings[&it.id].is_sorted_by_key(|row| date_of(row, Dated::Effective)));
@@ -208,15 +212,18 @@ fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BT
         return Err(format!("{created:?} counts, but the account is not here"));
     }
     let mut listed = stored.listed.clone();
-    [&mut listed, &mut expected].into_iter().for_each(|all| all.sort_by_key(|(account, _)| account.id));
+    for all in [&mut listed, &mut expected] {
+        all.sort_by_key(|(account, _)| account.id);
+    }
     if listed == expected { Ok(()) } else { Err(format!("the lists have the accounts {listed:?}, not {expected:?}")) }
 }
 
 /// Checks that the list of an account has its updates in order, except those that only force.
 fn updates(stored: &Stored) -> Verdict {
-    let mut expected = Vec::from_iter(stored.updated().filter(|it| !it.forced || it.metadata || it.before != it.after));
+    let mut expected: Vec<_> =
+        stored.updated().filter(|it| !it.forced || it.metadata || it.before != it.after).into_iter().collect();
     expected.sort_by_key(|it| it.account);
-    let listed = Vec::from_iter(stored.updates.iter().map(|row| row.updated));
+    let listed: Vec<_> = stored.updates.iter().map(|row| row.updated).collect();
     if listed == expected { Ok(()) } else { Err(format!("the lists have the updates {listed:?}, not {expected:?}")) }
 }
 
@@ -275,7 +282,9 @@ pub(crate) fn statement(it: &Statement, posted: &[Posted]) -> Verdict {
         }
         let mut found: Vec<_> =
             entries.iter().map(|it| (it.transfer, it.other, it.is_debit, it.amount, it.at, it.transaction)).collect();
-        [&mut found, &mut expected].into_iter().for_each(|all| all.sort_unstable());
+        for all in [&mut found, &mut expected] {
+            all.sort_unstable();
+        }
         if found != expected {
             return wrong("other entries than the postings of its period");
         }
@@ -332,7 +341,7 @@ mod tests {
         let mut record = Record { operations, ..Record::cancelled("order".parse().unwrap(), Date(1)) };
         record.decision.outcome = Outcome::Committed;
         let passes = |is_restored: bool, ids: &[u128]| {
-            let ancestors = Vec::from_iter(is_restored.then_some((ClusterId(1), Timestamp(1))));
+            let ancestors: Vec<_> = is_restored.then_some((ClusterId(1), Timestamp(1))).into_iter().collect();
             let shape = Shape { ancestors, ..Shape::draw(&mut Rng::new(1), 1) };
             let history = History::default();
             let groups = BTreeMap::new();

@@ -193,8 +193,12 @@ impl Builder<'_> {
     fn between(&mut self, versions: &Versions, range: std::ops::Range<usize>, from: Option<Node>, to: Option<Node>) {
         for step in &versions.steps[range] {
             let Some(node) = self.transfer(step.txn) else { continue };
-            from.into_iter().for_each(|helper| self.graph.order(helper, node, Why::NotSeen));
-            to.into_iter().for_each(|helper| self.graph.order(node, helper, Why::Seen));
+            for helper in from {
+                self.graph.order(helper, node, Why::NotSeen);
+            }
+            for helper in to {
+                self.graph.order(node, helper, Why::Seen);
+            }
         }
     }
 }

@@ -204,7 +204,9 @@ impl Client {
         }
         shuffle(&mut self.rng, &mut transfers);
         self.start_job(now, None, Operation::Transfers(transfers), history);
-        rivals.into_iter().for_each(|rival| self.send_rival(now, rival, history));
+        for rival in rivals {
+            self.send_rival(now, rival, history);
+        }
         true
     }
 
@@ -256,9 +258,10 @@ impl Client {
         } else {
             (vec![self.never_transfer(group, false)], Vec::new())
         };
-        let (kind, body) = match accounts.is_empty() {
-            true => (CommandKind::Transfers, to_vec(&transfers)),
-            false => (CommandKind::CreateAccounts, to_vec(&accounts)),
+        let (kind, body) = if accounts.is_empty() {
+            (CommandKind::Transfers, to_vec(&transfers))
+        } else {
+            (CommandKind::CreateAccounts, to_vec(&accounts))
         };
         let call = self.command(kind, Some(session), 1, body);
         let index = history.lost_sessions[lost].later.len();

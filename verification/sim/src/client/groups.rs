@@ -36,7 +36,9 @@ impl Listed {
     /// Routes to the nodes that may lead.
     pub(crate) fn routes(&self) -> Routes {
         let mut routes = Routes::new([]);
-        self.groups.values().for_each(|it| routes.set(it.group, &it.nodes, &it.witnesses));
+        for it in self.groups.values() {
+            routes.set(it.group, &it.nodes, &it.witnesses);
+        }
         routes
     }
 

@@ -124,7 +124,9 @@ impl Client {
     }
 
     fn transfer_all(&mut self, now: u64, job: u64, transfers: &[Transfer], history: &mut History) {
-        transfers.iter().for_each(|transfer| history.invoke(now, *transfer));
+        for transfer in transfers.iter() {
+            history.invoke(now, *transfer);
+        }
         let parts = by_key(transfers, |transfer| self.route_of(transfer));
         self.expect(job, parts.len());
         for ((group, across), places) in parts {
@@ -188,7 +190,9 @@ impl Client {
             }
             (Progress::Read(known), PartEnd::Read(account)) => *known = Some(account),
             (Progress::Snapshot(collect), PartEnd::Read(account)) => {
-                part.places.iter().for_each(|place| collect.now[*place] = account);
+                for place in part.places.iter() {
+                    collect.now[*place] = account;
+                }
             }
             (Progress::Snapshot(collect), _) => collect.failed = true,
             _ => {}

@@ -157,7 +157,9 @@ impl Client {
             self.transact(now, vec![Condition::Is(KeyIs { key, value })], vec![Operation::Append(append)], history);
         }
         // At least one of them has changed.
-        keys.iter().for_each(|key| drop(self.known.remove(key)));
+        for key in keys.iter() {
+            drop(self.known.remove(key));
+        }
     }
 
     /// Writes a new value in all groups, on condition of a known one.
@@ -237,7 +239,9 @@ impl Client {
             Operation::Put(Put { key: key.clone(), value: Value::from(value(number) as i64) })
         };
         // The known values may be outdated, so forget them.
-        keys.iter().for_each(|key| drop(self.known.remove(key)));
+        for key in keys.iter() {
+            drop(self.known.remove(key));
+        }
         let operations = keys.iter().enumerate().map(put).collect();
         self.transact(now, keys.iter().map(absent).collect(), operations, history);
     }

@@ -120,7 +120,9 @@ impl Client {
         }
         let levels = [Level::Session, Level::Session, Level::All, Level::Any, Level::Linearizable];
         let level = if across { Level::Session } else { pick(&mut self.rng, &levels) };
-        transfers.iter().for_each(|transfer| history.invoke(now, *transfer));
+        for transfer in transfers.iter() {
+            history.invoke(now, *transfer);
+        }
         for ((group, across), places) in by_key(&transfers, |transfer| self.route_of(transfer)) {
             let transfers = places.iter().map(|place| transfers[*place]).collect();
             self.lone(now, group, Ask::at_level(transfers, across, level));
@@ -212,7 +214,9 @@ impl Client {
         self.known_slots.token.see(group, done.slot);
         if !over {
             self.learn_own(now, group, &covers, history);
-            then.into_iter().for_each(|look| self.send_look(now, group, look));
+            for look in then {
+                self.send_look(now, group, look);
+            }
             self.close(now, number, PartEnd::Unknown, history);
         }
     }
@@ -220,7 +224,9 @@ impl Client {
     /// Records that the session now sees these changes, because it has a later position of the group.
     fn learn_own(&mut self, now: u64, group: GroupId, changes: &[Change], history: &mut History) {
         for (account, debit, credit) in changes.iter().copied() {
-            self.map.in_token(account).into_iter().for_each(|shard| self.known_slots.token.see_shard(shard, group));
+            for shard in self.map.in_token(account) {
+                self.known_slots.token.see_shard(shard, group);
+            }
             let session = (self.number, self.known_slots.number);
             history.session_known.push(SessionKnown { session, at: now, account, debit, credit });
         }

@@ -541,7 +541,9 @@ impl Client {
         self.close(now, number, PartEnd::Unknown, history);
         // An abandoned request may be waiting or in progress, which is the best moment to cancel it.
         let cancels = self.stopped || self.rng.chance(30);
-        txns.into_iter().filter(|_| cancels).for_each(|txn| self.cancel(now, txn));
+        for txn in txns.into_iter().filter(|_| cancels) {
+            self.cancel(now, txn);
+        }
     }
 
     /// Ends a request.
@@ -849,7 +851,9 @@ impl Client {
                 history.bad[*record].answers.push((now, Response::Refused(refused.clone())));
             }
             (_, Why::UnknownSession) if session.is_some() => {
-                session.into_iter().for_each(|session| self.lose(now, group, session, history));
+                for session in session {
+                    self.lose(now, group, session, history);
+                }
             }
             (Ask::Create { .. }, Why::SessionWindow) => {}
             (ask, why) => history.surprises.push(format!("{ask:?} was refused: {why:?}")),

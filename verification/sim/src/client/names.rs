@@ -97,14 +97,14 @@ pub(super) fn maybe_named(client: &mut Client, transaction: Transaction) -> Tran
         return transaction;
     }
     let rng = &mut client.rng;
-    let own = Vec::from_iter(transaction.subjects().filter_map(Subject::account));
+    let own: Vec<_> = transaction.subjects().filter_map(Subject::account).into_iter().collect();
     let at_own = (!own.is_empty() && rng.chance(40)).then(|| homeless(rng).at_raw(pick(rng, &own)).ok()).flatten();
     under(at_own.unwrap_or_else(|| fresh(rng)), transaction)
 }
 
 /// The transaction under a name. It declares ledger 1 if it must declare one.
 fn under(name: TxnName, transaction: Transaction) -> Transaction {
-    let ledgers = Vec::from_iter(transaction.operations.iter().any(Operation::lacks_ledger).then_some(1));
+    let ledgers: Vec<_> = transaction.operations.iter().any(Operation::lacks_ledger).then_some(1).into_iter().collect();
     transaction.named(Naming { ledgers, ..name.into() })
 }
 
@@ -129,13 +129,13 @@ pub(super) fn operation(client: &mut Client, now: u64, history: &mut History) {
         0..35 => {
             let name =
                 if rng.chance(50) { fresh(rng) } else { shared(pick(rng, &[Use::Payment, Use::Cancelled]), period) };
-            let contents = Vec::from_iter((0..between(rng, 1, 3)).map(|_| payment(rng, &name)));
+            let contents: Vec<_> = (0..between(rng, 1, 3)).map(|_| payment(rng, &name)).collect();
             // The first one again, for its decision.
             [&contents[..], &contents[..usize::from(rng.chance(30))]].concat()
         }
         35..47 => vec![hold(rng, shared(Use::Hold, period))],
         47..53 => vec![release(rng, shared(Use::Hold, recent))],
-        53..65 => Vec::from_iter((0..between(rng, 1, 2)).map(|_| refund(rng, shared(kind, recent)))),
+        53..65 => (0..between(rng, 1, 2)).map(|_| refund(rng, shared(kind, recent))).collect::<Vec<_>>(),
         65..69 => vec![definition(rng)],
         69..76 => {
             let name = shared(if rng.chance(25) { kind } else { Use::Cancelled }, period);
@@ -193,7 +193,7 @@ fn payment(rng: &mut Rng, name: &TxnName) -> Transaction {
     }
     // Some notes take several rows.
     let note = vec![rng.next_u64() as u8; pick(rng, &[0, 40, 40, 700])].into();
-    transaction.named(Naming { name: name.clone(), ledgers: Vec::from_iter(rng.chance(10).then_some(2)), note })
+    transaction.named(Naming { name: name.clone(), ledgers: rng.chance(10).then_some(2).into_iter().collect(), note })
 }
 
 /// Reserves an amount of the guarded account, under an id that follows from the name.

@@ -150,7 +150,7 @@ impl Disk {
         let history = self.history();
         for (id, spot) in &self.wounded {
             let own = |wounds: &Wounds| {
-                Vec::from_iter(wounds.0.iter().filter(|it| it.id == *id).map(|it| (*spot, it.clone())))
+                wounds.0.iter().filter(|it| it.id == *id).map(|it| (*spot, it.clone())).collect::<Vec<_>>()
             };
             found.extend(
                 match spot {
@@ -162,7 +162,7 @@ impl Disk {
         }
         let gone =
             found.iter().filter(|(spot, wound)| wound.change == Change::Missing && !self.is_missed(*spot, wound));
-        let gone = Vec::from_iter(gone.map(|(spot, _)| *spot));
+        let gone: Vec<_> = gone.map(|(spot, _)| *spot).into_iter().collect();
         found.retain(|(spot, wound)| !gone.contains(spot) && !self.is_like_torn(*spot, wound));
         found
     }

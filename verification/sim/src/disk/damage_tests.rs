@@ -254,7 +254,7 @@ fn a_lost_promise_costs_only_its_replica_also_if_the_start_is_interrupted() {
     for seed in 0..60 {
         let (store, _) = Store::open(device.clone(), OWNER, SEGMENT, u8::MAX).unwrap();
         let (log, _) = Log::open(Log(store).crash(TORN, seed));
-        assert_eq!(Vec::from_iter(log.0.groups().keys()), [&G2], "seed {seed}");
+        assert_eq!(log.0.groups().keys().collect::<Vec<_>>(), [&G2], "seed {seed}");
     }
 }
 

@@ -261,7 +261,7 @@ impl Device {
     /// Deletes the snapshots of a group that has left, also those that its log never recorded.
     pub(super) fn remove_group(&mut self, group: GroupId) {
         let is_own = |file: &File| matches!(file, File::Snapshot(of, _) | File::Twin(of, _) | File::Linked(of, ..) if *of == group);
-        for file in Vec::from_iter(self.files.keys().copied().filter(is_own)) {
+        for file in self.files.keys().copied().filter(is_own).collect::<Vec<_>>() {
             self.note(Op::Remove(file));
         }
         self.note(Op::SyncNames);
@@ -472,10 +472,10 @@ impl Device {
             }
             Op::SyncNames => {
                 self.removed.clear();
-                self.files.values_mut().for_each(|content| {
+                for content in self.files.values_mut() {
                     content.named = true;
                     content.replaced = None;
-                });
+                }
             }
         }
     }
@@ -661,7 +661,9 @@ impl device::Device for Device {
     }
 
     fn remove_snapshot(&mut self, group: GroupId, slot: Slot) -> Result<(), DeviceError> {
-        Side::BOTH.into_iter().for_each(|side| self.note(Op::Remove(File::of_snapshot(group, slot, side))));
+        for side in Side::BOTH {
+            self.note(Op::Remove(File::of_snapshot(group, slot, side)));
+        }
         let linked = self.files.range(File::Linked(group, slot, 0)..=File::Linked(group, slot, u64::MAX));
         for file in linked.map(|(file, _)| *file).collect::<Vec<_>>() {
             self.note(Op::Remove(file));
@@ -712,7 +714,9 @@ impl SnapshotDevice for Device {
             return Err(self.fail(DeviceError::Full));
         }
         let files = vec![(Side::First, File::Unfinished(group)), (Side::Twin, File::UnfinishedTwin(group))];
-        files.iter().for_each(|&(_, file)| self.note_beside(group, Op::Create { file, size: 0 }));
+        for &(_, file) in files.iter() {
+            self.note_beside(group, Op::Create { file, size: 0 });
+        }
         self.writing.insert(group, files);
         Ok(())
     }

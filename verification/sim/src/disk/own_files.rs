@@ -59,7 +59,9 @@ impl Disk {
         let (counter, contents) = self.read_own(twin::MAP, File::Map)?;
         self.map = from_slice(&contents).map_err(|error| Refusal::Broken(format!("its map is malformed: {error}")))?;
         self.map_counter = counter;
-        self.damaged_own_files().into_iter().for_each(|file| self.write_own(file));
+        for file in self.damaged_own_files() {
+            self.write_own(file);
+        }
         if !self.has_new_files() && needs_new_files(&self.map) {
             self.save_map();
             self.save_twin_of_map();

@@ -149,7 +149,9 @@ impl Wounds {
 
     /// Looks the file up by its name; returns whether it is there.
     pub fn look_up(&mut self) -> bool {
-        self.0.iter_mut().filter(|wound| wound.change == Change::Missing).for_each(|wound| wound.is_read = true);
+        for wound in self.0.iter_mut().filter(|wound| wound.change == Change::Missing) {
+            wound.is_read = true;
+        }
         !self.is_missing()
     }
 

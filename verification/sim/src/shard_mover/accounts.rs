@@ -81,7 +81,7 @@ impl ShardMover {
             // Their host or their shard is to leave, too (rule M7).
             60..72 => {
                 let shard = map.ownership(pick(&mut self.rng, &[accounts[0].host, accounts[0].from]));
-                Vec::from_iter(shard.map(|shard| Order { after: soon, ..self.away(shard) }))
+                shard.map(|shard| Order { after: soon, ..self.away(shard) }).collect::<Vec<_>>()
             }
             // Messages of the cancelled move are still on their way (hazard P3).
             72..87 => {

@@ -205,7 +205,8 @@ impl Shop {
     pub fn stop(&mut self, now: u64) {
         self.mean = None;
         self.transport.abandon(RAW);
-        let open = Vec::from_iter(self.names.iter().filter(|(_, is_known)| !**is_known).map(|(name, _)| name.clone()));
+        let open: Vec<_> =
+            self.names.iter().filter(|(_, is_known)| !**is_known).map(|(name, _)| name.clone()).collect();
         self.schedule(now, open.into_iter().map(|name| Order { after: 0, name, asked: Asked::Cancel }));
     }
 
@@ -281,7 +282,9 @@ impl Shop {
     }
 
     fn schedule(&mut self, now: u64, orders: impl IntoIterator<Item = Order>) {
-        orders.into_iter().for_each(|order| self.wake(now + order.after, ShopAlarm::Begin(Box::new(order))));
+        for order in orders {
+            self.wake(now + order.after, ShopAlarm::Begin(Box::new(order)));
+        }
         for (after, action) in std::mem::take(&mut self.orders.raw) {
             self.wake(now + after, ShopAlarm::Raw(action));
         }
@@ -338,7 +341,7 @@ impl Shop {
         let mut forged = None;
         let each = |ids: &[TxnId], read: fn(TxnId) -> Operation| {
             let reads = |ids: &[TxnId]| Wanted::Query(ids.iter().copied().map(read).collect());
-            Vec::from_iter(ids.chunk_by(|one, other| one.first == other.first).map(reads))
+            ids.chunk_by(|one, other| one.first == other.first).map(reads).into_iter().collect::<Vec<_>>()
         };
         let question = machine.question();
         let requests = match &question {
@@ -414,12 +417,16 @@ impl Shop {
         self.calls.remove(&call);
         self.transport.abandon(call);
         let CallRecord { name, asked, .. } = &history.calls[call];
-        turn(&ended).into_iter().for_each(|what| self.count(what));
+        for what in turn(&ended) {
+            self.count(what);
+        }
         let again = |asked, after| Some(Order { after, name: name.clone(), asked });
         let next = match (&ended, ended.receipt()) {
             (_, Some(receipt)) => {
                 if self.names.insert(name.clone(), true) != Some(true) {
-                    commit(receipt, asked).into_iter().for_each(|what| self.count(what));
+                    for what in commit(receipt, asked) {
+                        self.count(what);
+                    }
                     let orders = self.orders.follow(receipt);
                     self.schedule(now, orders);
                 }

@@ -304,7 +304,7 @@ impl Exchange {
                 Some(Got::Replies(vec![done.account.map_or(Reply::Done(Nothing {}), Reply::Account)]))
             }
             (Wanted::Query(_), Response::Queried(done), _) => {
-                let replies = Vec::from_iter(done.found.as_ref()?.iter().map(|found| found.reply.clone()));
+                let replies: Vec<_> = done.found.as_ref()?.iter().map(|found| found.reply.clone()).collect();
                 (!replies.iter().any(|reply| matches!(reply, Reply::Later(_)))).then_some(Got::Replies(replies))
             }
             (Wanted::Cancel(..), Response::Outcome(done), _) => done.outcome.map(Got::Settled),

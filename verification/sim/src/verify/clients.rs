@@ -219,9 +219,12 @@ impl Reader {
 
     /// Takes in the outcome of an id. If several contents may have had it, a commit does not say which.
     fn cancel(&mut self, txn: TxnId, end: End) {
-        let mut meant = Vec::from_iter(self.asked.iter_mut().filter(|asked| asked.is(txn) && asked.end != End::Never));
+        let mut meant: Vec<_> =
+            self.asked.iter_mut().filter(|asked| asked.is(txn) && asked.end != End::Never).collect();
         if meant.len() == 1 || end == End::Never {
-            meant.iter_mut().for_each(|asked| asked.settle(end.clone()));
+            for asked in meant.iter_mut() {
+                asked.settle(end.clone());
+            }
         }
     }
 
@@ -570,7 +573,8 @@ mod tests {
     fn a_name_commits_once_and_only_after_the_names_that_it_requires() {
         let pay = |name: &str, id, debit, after: Option<&str>| {
             let transfer = Transfer { id: TransferId(id), debit: AccountId(debit), amount: 1, ..Transfer::default() };
-            let conditions = Vec::from_iter(after.map(|name| Condition::Committed(name.parse().expect("a name"))));
+            let conditions: Vec<_> =
+                after.map(|name| Condition::Committed(name.parse().expect("a name"))).into_iter().collect();
             let transaction = Transaction::new(TransferId(0), conditions, vec![Operation::Transfer(transfer)]);
             transaction.named(name.parse::<drachma_protocol::model::TxnName>().expect("a name"))
         };

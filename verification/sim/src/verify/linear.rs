@@ -205,10 +205,10 @@ fn relevant(operations: &[Operation]) -> Vec<&Operation> {
             seen.entry(*key).or_default().extend(step.observes().map(|value| &**value));
         }
     }
-    seen.values_mut().for_each(|values| {
+    for values in seen.values_mut() {
         values.sort_unstable();
         values.dedup();
-    });
+    }
     let matters = |(key, step): &(u32, Step)| match step {
         Step::Something | Step::Add(_) => true,
         _ => step
@@ -297,7 +297,9 @@ impl Tries<'_> {
                 let has_changed = told.iter().any(Option::is_some);
                 let initial = self.initial.clone();
                 if has_changed && !self.is_bad(part, &initial) {
-                    part[first..last].iter_mut().zip(told).for_each(|(operation, told)| operation.returned = told);
+                    for (operation, told) in part[first..last].iter_mut().zip(told) {
+                        operation.returned = told;
+                    }
                 }
             }
             size /= 2;

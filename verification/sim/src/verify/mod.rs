@@ -170,7 +170,9 @@ fn side_by_side<T: Send>(indexes: &[usize], each: impl Fn(usize) -> T + Sync) ->
         }
     };
     std::thread::scope(|scope| {
-        (1..threads).for_each(|_| drop(scope.spawn(work)));
+        for _ in 1..threads {
+            drop(scope.spawn(work));
+        }
         work();
     });
     results.into_inner().unwrap_or_else(PoisonError::into_inner)

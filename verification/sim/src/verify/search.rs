@@ -234,7 +234,9 @@ impl<'a> Plan<'a> {
                 }
             }
         }
-        hidden.into_iter().for_each(|(index, key)| self.asked[index].hidden = Some(key));
+        for (index, key) in hidden {
+            self.asked[index].hidden = Some(key);
+        }
         for (index, finder) in found_by {
             self.asked[index].found_by = self.asked[finder].place;
         }
@@ -469,7 +471,9 @@ fn returns(asked: &mut [Asked<'_>]) -> Option<Vec<Return>> {
         open.sort_by_key(|index| Reverse(asked[*index as usize].operation.returned.unwrap_or(u64::MAX)));
         asked[index].place = Some(returns.len());
         returns.push(Return { asked: index, at, open, unknown });
-        slots.iter_mut().filter(|slot| **slot == Some(index)).for_each(|slot| *slot = None);
+        for slot in slots.iter_mut().filter(|slot| **slot == Some(index)) {
+            *slot = None;
+        }
     }
     Some(returns)
 }

@@ -89,8 +89,12 @@ pub(super) fn cycle(joints: &[Joint]) -> Option<Vec<usize>> {
             accounts.entry(*account).or_default().entry(*turnover).or_default().push(node);
         }
     }
-    keys.values().filter(|history| !history.is_unclear).for_each(|history| history.demand(&mut graph));
-    accounts.values().for_each(|reads| grow(reads, &mut graph));
+    for history in keys.values().filter(|history| !history.is_unclear) {
+        history.demand(&mut graph);
+    }
+    for reads in accounts.values() {
+        grow(reads, &mut graph);
+    }
     graph.real_time(&spans);
     let names = graph.cycle()?.0.into_iter().filter_map(|(name, _)| name.parse().ok());
     Some(names.collect())
@@ -102,7 +106,9 @@ fn grow(reads: &BTreeMap<i128, Vec<Node>>, graph: &mut Graph) {
     for nodes in reads.values() {
         let after = graph.helper();
         for node in nodes {
-            before.iter().for_each(|before| graph.order(*before, *node, Why::FoundLess));
+            for before in before.iter() {
+                graph.order(*before, *node, Why::FoundLess);
+            }
             graph.order(*node, after, Why::FoundLess);
         }
         before = Some(after);
@@ -275,6 +281,6 @@ mod tests {
             let accounts = vec![AccountId(1), AccountId(2 + name as u128 / 2)];
             Together { name, call: 1, returned: 2, accounts, total: if name == 1999 { 93 } else { 100 } }
         };
-        assert_eq!(fracture(&Vec::from_iter((0..2000).map(read)), &[]), Some(vec![1998, 1999]));
+        assert_eq!(fracture(&(0..2000).map(read).collect::<Vec<_>>(), &[]), Some(vec![1998, 1999]));
     }
 }

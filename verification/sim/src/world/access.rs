@@ -54,7 +54,7 @@ fn forge(world: &mut World<'_>, group: GroupId, rng: &mut Rng) {
     let own = world.nodes[node].id;
     let voters = world.nodes[node].keeper.draft().access_sources();
     let others = world.nodes.iter().map(|it| it.id).filter(|it| *it != own && !voters.contains(it));
-    let from = pick(rng, &Vec::from_iter(others.chain([super::hearsay::LIAR])));
+    let from = pick(rng, &others.chain([super::hearsay::LIAR]).into_iter().collect::<Vec<_>>());
     let list = AccessList { version: AccessVersion { group, number: 1_000 }, text: "forged".to_owned() };
     world.on_map(node, from, &MapMessage::AccessList(list.into()));
 }

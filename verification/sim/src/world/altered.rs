@@ -56,7 +56,9 @@ impl World<'_> {
         }
         let (group, id) = pick(&mut self.rng, &compared);
         let role_slots = self.nodes.iter_mut().filter(|node| node.id == id).flat_map(|node| &mut node.role_slots);
-        role_slots.filter(|role_slot| role_slot.address.group == group).for_each(|role_slot| role_slot.role.damage());
+        for role_slot in role_slots.filter(|role_slot| role_slot.address.group == group) {
+            role_slot.role.damage();
+        }
         self.checkers = Checkers::none();
         self.altered = Some(Altered { group, node: id, rested: self.now, attempts: 0 });
         self.count(Kind::Damage, "state changed");

@@ -104,7 +104,8 @@ pub(super) fn on_turn(world: &mut World<'_>) {
 /// Asks about a period that has just ended, or is about to, at an account that may have a transfer in doubt.
 fn ask_about_period(world: &mut World<'_>, rng: &mut Rng) {
     let open = world.history.transfers.values().filter(|record| record.answers.is_empty());
-    let mut accounts = Vec::from_iter(open.take(8).flat_map(|it| [it.transfer.debit, it.transfer.credit]));
+    let mut accounts: Vec<_> =
+        open.take(8).flat_map(|it| [it.transfer.debit, it.transfer.credit]).into_iter().collect();
     accounts.push(AccountId(between(rng, 1, world.swarm.shape.accounts.max(1)).into()));
     let account = pick(rng, &accounts);
     let until = Date(EPOCH + world.now + pick(rng, &[0, 0, 1_000, 50_000, 2_000_000]));

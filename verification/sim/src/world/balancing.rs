@@ -122,7 +122,9 @@ pub(super) fn judge_applied(world: &mut World<'_>, before: &Catalog, catalog: &C
     let ended = catalog.ended().filter(|it| before.event(it.number).is_none_or(|old| !old.state.has_ended()));
     for text in ended.filter_map(|event| Some(&event.first_skip()?.text)) {
         let rules = [("would be in zone", "zone refused"), ("disk_limit", "disk refused")];
-        rules.into_iter().filter(|(part, _)| text.contains(part)).for_each(|(_, name)| world.count(Kind::Growth, name));
+        for (_, name) in rules.into_iter().filter(|(part, _)| text.contains(part)) {
+            world.count(Kind::Growth, name);
+        }
     }
 }
 
@@ -157,7 +159,7 @@ fn crowding(world: &World<'_>, event: &Event) -> Option<String> {
         let members = world.census.members(goal.group).filter(|it| u64::from(it.last.0) == order.version)?;
         let before: Vec<NodeId> = members.voters.iter().map(|member| member.node).collect();
         let after = goal.result(members).into_iter().filter(|(_, role)| *role != MemberRole::ReadOnly);
-        let (zone, count) = majority(&Vec::from_iter(after.map(|(node, _)| node)))?;
+        let (zone, count) = majority(&after.map(|(node, _)| node).into_iter().collect::<Vec<_>>())?;
         let is_worse = majority(&before).is_none_or(|old| old.0 != zone || old.1 < count);
         is_worse.then(|| format!("event {} puts {count} voters of {} into zone {zone}", event.number, goal.group))
     })

@@ -204,11 +204,11 @@ impl Survivor {
 impl Remains {
     fn draw(world: &World<'_>, rng: &mut Rng) -> Remains {
         let mut remains = Remains::default();
-        let mut groups = Vec::from_iter(world.census.data());
+        let mut groups: Vec<_> = world.census.data().into_iter().collect();
         shuffle(rng, &mut groups);
         let lost = pick(rng, &[0, 1, 1, 1, 2]);
         for (number, group) in groups.into_iter().enumerate() {
-            let mut all = Vec::from_iter((0..world.nodes.len()).filter_map(|node| survivor(world, node, group.id())));
+            let mut all: Vec<_> = (0..world.nodes.len()).filter_map(|node| survivor(world, node, group.id())).collect();
             shuffle(rng, &mut all);
             if number < lost { remains.lose(world, group, all, rng) } else { remains.keep(group, all, rng) }
         }
@@ -235,7 +235,7 @@ impl Remains {
     }
 
     fn lose(&mut self, world: &World<'_>, group: &Group, mut all: Vec<Survivor>, rng: &mut Rng) {
-        let deposed = Vec::from_iter(world.newest.disasters.deposed.values().filter(|it| it.group == group.id()));
+        let deposed: Vec<_> = world.newest.disasters.deposed.values().filter(|it| it.group == group.id()).collect();
         let full = all.iter().find(|it| !it.log.is_empty()).cloned();
         match (rng.below(10), full) {
             (0, _) => {}

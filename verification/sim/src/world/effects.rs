@@ -75,7 +75,9 @@ fn count_bundled(world: &mut World<'_>, message: &Message) {
     match message {
         Message::Local(LocalMessage::Propose(commands)) => {
             for bundle in commands.iter().filter(|command| matches!(command, Command::TxnBundle(_))) {
-                bundle.steps().for_each(|step| world.count(Kind::Bundled, step.kind()));
+                for step in bundle.steps() {
+                    world.count(Kind::Bundled, step.kind());
+                }
                 if bundle.grants().windows(2).any(|pair| pair[0].user() != pair[1].user()) {
                     world.count(Kind::Bundled, "several users");
                 }
@@ -83,7 +85,9 @@ fn count_bundled(world: &mut World<'_>, message: &Message) {
         }
         Message::Txn(TxnMessage::TxnBundleReply(reply)) => {
             for (attempts, name) in [(&reply.yes, "Vote"), (&reply.resolved, "Resolved"), (&reply.waiting, "waiting")] {
-                attempts.iter().for_each(|_| world.count(Kind::Bundled, name));
+                for _ in attempts.iter() {
+                    world.count(Kind::Bundled, name);
+                }
             }
         }
         _ => {}
@@ -343,7 +347,9 @@ impl World<'_> {
     fn see_leader(&mut self, from: Address, message: &PaxosMessage) {
         let Some(group) = self.census.get_mut(from.group).filter(|group| !group.is_closed) else { return };
         if let PaxosMessage::Accept(accept) = message {
-            Entry::members(&accept.entry).into_iter().for_each(|members| group.propose(members));
+            for members in Entry::members(&accept.entry) {
+                group.propose(members);
+            }
         }
         let before = self.leaders.insert(from.group, from.node);
         if let Some(before) = before.filter(|before| *before != from.node) {

@@ -55,7 +55,9 @@ pub(super) fn on_turn(world: &mut World<'_>) {
         match host.disk.with_store(|store| store.erase(now, period, false)) {
             Ok(groups) if groups.is_empty() => {}
             Ok(groups) => {
-                groups.into_iter().for_each(|group| world.snapshot_due(node, group));
+                for group in groups {
+                    world.snapshot_due(node, group);
+                }
                 world.run_node(node);
             }
             Err(refusal) => world.disk_failed(node, &refusal),
@@ -121,9 +123,10 @@ fn must_erase(world: &World<'_>, node: &Node) -> bool {
         let voters = world.census.voters(group);
         let mut others = voters.iter().filter(|other| **other != node.id);
         world.census.get(group).is_some_and(|it| !it.is_closed)
-            && match is_witness {
-                true => world.admits(group, node.id) && others.all(|other| applies(*other, group)),
-                false => applies(node.id, group),
+            && if is_witness {
+                world.admits(group, node.id) && others.all(|other| applies(*other, group))
+            } else {
+                applies(node.id, group)
             }
     };
     let is_sound = !node.damaged && !node.rotten && node.wounds().is_empty();

@@ -51,7 +51,11 @@ impl World<'_> {
     pub(super) fn befall(&mut self, act: Act) {
         match act {
             Act::Cut(links, length) => self.cut(links, length),
-            Act::Clog(clogs) => clogs.into_iter().for_each(|(link, length)| self.network.clog(link, self.now + length)),
+            Act::Clog(clogs) => {
+                for (link, length) in clogs {
+                    self.network.clog(link, self.now + length);
+                }
+            }
             Act::Swizzle(stops) => {
                 for (node, stop, release) in stops {
                     self.at(self.now + stop, Event::Clog { node, until: self.now + release });
@@ -90,9 +94,10 @@ impl World<'_> {
                 self.at(self.now + length, Event::Clear(links, weather));
             }
             Act::Rot(node) => self.with(node, |world, node| world.damage(node, Harm::Rot, super::damage::RETRY)),
-            Act::Restart(node) => self.with(node, |world, node| match world.nodes[node].is_up() {
-                true => world.crash(node, Crash::Kill, RESTART),
-                false => {
+            Act::Restart(node) => self.with(node, |world, node| {
+                if world.nodes[node].is_up() {
+                    world.crash(node, Crash::Kill, RESTART)
+                } else {
                     let boot = world.nodes[node].boot;
                     world.at(world.now + RESTART, Event::Start { node, boot });
                 }

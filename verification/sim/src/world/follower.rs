@@ -252,7 +252,7 @@ fn keep(world: &mut World<'_>, life: Life) {
 
 /// Sends the questions that have no answer yet, or one of them.
 fn ask(world: &mut World<'_>, rng: &mut Rng, life: &mut Life, only_one: bool) {
-    let mut open = Vec::from_iter((0..life.calls.len()).filter(|index| !life.answers.contains_key(index)));
+    let mut open: Vec<_> = (0..life.calls.len()).filter(|index| !life.answers.contains_key(index)).collect();
     if open.len() > 1 && only_one {
         open = vec![pick(rng, &open)];
     }
@@ -273,7 +273,7 @@ fn ask(world: &mut World<'_>, rng: &mut Rng, life: &mut Life, only_one: bool) {
 /// Uses the answers that have come.
 fn finish_step(world: &mut World<'_>, rng: &mut Rng, life: &mut Life) {
     let calls = std::mem::take(&mut life.calls);
-    let answers = Vec::from_iter((0..calls.len()).map(|index| life.answers.remove(&index).flatten()));
+    let answers: Vec<_> = (0..calls.len()).map(|index| life.answers.remove(&index).flatten()).collect();
     life.asked.clear();
     match life.purpose {
         Purpose::Stream => {
@@ -301,7 +301,7 @@ fn finish_step(world: &mut World<'_>, rng: &mut Rng, life: &mut Life) {
         }
         Purpose::Now => {
             let now = |answer| if let Some(Response::Cut(CutAnswer::Now(now))) = answer { Some(now) } else { None };
-            let nows = Vec::from_iter(answers.into_iter().filter_map(now));
+            let nows: Vec<_> = answers.into_iter().filter_map(now).collect();
             let Some(cut) = cut_after(nows.iter(), world.newest.map.owners.len()) else { return life.groups.clear() };
             let check = |bookmark| of_leader(CutQuestion::Check(CheckQuestion { cut, bookmark }));
             let calls = calls.into_iter().zip(nows).map(|((group, _), now)| (group, check(now.bookmark))).collect();

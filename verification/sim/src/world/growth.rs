@@ -179,9 +179,13 @@ impl World<'_> {
     pub(super) fn on_members(&mut self, first: usize, group: GroupId, members: Members) {
         self.trace.event(self.now, b"members", || TraceEvent::World("MEMBERS", format!("{group}: {members:?}")));
         let before = self.census.members(group).cloned().unwrap_or_else(|| members.clone());
-        steps(&before, &members).for_each(|step| self.count(Kind::Growth, step));
+        for step in steps(&before, &members) {
+            self.count(Kind::Growth, step);
+        }
         self.judge_dismissals(group, &members);
-        self.census.get_mut(group).into_iter().for_each(|group| group.apply(members.clone()));
+        for group in self.census.get_mut(group) {
+            group.apply(members.clone());
+        }
         self.follow_census();
         self.tempt_with_old_disk(first, group);
         // The worst moment for a crash: no other replica may know that the entry is chosen.
@@ -197,7 +201,9 @@ impl World<'_> {
     pub(super) fn on_closed(&mut self, group: GroupId, is_needed: bool) {
         self.trace.event(self.now, b"closed", || TraceEvent::World("CLOSED", group.to_string()));
         self.count(Kind::Growth, "group closed");
-        self.census.get_mut(group).into_iter().for_each(|group| group.is_closed = true);
+        for group in self.census.get_mut(group) {
+            group.is_closed = true;
+        }
         self.leaders.remove(&group);
         self.follow_census();
         if let Some(shard) = self.newest.map.shards_of(group).first() {
@@ -259,7 +265,9 @@ impl World<'_> {
             !self.healed && self.census.members(*group).is_some_and(|members| members.last == call.after)
         };
         self.operator.repeated.retain(is_open);
-        self.operator.repeated.clone().into_iter().for_each(|(group, call)| self.order_members(group, call));
+        for (group, call) in self.operator.repeated.clone() {
+            self.order_members(group, call);
+        }
         for group in self.census.open().cloned().collect::<Vec<_>>() {
             match &group.members {
                 None => self.spread_founding(&group.founding),

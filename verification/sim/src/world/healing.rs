@@ -32,7 +32,9 @@ impl World<'_> {
     pub(super) fn heal(&mut self) {
         self.trap = None;
         self.hurry();
-        self.nodes.iter_mut().for_each(|node| node.disk.device_mut().relieve());
+        for node in self.nodes.iter_mut() {
+            node.disk.device_mut().relieve();
+        }
         super::creation::heal(self);
         upgrade::heal(self);
         let voters = self.find_voters();

@@ -53,7 +53,11 @@ impl World<'_> {
                     ..alone
                 };
             }
-            3 => map.nodes.iter_mut().for_each(|fact| fact.is_removed = true),
+            3 => {
+                for fact in map.nodes.iter_mut() {
+                    fact.is_removed = true;
+                }
+            }
             _ => return self.forge_entry(node, Address { node: LIAR, group, role: RoleKind::Replica }),
         }
         // A member with a damaged map is believed by others, but no replica goes without the word of a log.

@@ -82,7 +82,8 @@ impl World<'_> {
     /// Checks the nodes in a map that a node is about to save.
     pub(super) fn judge_nodes(&mut self, node: usize, next: &ClusterMap) {
         let host = &self.nodes[node];
-        let removed = |map: &ClusterMap| Vec::from_iter(map.nodes.iter().filter(|it| it.is_removed).map(|it| it.node));
+        let removed =
+            |map: &ClusterMap| map.nodes.iter().filter(|it| it.is_removed).map(|it| it.node).collect::<Vec<_>>();
         let before = removed(&host.disk.map);
         let after = removed(next);
         if after.iter().any(|it| Some(*it) != self.outsiders.removed) || after.len() < before.len() {

@@ -49,12 +49,14 @@ impl World<'_> {
         match message {
             Message::Local(LocalMessage::Follow(follow)) => {
                 let lost = self.late.held.iter_mut().filter(|held| held.node == node && held.from == to);
-                lost.for_each(|held| held.deposed = true);
+                for held in lost {
+                    held.deposed = true;
+                }
                 Message::Local(LocalMessage::Follow(follow))
             }
             Message::Local(LocalMessage::Propose(commands)) if self.swarm.late > 0 && !self.healed => {
                 let is_begin = |command: &Command| matches!(command, Command::Begin(_));
-                let steps = Vec::from_iter(commands.iter().flat_map(Command::steps));
+                let steps: Vec<_> = commands.iter().flat_map(Command::steps).collect();
                 if !steps.iter().any(is_begin) || !permille(&mut self.rng, self.swarm.late) {
                     return Message::Local(LocalMessage::Propose(commands));
                 }

@@ -38,11 +38,11 @@ impl BrokenLink {
 impl World<'_> {
     /// Repairs the broken link, and breaks another one.
     pub(super) fn break_link(&mut self) {
-        let kinds =
-            Vec::from_iter([FaultKind::Partition, FaultKind::OneWay].into_iter().filter(|it| self.swarm.has(*it)));
+        let kinds: Vec<_> =
+            [FaultKind::Partition, FaultKind::OneWay].into_iter().filter(|it| self.swarm.has(*it)).collect();
         let Some(mean) = self.swarm.broken_links.filter(|_| !self.healed && !kinds.is_empty()) else { return };
         self.repair_link();
-        let mut nodes = Vec::from_iter(self.nodes.iter().map(|node| node.id));
+        let mut nodes: Vec<_> = self.nodes.iter().map(|node| node.id).collect();
         let rng = &mut self.broken.rng;
         shuffle(rng, &mut nodes);
         if rng.chance(80) {
@@ -74,7 +74,9 @@ impl World<'_> {
 
     fn notice_link(&mut self, (a, b): (NodeId, NodeId), change: Change) {
         for (watcher, peer) in [(a, b), (b, a)] {
-            self.index_of(watcher).into_iter().for_each(|watcher| self.notice(watcher, peer, change));
+            for watcher in self.index_of(watcher) {
+                self.notice(watcher, peer, change);
+            }
         }
     }
 

@@ -46,7 +46,11 @@ impl World<'_> {
         let boot = host.boot;
         while let Some(output) = self.nodes[node].keeper.pop() {
             match output {
-                Output::Send(peers, message) => peers.into_iter().for_each(|to| self.send_map(node, to, &message)),
+                Output::Send(peers, message) => {
+                    for to in peers {
+                        self.send_map(node, to, &message);
+                    }
+                }
                 Output::Owners(owners) => self.nodes[node].tell_owners(0, &owners),
                 Output::Save(map) => {
                     let delay = exponential(&mut self.maps.rng, 2 * self.swarm.disk.mean_sync);

@@ -98,9 +98,13 @@ pub(super) fn unrest(world: &World<'_>) -> Option<String> {
     }
     let newest = catalog.configurations.newest();
     let is_logged = |group: &&Group| {
-        newest.groups.iter().find(|fact| fact.group == group.id()).is_some_and(|fact| match group.is_closed {
-            true => fact.stage == GroupStage::Closed,
-            false => BTreeSet::from_iter(fact.voters.clone()) == BTreeSet::from_iter(group.voters()),
+        newest.groups.iter().find(|fact| fact.group == group.id()).is_some_and(|fact| {
+            if group.is_closed {
+                fact.stage == GroupStage::Closed
+            } else {
+                fact.voters.clone().into_iter().collect::<BTreeSet<_>>()
+                    == group.voters().into_iter().collect::<BTreeSet<_>>()
+            }
         })
     };
     let members = world.census.all().find(|group| !is_logged(group)).map(|group| format!("{:?}", group.fact()));

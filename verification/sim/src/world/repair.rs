@@ -42,7 +42,9 @@ impl World<'_> {
         let Some(mean) = self.swarm.repairs.filter(|_| !self.healed) else { return };
         let pause = 1 + exponential(&mut self.rng, mean);
         self.at(self.now + pause, Event::Repair);
-        (0..self.nodes.len()).for_each(|node| self.on_recovery(node));
+        for node in 0..self.nodes.len() {
+            self.on_recovery(node);
+        }
         let mut broken: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].damaged).collect();
         broken.retain(|node| self.nodes[*node].lost || self.nodes[*node].is_up());
         if broken.is_empty() {
@@ -284,9 +286,10 @@ impl World<'_> {
         let host = &self.nodes[node];
         // An old disk may still be a member's while its replacement is in progress, so it must not be relied on.
         let id = host.id;
-        let is_another = match host.outdated.is_empty() {
-            true => host.replaced(),
-            false => host.outdated.iter().all(|(group, was)| self.replica_of(*group, id) != Some(*was)),
+        let is_another = if host.outdated.is_empty() {
+            host.replaced()
+        } else {
+            host.outdated.iter().all(|(group, was)| self.replica_of(*group, id) != Some(*was))
         };
         if !host.damaged || !host.is_up() || host.rotten || host.old_disk || !is_another {
             return;

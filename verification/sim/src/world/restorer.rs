@@ -113,7 +113,7 @@ pub(super) fn after_run(
         .map_err(|flaw| flaw.to_string())
         .and_then(|(founding, parts)| {
             let end = backup::tips(&founding.origin, &parts)?.last().map_or(FIRST, |tip| tip.end);
-            let cuts = Vec::from_iter(backup::rows(&parts).map(|row| row.at.timestamp).chain([FIRST]));
+            let cuts: Vec<_> = backup::rows(&parts).map(|row| row.at.timestamp).chain([FIRST]).into_iter().collect();
             let cut = Timestamp(pick(rng, &cuts).0 + rng.below(2));
             let cut = if is_recovered || rng.chance(20) { end } else { cut.min(end) };
             restore((founding, parts), cut, &outcome.history, rng, lines)
@@ -198,7 +198,7 @@ fn checkers(backup: &[Part]) -> Checkers {
 fn draw_swarm(BackupFounding { cluster, origin, .. }: &BackupFounding, cut: Timestamp, rng: &mut Rng) -> Swarm {
     let shards = origin.layout.shards() as u16;
     let groups = between(rng, 1, shards.min(4).into()) as u16;
-    let mut owners = Vec::from_iter((0..shards).map(|shard| GroupId(shard % groups + 1)));
+    let mut owners: Vec<_> = (0..shards).map(|shard| GroupId(shard % groups + 1)).collect();
     shuffle(rng, &mut owners);
     let shape = Shape {
         map: ShardMap::new(origin.layout.clone(), owners),
@@ -229,22 +229,32 @@ fn retries(map: &ShardMap, old: &History, expected: &Restored, rng: &mut Rng) ->
     let is_own = |id: TxnId, told: Decided| {
         told != Decided::Rejected(Reason::IdConflict) && expected.outcome(id).is_none_or(|outcome| outcome == told)
     };
-    let mut transfers = Vec::from_iter(old.transfers.iter().filter_map(|(id, record)| {
-        let it = &record.transfer;
-        let told = record.outcome()?;
-        let is_across = map.owner_of(it.debit)? != map.owner_of(it.credit)?;
-        let kind = if is_across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
-        is_own(*id, told).then(|| (*id, kind, to_vec(&vec![*it])))
-    }));
-    let mut transactions = Vec::from_iter(old.all_transactions().filter_map(|(id, record)| {
-        let it = &record.transaction;
-        let told = record.answers.first()?.outcome;
-        let only_pays = it.operations.iter().all(|operation| matches!(operation, Operation::Transfer(_)));
-        let kind =
-            if it.participants(map).are_several() { CommandKind::TransactionAcross } else { CommandKind::Transaction };
-        let is_wanted = it.writes() && (only_pays || expected.outcome(*id).is_some());
-        (is_wanted && is_own(*id, told)).then(|| (*id, kind, to_vec(it)))
-    }));
+    let mut transfers: Vec<_> = old
+        .transfers
+        .iter()
+        .filter_map(|(id, record)| {
+            let it = &record.transfer;
+            let told = record.outcome()?;
+            let is_across = map.owner_of(it.debit)? != map.owner_of(it.credit)?;
+            let kind = if is_across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
+            is_own(*id, told).then(|| (*id, kind, to_vec(&vec![*it])))
+        })
+        .collect();
+    let mut transactions: Vec<_> = old
+        .all_transactions()
+        .filter_map(|(id, record)| {
+            let it = &record.transaction;
+            let told = record.answers.first()?.outcome;
+            let only_pays = it.operations.iter().all(|operation| matches!(operation, Operation::Transfer(_)));
+            let kind = if it.participants(map).are_several() {
+                CommandKind::TransactionAcross
+            } else {
+                CommandKind::Transaction
+            };
+            let is_wanted = it.writes() && (only_pays || expected.outcome(*id).is_some());
+            (is_wanted && is_own(*id, told)).then(|| (*id, kind, to_vec(it)))
+        })
+        .collect();
     shuffle(rng, &mut transfers);
     shuffle(rng, &mut transactions);
     let chosen = transfers.into_iter().take(RETRIES).chain(transactions.into_iter().take(RETRIES));
@@ -255,7 +265,7 @@ fn retries(map: &ShardMap, old: &History, expected: &Restored, rng: &mut Rng) ->
         let command = ClientCommand { kind, session: None, sequence: 1, deadline, epoch, count: 1, body };
         Some((About::Retry(id), Request { group: map.owner_of(id.first)?, call: Call::Command(command) }))
     });
-    let mut requests = Vec::from_iter(requests.flat_map(|it| [it.clone(), it]));
+    let mut requests: Vec<_> = requests.flat_map(|it| [it.clone(), it]).into_iter().collect();
     shuffle(rng, &mut requests);
     requests
 }
@@ -404,15 +414,19 @@ pub(super) fn on_turn(world: &mut World<'_>) {
     restorer.judge_serving(world);
     if !restorer.is_copying() {
         match restorer.step(world) {
-            Ok(messages) => messages.into_iter().for_each(|(shard, message)| {
-                let call = Call::Operator(OperatorCall::Restore(RestoreCall::new(&message)));
-                restorer.queue(About::Copy(shard), Request { group: map.owner(shard), call });
-            }),
+            Ok(messages) => {
+                for (shard, message) in messages {
+                    let call = Call::Operator(OperatorCall::Restore(RestoreCall::new(&message)));
+                    restorer.queue(About::Copy(shard), Request { group: map.owner(shard), call });
+                }
+            }
             Err(obstacle) => restorer.on_obstacle(world, &obstacle),
         }
     }
     if matches!(restorer.run.next, Next::Exit) {
-        std::mem::take(&mut restorer.later).into_iter().for_each(|(about, request)| restorer.queue(about, request));
+        for (about, request) in std::mem::take(&mut restorer.later) {
+            restorer.queue(about, request);
+        }
     }
     let Restorer { rng, open, .. } = &mut *restorer;
     let wave = 4 + map.owners.len() / 3;

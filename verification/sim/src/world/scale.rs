@@ -81,7 +81,9 @@ pub fn measure(simulation: &Simulation<'_>, groups: u16, seed: u64) -> Result<Sc
     });
     let nodes = world.nodes.len() as u64;
     let map = swarm.shape.cluster();
-    peers.iter_mut().for_each(|(node, peers)| peers.extend(kept_peers(&map, *node)));
+    for (node, peers) in peers.iter_mut() {
+        peers.extend(kept_peers(&map, *node));
+    }
     peers.retain(|node, _| world.leaders.get(&GroupId(0)) != Some(node));
     let links = peers.values().map(|peers| peers.len() as u64).max().unwrap_or(0);
     let scale = Scale { nodes, idle: idle.all / (nodes * WINDOW), links, announced, lost };

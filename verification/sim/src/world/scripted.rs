@@ -65,7 +65,9 @@ impl World<'_> {
         scripted.done.extend(cues.iter().map(|cue| (self.now, cue.length, cue.text.clone())));
         for cue in cues {
             self.trace.event(self.now, b"cue", || TraceEvent::World("SCRIPT", cue.text.clone()));
-            cue.acts.into_iter().for_each(|act| self.befall(act));
+            for act in cue.acts {
+                self.befall(act);
+            }
         }
     }
 

@@ -70,7 +70,7 @@ pub(super) fn on_turn(world: &mut World<'_>) {
         send(world, &mut rng, group, call);
     }
     let Some((group, catalog)) = placing::catalog(world) else { return };
-    let open = Vec::from_iter(catalog.open().map(|event| (event.number, event.state)));
+    let open: Vec<_> = catalog.open().map(|event| (event.number, event.state)).into_iter().collect();
     let paused = open.iter().filter(|(_, state)| *state == EventState::Paused).map(|it| CatalogOrder::Resume(it.0));
     let dead_after = |value| CatalogOrder::Set(vec![(Setting::DeadAfter, value)]);
     let settings = balancing::orders(world, catalog);
@@ -89,7 +89,10 @@ pub(super) fn on_turn(world: &mut World<'_>) {
         (30..45, false) => paused.collect(),
         (45..47, _) => return replace(world, group),
         _ if open.len() >= OPEN => return,
-        _ => Vec::from_iter(request(world, &mut rng).map(|request| CatalogOrder::Submit(Box::new(request)))),
+        _ => request(world, &mut rng)
+            .map(|request| CatalogOrder::Submit(Box::new(request)))
+            .into_iter()
+            .collect::<Vec<_>>(),
     };
     for order in orders {
         send(world, &mut rng, group, OperatorCall::Catalog(CatalogCall { order }));
@@ -118,7 +121,7 @@ fn send(world: &mut World<'_>, rng: &mut Rng, group: GroupId, call: OperatorCall
 fn request(world: &mut World<'_>, rng: &mut Rng) -> Option<EventRequest> {
     let moves = world.swarm.shard_moves.is_some();
     let changes = world.swarm.members.is_some();
-    let data = Vec::from_iter(world.census.data().map(Group::id));
+    let data: Vec<_> = world.census.data().map(Group::id).into_iter().collect();
     let grows = moves && changes && world.swarm.new_groups > 0;
     let group = pick(rng, &data);
     let (kind, goals) = match rng.below(100) {
@@ -126,7 +129,7 @@ fn request(world: &mut World<'_>, rng: &mut Rng) -> Option<EventRequest> {
         10..16 if grows && world.operator.submitter.planned == 0 => (EventKind::ScaleUp, scale_up(world, rng)?),
         16..19 if grows && data.len() > 2 && world.operator.closing.is_none() => {
             world.close_group(group);
-            let others = Vec::from_iter(data.into_iter().filter(|other| *other != group));
+            let others: Vec<_> = data.into_iter().filter(|other| *other != group).collect();
             let away = |shard| Goal::Move(MoveGoal { shard, from: group, to: pick(rng, &others) });
             (
                 EventKind::ScaleDown,
@@ -134,8 +137,8 @@ fn request(world: &mut World<'_>, rng: &mut Rng) -> Option<EventRequest> {
             )
         }
         19..50 if changes => {
-            let all = Vec::from_iter(world.census.open().map(Group::id));
-            let groups = Vec::from_iter((0..between(rng, 1, 2)).map(|_| pick(rng, &all)));
+            let all: Vec<_> = world.census.open().map(Group::id).into_iter().collect();
+            let groups: Vec<_> = (0..between(rng, 1, 2)).map(|_| pick(rng, &all)).collect();
             let kind = pick(rng, &[EventKind::Relocate, EventKind::Replace, EventKind::Drain]);
             (kind, groups.into_iter().filter_map(|group| change(world, group)).collect())
         }
@@ -202,7 +205,9 @@ fn replace(world: &mut World<'_>, group: GroupId) {
     if group == GroupId(0) && world.swarm.members.is_some() && is_sound {
         world.trace.event(world.now, b"reset", || TraceEvent::World("RESET", group.to_string()));
         world.count(Kind::Growth, "placement group replaced");
-        world.census.get_mut(group).into_iter().for_each(|group| group.is_closed = true);
+        for group in world.census.get_mut(group) {
+            group.is_closed = true;
+        }
         world.leaders.remove(&group);
         abandon(world);
     }

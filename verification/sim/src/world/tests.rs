@@ -401,7 +401,9 @@ fn l15_only_replicas_that_may_vote_make_a_healed_quorum() {
     for seed in 0..20 {
         let fakes = Fakes { abstains: Some(nodes[0]), ..ping_pong() };
         let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(seed), 0);
-        (0..world.nodes.len()).for_each(|node| world.start(node));
+        for node in 0..world.nodes.len() {
+            world.start(node);
+        }
         let member = |host: &Node| Member {
             replica: ReplicaId(host.id.0.into()),
             node: host.id,

@@ -80,7 +80,9 @@ pub(super) fn begin(world: &mut World<'_>) {
     let Some(mean) = world.swarm.upgrade else { return };
     let rng = &mut world.newest.upgrade.rng;
     let share = pick(rng, &[0, 50, 90]);
-    world.nodes.iter_mut().for_each(|node| node.known_level = if rng.chance(share) { NEXT } else { FORMAT });
+    for node in world.nodes.iter_mut() {
+        node.known_level = if rng.chance(share) { NEXT } else { FORMAT };
+    }
     world.at(world.now + mean, Event::Upgrade);
 }
 
@@ -123,7 +125,9 @@ fn finish(world: &mut World<'_>) {
 /// Upgrades the remaining nodes when the faults end, if the upgrade is to be finished.
 pub(super) fn heal(world: &mut World<'_>) {
     if world.newest.upgrade.finish_at.is_some() {
-        (0..world.nodes.len()).for_each(|node| install(world, node, NEXT));
+        for node in 0..world.nodes.len() {
+            install(world, node, NEXT);
+        }
     }
 }
 

@@ -108,8 +108,12 @@ impl World<'_> {
         let place = &mut self.nodes[node].role_slots[role_slot];
         place.applied = until;
         place.posted = total;
-        members.into_iter().for_each(|members| self.on_members(node, group, members));
-        closed.into_iter().for_each(|is_needed| self.on_closed(group, is_needed));
+        for members in members {
+            self.on_members(node, group, members);
+        }
+        for is_needed in closed {
+            self.on_closed(group, is_needed);
+        }
         placing::look(self, node, role_slot);
         self.on_recovery(node);
         self.check(found);

@@ -294,9 +294,10 @@ impl World<'_> {
         if matches!(request.call, Call::Operator(OperatorCall::SetAccess(_))) {
             return Rights::admin(client).grant();
         }
-        let rights = match self.healed || client > self.swarm.client_count {
-            true => Rights::all(client),
-            false => Rights::at(self.rights_seed, period, (client, node), self.now, &self.swarm.shape),
+        let rights = if self.healed || client > self.swarm.client_count {
+            Rights::all(client)
+        } else {
+            Rights::at(self.rights_seed, period, (client, node), self.now, &self.swarm.shape)
         };
         let found = self.checkers.ask(|checker| checker.on_arrival(origin, request, &rights));
         self.check(found);

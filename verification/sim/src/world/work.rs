@@ -108,7 +108,9 @@ mod tests {
         effects.send_local(RoleKind::Leader, LocalMessage::Propose(Vec::new()));
         let mut work = Work::default();
         while let Some(effect) = effects.pop() {
-            (0..3000).for_each(|_| work.add(&effect));
+            for _ in 0..3000 {
+                work.add(&effect);
+            }
         }
         assert!(work.cost() > MOST);
     }

@@ -76,7 +76,7 @@ fn a_hasty_placer_is_found() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_names_are_found() {
     let bugs = Bug::ALL.iter().filter(|bug| (Bug::NameAtFirstAccount..=Bug::PosterImports).contains(bug));
-    let found = Vec::from_iter(bugs.map(|bug| (bug.name(), look(&REAL, *bug, seeds(0, FEW)))));
+    let found: Vec<_> = bugs.map(|bug| (bug.name(), look(&REAL, *bug, seeds(0, FEW)))).into_iter().collect();
     for (name, found) in &found {
         println!("{name}: {:?}", found.as_ref().map(|(seed, violation)| (seed, violation.checker)));
     }
@@ -96,8 +96,10 @@ fn the_bugs_of_payments_are_found_by_their_checker() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_updates_and_closings_are_found() {
     let bugs = Bug::ALL.iter().filter(|bug| (Bug::UpdateUnlocked..=Bug::ClosingReadLast).contains(bug));
-    let findings = Vec::from_iter(bugs.map(|bug| hunt(&REAL, *bug, seeds(0, FEW))));
-    findings.iter().for_each(|finding| println!("{finding}"));
+    let findings: Vec<_> = bugs.map(|bug| hunt(&REAL, *bug, seeds(0, FEW))).into_iter().collect();
+    for finding in findings.iter() {
+        println!("{finding}");
+    }
     assert!(findings.iter().all(|finding| finding.found.is_some()));
 }
 

@@ -171,7 +171,7 @@ fn places(past: &Past) -> Vec<(File, usize)> {
 
 fn segment_offsets(bytes: &[u8]) -> Vec<usize> {
     let size = bytes.len();
-    let mut offsets = Vec::from_iter((0..72).chain([100, 4095, size - 1, size / 2]));
+    let mut offsets: Vec<_> = (0..72).chain([100, 4095, size - 1, size / 2]).collect();
     let mut records = Vec::new();
     let mut at = HEADER as usize;
     while let Some(length) = bytes.get(at..).and_then(claimed_length) {

@@ -121,7 +121,9 @@ fn b17_recoveries_keep_their_promises_and_do_not_disturb_the_run() {
         REAL.run_plan(&Plan { seed, with }, Keep::NOTHING, u64::MAX)
     };
     let outcomes = [0, 1, 2].map(|seed| run(seed, 12));
-    outcomes.iter().for_each(|outcome| assert!(outcome.ending.has_passed(), "{}", outcome.ending));
+    for outcome in outcomes.iter() {
+        assert!(outcome.ending.has_passed(), "{}", outcome.ending);
+    }
     assert_eq!(outcomes[0].hash, run(0, 0).hash);
     for name in ["nothing lost", "majority lost"] {
         assert!(outcomes.iter().any(|outcome| outcome.coverage.count(Kind::Disaster, name) > 0), "never: {name}");

@@ -324,9 +324,11 @@ async fn serve(node: u16, connection: u64, stream: TcpStream, map: Arc<Mutex<Map
                 Reply::Answer(response) => {
                     frame::encode(&mut out, frame::NEWEST, Kind::Response, correlation, &response)
                 }
-                Reply::Answers(answers) => answers.iter().for_each(|(correlation, response)| {
-                    frame::encode(&mut out, frame::NEWEST, Kind::Response, *correlation, response)
-                }),
+                Reply::Answers(answers) => {
+                    for (correlation, response) in answers.iter() {
+                        frame::encode(&mut out, frame::NEWEST, Kind::Response, *correlation, response)
+                    }
+                }
                 Reply::Silence => {}
                 Reply::Working => drop(working.insert(correlation, true)),
                 Reply::Lost => drop(working.insert(correlation, false)),

@@ -40,7 +40,7 @@ fn sent_by(user: u64, prepare: Prepare) -> Prepare {
 #[track_caller]
 fn sizes(commands: &[Command], group: GroupId) -> Vec<usize> {
     let bundles: Vec<Command> = from_slice(&to_vec(&bundled(commands.to_vec(), group))).unwrap();
-    assert_eq!(Vec::from_iter(bundles.iter().flat_map(Command::steps)), commands);
+    assert_eq!(bundles.iter().flat_map(Command::steps).collect::<Vec<_>>(), commands);
     assert!(bundles.iter().all(|it| matches!(it, Command::TxnBundle(_)) == (it.steps().count() > 1)));
     bundles.iter().map(|bundle| bundle.steps().count()).collect()
 }
@@ -93,10 +93,10 @@ fn any_other_command_stays_alone_and_in_its_place() {
 
 #[test]
 fn a_bundle_ends_at_its_limits() {
-    let many = |count: usize| Vec::from_iter((0..count as u64).map(prepare));
+    let many = |count: usize| (0..count as u64).map(prepare).collect::<Vec<_>>();
     assert_eq!(sizes(&many(STEPS_LIMIT), TARGET), [STEPS_LIMIT]);
     assert_eq!(sizes(&many(STEPS_LIMIT + 1), TARGET), [STEPS_LIMIT, 1]);
-    let users = Vec::from_iter((0..66).map(|user| Command::Prepare(sent_by(user, prepare_of(user, 1)))));
+    let users: Vec<_> = (0..66).map(|user| Command::Prepare(sent_by(user, prepare_of(user, 1)))).collect();
     assert_eq!(sizes(&users, TARGET), [64, 2]);
     let fits = (1..).take_while(|bytes| prepare_of(1, *bytes).action.encoded_len() <= BUNDLED_BYTES).last().unwrap();
     let pair = |bytes| [prepare(2), Command::Prepare(prepare_of(1, bytes))];
@@ -109,7 +109,7 @@ fn the_steps_of_a_malformed_bundle_end_at_its_first_fault() {
     let count = |bundle: TxnBundle| bundle.steps().count();
     let with = |body: Vec<u8>| TxnBundle { body: body.into(), ..good.clone() };
     for length in 0..good.body.len() {
-        let steps = Vec::from_iter(with(good.body[..length].to_vec()).steps());
+        let steps: Vec<_> = with(good.body[..length].to_vec()).steps().into_iter().collect();
         assert!(steps.len() < 3 && steps.iter().zip(0..).all(|(step, number)| *step == prepare(number)));
     }
     let (txn, attempt) = key(1);
@@ -140,7 +140,7 @@ fn s38_votes_that_travel_together_have_their_latest_date_and_greatest_timestamp(
     }
     let at = Moment { date: Date(3), timestamp: moments[2].timestamp };
     let expected = [0, 1, 2].map(|number| Vote { counter: 10, ..vote(number, VoteKind::Yes, at) });
-    assert_eq!(Vec::from_iter(reply.votes()), expected);
+    assert_eq!(reply.votes().into_iter().collect::<Vec<_>>(), expected);
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn list(group: GroupId, number: u64) -> Arc<AccessList> {
 
 /// n1 to n3 vote in g0, and n4 reads it. n5 and n6 have g1, and n7 has nothing.
 fn map() -> ClusterMap {
-    let nodes = |ids: &[u16]| Vec::from_iter(ids.iter().copied().map(NodeId));
+    let nodes = |ids: &[u16]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
     let g0 = GroupFact { read_only: nodes(&[4]), ..GroupFact::founding_placement(G0, nodes(&[1, 2, 3])) };
     let g1 = GroupFact::founding(GroupId(1), nodes(&[5, 6]), Vec::new());
     ClusterMap::founding((1..=7).map(|n| (NodeId(n), format!("host:{n}"))), [g0, g1])
@@ -169,7 +169,9 @@ fn d21_a_node_knows_that_it_has_missed_a_list_of_the_replaced_group() {
         node.0.order(ClusterOrder::AbandonGroup(G0));
         node.0.order(ClusterOrder::FoundGroup(GroupFact::founding_placement(SUCCESSOR, vec![NodeId(1), NodeId(6)])));
         assert_eq!(missed(&node), Some((NodeId(6), later.version)));
-        (0..=FORGET_ROUNDS).for_each(|_| drop(node.round()));
+        for _ in 0..=FORGET_ROUNDS {
+            drop(node.round());
+        }
         node.hear_of(7, &later);
         assert_eq!(missed(&node), None, "neither a stopped peer nor one without a group blocks the first list");
         node.hear_of(6, &later);

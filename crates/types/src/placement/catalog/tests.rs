@@ -219,7 +219,9 @@ fn the_rows_of_a_snapshot_give_the_same_catalog() {
             _ => log.advance(1, 0, done()),
         };
         let mut loaded = Catalog::default();
-        log.catalog.rows().iter().for_each(|row| loaded.load(from_slice(&to_vec(row)).unwrap()).unwrap());
+        for row in log.catalog.rows().iter() {
+            loaded.load(from_slice(&to_vec(row)).unwrap()).unwrap();
+        }
         assert!(loaded == log.catalog && sums.insert(loaded.sum()), "{step}");
     }
     let event = log.catalog.rows().pop().unwrap();

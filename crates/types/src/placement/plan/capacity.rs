@@ -78,7 +78,9 @@ impl Traffic {
 /// Each group's share of the shards.
 fn parts(owners: &[GroupId]) -> BTreeMap<GroupId, f64> {
     let mut parts = BTreeMap::new();
-    owners.iter().for_each(|group| *parts.entry(*group).or_default() += 1.0 / owners.len() as f64);
+    for group in owners.iter() {
+        *parts.entry(*group).or_default() += 1.0 / owners.len() as f64;
+    }
     parts
 }
 

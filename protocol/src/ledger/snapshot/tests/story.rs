@@ -92,8 +92,12 @@ impl Seen {
         self.balances += balances;
         self.closed += closed;
         self.expired_over += expired_over;
-        self.pending.iter_mut().zip(pending).for_each(|(sum, number)| *sum += number);
-        self.bundles.iter_mut().zip(bundles).for_each(|(sum, number)| *sum += number);
+        for (sum, number) in self.pending.iter_mut().zip(pending) {
+            *sum += number;
+        }
+        for (sum, number) in self.bundles.iter_mut().zip(bundles) {
+            *sum += number;
+        }
     }
 
     /// Checks that the histories contained everything.

@@ -28,7 +28,9 @@ pub(super) struct File(u64, pub(super) Arc<Mutex<Vec<u8>>>);
 
 impl RowFile for File {
     fn read(&self, offset: u64, into: &mut [u8]) {
-        into.iter_mut().zip(self.1.lock().unwrap().iter().skip(offset as usize)).for_each(|(to, byte)| *to = *byte);
+        for (to, byte) in into.iter_mut().zip(self.1.lock().unwrap().iter().skip(offset as usize)) {
+            *to = *byte;
+        }
     }
 
     fn read_at_once(&self, offset: u64, into: &mut [u8]) -> bool {
@@ -189,7 +191,9 @@ impl Group {
             if !is_turn {
                 self.nodes[node].replica.step(self.now, Input::Turn, &mut effects);
             }
-            std::iter::from_fn(|| effects.pop()).for_each(|effect| self.carry_out(node, effect));
+            for effect in std::iter::from_fn(|| effects.pop()) {
+                self.carry_out(node, effect);
+            }
         }
     }
 
@@ -245,7 +249,9 @@ impl Group {
     /// Runs the tasks that were held back, and all later ones.
     pub(super) fn release(&mut self, node: usize) {
         self.nodes[node].holds = &[];
-        std::mem::take(&mut self.nodes[node].held).into_iter().for_each(|it| self.carry_out(node, Effect::RunTask(it)));
+        for it in std::mem::take(&mut self.nodes[node].held) {
+            self.carry_out(node, Effect::RunTask(it));
+        }
         self.give(node, Input::Turn);
     }
 

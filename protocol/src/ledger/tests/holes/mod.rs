@@ -44,7 +44,7 @@ fn world() -> World {
     let ballot = Ballot { round: 1, replica: ReplicaId(1) };
     let members = Some((1..=3).map(member).collect());
     world.entry(Content::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
-    let all = transfers(&Vec::from_iter((0..ROWS).map(payment)));
+    let all = transfers(&(0..ROWS).map(payment).collect::<Vec<_>>());
     world.one(all.clone());
     world.one(all);
     world
@@ -54,7 +54,9 @@ fn world() -> World {
 fn paid(world: &World) -> Group {
     let mut group = Group::new(world);
     group.choose(0..3, PAID);
-    (0..3).for_each(|node| group.give(node, Input::SnapshotDue));
+    for node in 0..3 {
+        group.give(node, Input::SnapshotDue);
+    }
     group
 }
 
@@ -102,7 +104,9 @@ fn d1_d6_three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
     group.run(1_000);
     assert!((0..3).all(|node| group.ledger(node).is_busy() && group.ledger(node).files().awaited().is_some()));
     assert_eq!(group.holes(1), ["rows of postings 448 to 511"], "silent replicas may have them");
-    (0..3).for_each(|node| group.nodes[node].is_cut_off = false);
+    for node in 0..3 {
+        group.nodes[node].is_cut_off = false;
+    }
     group.run(2_000);
     let counts = group.nodes[0].replica.damage();
     assert_eq!((counts.found, counts.repaired, counts.relapses), (1, 1, 0));
@@ -127,12 +131,16 @@ fn d1_every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair(
     ];
     group.flip(0, rows(0), 0);
     group.nodes[0].is_cut_off = true;
-    calls.iter().for_each(|call| assert_eq!(group.ask(0, call.clone()), Response::refused(Why::Lagging), "{call:?}"));
+    for call in calls.iter() {
+        assert_eq!(group.ask(0, call.clone()), Response::refused(Why::Lagging), "{call:?}");
+    }
     let elsewhere = read(Operation::Outcome(TxnId::from(&payment(64))));
     assert_eq!(group.ask(0, elsewhere.clone()), group.ask(1, elsewhere));
     group.nodes[0].is_cut_off = false;
     group.run(1_000);
-    calls.iter().for_each(|call| assert_eq!(group.ask(0, call.clone()), group.ask(1, call.clone()), "{call:?}"));
+    for call in calls.iter() {
+        assert_eq!(group.ask(0, call.clone()), group.ask(1, call.clone()), "{call:?}");
+    }
     // The scrubber finds the new file damaged, too, although all of its pages can be read.
     let file = group.file(0, rows(0)).number;
     group.give(0, Input::HistoryDamaged { file });
@@ -178,11 +186,13 @@ fn d1_a_list_of_transactions_never_skips_a_hole() {
         let name = format!("n{number}@~1").parse().unwrap();
         keys::command(&names::named(&name, &[], &[keys::pay(1, 2, 1)]))
     };
-    world.run(Vec::from_iter((0..300).map(payment)));
+    world.run((0..300).map(payment).collect::<Vec<_>>());
     for log in [Log::Records, Log::Ids] {
         let mut group = Group::new(&world);
         group.choose(0..3, world.log.len());
-        (0..3).for_each(|node| group.give(node, Input::SnapshotDue));
+        for node in 0..3 {
+            group.give(node, Input::SnapshotDue);
+        }
         let whole = listed(&mut group, 1).unwrap();
         assert_eq!(whole.len(), 300);
         group.flip_in(log, 0, rows(0), 0);
@@ -197,7 +207,7 @@ fn d1_a_list_of_transactions_never_skips_a_hole() {
 #[test]
 fn d2_an_operation_never_meets_a_hole_whenever_the_disk_fails() {
     let mut world = World::found(FORMAT, Ledger::with_parts(7, &genesis(G1, Limits::default()), 1));
-    world.one(transfers(&Vec::from_iter((0..200).map(payment))));
+    world.one(transfers(&(0..200).map(payment).collect::<Vec<_>>()));
     // It waits for the decision, and then checks the id of its operation again, which is by then in a file.
     let in_doubt = move_money(5_000, 3, 11, 10);
     let late = move_money(5_001, 3, 4, 1);
@@ -220,7 +230,9 @@ fn d2_an_operation_never_meets_a_hole_whenever_the_disk_fails() {
                 task.carry_out(&mut disk).unwrap();
                 ledger.collect_finished();
             }
-            disk.files.values().filter(|_| *step >= last_good).for_each(|file| file.overwrite(&[]));
+            for file in disk.files.values().filter(|_| *step >= last_good) {
+                file.overwrite(&[]);
+            }
             ledger.files().awaited().is_some() || ledger.apply(1, &mut outputs)
         });
         assert!(expected.starts_with(&outputs), "after {last_good} steps");
@@ -334,13 +346,13 @@ fn a_collector_rebuilds_runs_on_its_callers_device_and_reports_a_full_one() {
     let mut world = world();
     let mut disk = Disk::default();
     let mut ledger = world.ledger.clone();
-    world.one(transfers(&Vec::from_iter((0..ROWS).map(payment))));
+    world.one(transfers(&(0..ROWS).map(payment).collect::<Vec<_>>()));
     while let Some(task) = ledger.next_task() {
         task.carry_out(&mut disk).unwrap();
         ledger.collect_finished();
     }
     let runs = |ledger: &Ledger| {
-        Vec::from_iter(ledger.files().layout().into_iter().filter(|it| is_run(it.1.part)).map(|it| it.1.number))
+        ledger.files().layout().into_iter().filter(|it| is_run(it.1.part)).map(|it| it.1.number).collect::<Vec<_>>()
     };
     let old = runs(&ledger);
     let retry = world.log.last().unwrap();
@@ -411,7 +423,9 @@ fn a_snapshot_that_contains_rows_of_a_hole_is_taken_after_the_repair() {
     group.choose(0..3, PAID);
     let before = group.nodes[0].disk.snapshot.0;
     group.flip(0, rows(4), 1);
-    (0..3).for_each(|node| group.give(node, Input::SnapshotDue));
+    for node in 0..3 {
+        group.give(node, Input::SnapshotDue);
+    }
     assert_eq!((group.nodes[0].disk.snapshot.0, group.holes(0).len()), (before, 1));
     group.nodes[0].is_cut_off = false;
     group.run(1_000);
@@ -485,7 +499,9 @@ fn a_move_reads_a_slice_with_a_hole_again_and_sends_every_row() {
         }
         pass.deal(ledger, [export.backlog()].into_iter(), 0);
         let task = pass.next_task(ledger, [export.backlog()].into_iter(), 1, Time(step * 10_000));
-        task.into_iter().flatten().for_each(|task| task.carry_out(&mut disk).unwrap());
+        for task in task.into_iter().flatten() {
+            task.carry_out(&mut disk).unwrap();
+        }
         sent.extend(export.next_piece(ledger, usize::MAX).into_iter().flat_map(|pulled| pulled.piece.rows));
         !export.is_in_round()
     });
@@ -504,7 +520,7 @@ fn requests_and_responses_that_make_no_sense_change_nothing() {
     group.nodes[0].is_cut_off = true;
     let file = group.flip(0, rows(0), 0);
     group.give(0, Input::HistoryDamaged { file });
-    let ends = Vec::from_iter((1..=64u16).flat_map(u16::to_be_bytes));
+    let ends: Vec<_> = (1..=64u16).flat_map(u16::to_be_bytes).collect();
     for page in [vec![1], vec![0; 128], vec![0xff; 200], [ends.clone(), vec![0xc1; 64]].concat(), ends] {
         let rows = HistoryRows { log: 0, first: 0, pages: vec![page.into()], swept: Slot(0) };
         group.receive(0, 2, PaxosMessage::HistoryRows(rows));

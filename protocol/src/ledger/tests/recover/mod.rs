@@ -146,7 +146,9 @@ fn merge_with<const N: usize>(disks: [Vec<Disk>; N], went_back: &[recover::WentB
                 tip.pass(&part, 3).unwrap();
                 verifier.apply(&part, &tip, &mut ids).unwrap();
                 if let Part::Changes(stretch) = &part {
-                    stretch.transactions().for_each(|rows| all.books.apply(rows).unwrap());
+                    for rows in stretch.transactions() {
+                        all.books.apply(rows).unwrap();
+                    }
                     all.rows.extend(stretch.rows.iter().cloned());
                 }
                 part.settle(&tip, &mut all.books).unwrap();
@@ -324,7 +326,7 @@ fn b18_an_entry_that_panics_counts_up_to_the_step_before_and_nothing_after_it_do
     g1.transfer(move_money(4, 4, 9, 1));
     let with_stop = |done| merge([disks(&g1, 3, (3, 3), Some(recover::Step { slot: Slot(1), done })), healthy(&g2)]);
     let stopped = (0..).map(with_stop).take_while(|after| after.plan.groups[0].stopped.is_some());
-    let mut paid = Vec::from_iter(stopped.map(|after| after.balances([1, 2, 3, 4])));
+    let mut paid: Vec<_> = stopped.map(|after| after.balances([1, 2, 3, 4])).into_iter().collect();
     paid.dedup();
     assert_eq!(paid, [[10, 10, 10, 10], [9, 10, 10, 10], [9, 9, 10, 10], [9, 9, 9, 10]]);
 }
@@ -458,7 +460,9 @@ fn a_vote_on_an_id_that_has_committed_before_writes_nothing() {
 #[test]
 fn b15_the_cursors_of_all_ancestors_end_where_something_may_be_lost() {
     let (mut salvages, _): (Vec<_>, Vec<_>) = healthy(&pair().1).into_iter().unzip();
-    salvages.iter_mut().for_each(|it| it.origin.ancestors = vec![(ClusterId(6), Timestamp(500))]);
+    for it in salvages.iter_mut() {
+        it.origin.ancestors = vec![(ClusterId(6), Timestamp(500))];
+    }
     let origin = Merge::new(&salvages, &[]).unwrap().origin();
     assert_eq!(origin.ancestors, [(ClusterId(6), Timestamp(1)), (ClusterId(7), Timestamp(1))]);
 }
@@ -480,7 +484,9 @@ fn no_forged_byte_panics_a_merge() {
         _ = Merge::new(&salvages, &[]).and_then(|merge| merge.run(read, |_| Ok(())));
     }
     let mut large = healthy(&g2);
-    large.iter_mut().for_each(|(it, _)| it.origin.accounts = u64::MAX);
+    for (it, _) in large.iter_mut() {
+        it.origin.accounts = u64::MAX;
+    }
     assert_eq!(merge_with([large, vec![]], &[]).err(), Some(MergeError::Invalid(0)));
 }
 

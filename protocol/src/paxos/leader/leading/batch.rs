@@ -169,7 +169,7 @@ impl Batch {
                     && !self.parked.is_empty()
                     && command.steps().any(|step| is_behind(&step)) =>
                 {
-                    let steps = Vec::from_iter(command.steps());
+                    let steps: Vec<_> = command.steps().into_iter().collect();
                     self.internal.pop_front();
                     for step in steps.into_iter().rev() {
                         let bytes = room_for(&step);

@@ -82,7 +82,9 @@ impl Waiting {
 
     /// Adds a result. Returns the response once it is complete.
     fn on_result(&mut self, mut result: CommandResult) -> Option<Response> {
-        self.thinned.iter().for_each(|thinned| thinned.restore(&mut result));
+        for thinned in self.thinned.iter() {
+            thinned.restore(&mut result);
+        }
         match result {
             CommandResult::Transfers { items, .. } if self.at_once => {
                 return Some(Response::Transfers(TransfersDone { items }));
@@ -128,7 +130,9 @@ impl Waiting {
                 let open = response.late().len().checked_sub(early.len());
                 self.open = Some(open.expect("only those that wait have late results") as u32);
                 effects.reply(self.origin, response);
-                early.into_iter().for_each(|item| effects.reply(self.origin, Response::Late(item)));
+                for item in early {
+                    effects.reply(self.origin, Response::Late(item));
+                }
             }
         }
         self.open == Some(0)
@@ -168,7 +172,9 @@ impl Commands {
     /// only come from a faulty peer. It is dropped like a lost message, because no follower could accept it.
     pub(super) fn push_internal(&mut self, commands: Vec<Command>, now: Time, effects: &mut Effects) {
         for command in commands {
-            command.grants().iter().for_each(|by| self.shares.on_command(by, now));
+            for by in command.grants().iter() {
+                self.shares.on_command(by, now);
+            }
             let kind = command.kind();
             if !self.batch.push_internal(command) {
                 effects.note(Event::IgnoreMalformed, format!("a {kind} command is too large for a log entry"));
@@ -364,7 +370,7 @@ mod tests {
         let summary = ShardSummary { differences: vec![(u32::MAX, u128::MAX); 8000], ..ShardSummary::default() };
         let commit = Command::Move(MoveCommand::Commit((Handover { id: MoveId::default(), number: 1 }, summary)));
         for command in [decision(200), commit] {
-            let sizes = Vec::from_iter(entries(vec![command; 30]).iter().map(|entry| to_vec(entry).len()));
+            let sizes: Vec<_> = entries(vec![command; 30]).iter().map(|entry| to_vec(entry).len()).collect();
             assert!(sizes.len() == 15 && sizes.iter().all(|size| *size <= ENTRY_BYTES), "{sizes:?}");
         }
     }
@@ -412,7 +418,9 @@ mod tests {
     #[test]
     fn a_user_has_two_batches_in_the_pipeline_and_more_while_it_is_alone() {
         let mut leader = Pipeline(Commands::default(), 0);
-        (0..12).for_each(|_| leader.send("bulk", 400));
+        for _ in 0..12 {
+            leader.send("bulk", 400);
+        }
         assert_eq!(leader.proposed(0), ["bulk"; 6].join(" "));
         leader.send("shop", 0);
         assert_eq!(leader.proposed(1), "shop");
@@ -425,7 +433,9 @@ mod tests {
     #[test]
     fn a_huge_write_is_followed_by_a_pause_only_if_others_are_active() {
         let mut leader = Pipeline(Commands::default(), 0);
-        (0..2).for_each(|_| leader.send("bulk", 3000));
+        for _ in 0..2 {
+            leader.send("bulk", 3000);
+        }
         assert_eq!(leader.proposed(0), "bulk");
         leader.apply(100);
         assert_eq!(leader.proposed(100), "bulk");

@@ -417,7 +417,9 @@ impl Followers {
         // Only a synchronised replica acknowledges. It never asks for a synchronisation, even if it had to promise again.
         follower.synchronised = true;
         follower.accepted = follower.accepted.max(accepted.length);
-        follower.life.iter_mut().for_each(|life| life.acknowledged = life.acknowledged.max(accepted.length));
+        for life in follower.life.iter_mut() {
+            life.acknowledged = life.acknowledged.max(accepted.length);
+        }
         true
     }
 

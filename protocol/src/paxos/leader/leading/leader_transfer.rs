@@ -199,7 +199,9 @@ impl LeaderTransfers {
             return AfterStep::GoOn;
         }
         let own = (cx.common.config.node, replication.ballot());
-        requesters.into_iter().for_each(|requester| answer(requester, end, own, cx.effects));
+        for requester in requesters {
+            answer(requester, end, own, cx.effects);
+        }
         AfterStep::Resume
     }
 
@@ -232,7 +234,9 @@ impl LeaderTransfers {
 impl LeaderTransfers {
     /// Repeats a failed step instead of ending the transfer.
     fn put_off(&mut self, common: &Common) -> AfterStep {
-        self.open.iter_mut().for_each(|open| open.until = open.until + common.config.leader_timeout);
+        for open in self.open.iter_mut() {
+            open.until = open.until + common.config.leader_timeout;
+        }
         AfterStep::GoOn
     }
 }

@@ -110,7 +110,7 @@ impl MemberChanges {
             |member: &Member| replication.followers.heard(cx.common, member.node).is_some_and(|it| it.voter.is_some());
         // Read-only members leave with the order itself, before any successor has caught up.
         let leaving = call.remove.iter().filter(|node| call.add.is_empty() || members.voter(**node).is_none());
-        let leaving = Vec::from_iter(leaving.copied());
+        let leaving: Vec<_> = leaving.copied().into_iter().collect();
         let has_hole = |it: &Follower| it.has_hole() == Some(true);
         let is_risky = member_plan::may_lose_last_copy(members, &leaving, has_hole, replication, cx.common);
         match member_plan::record(members, call, is_heard) {

@@ -111,7 +111,7 @@ pub(super) fn exchange(members: &Members, replication: &Replication, common: &Co
         // No successor stays, so the others are exchanged first. One that joins waits to take this leader's place.
         joining.retain(|(node, _)| change.add.len() == 1 || *node != change.add[0]);
     }
-    let leaving = Vec::from_iter(change.remove.iter().copied().filter(|node| *node != own));
+    let leaving: Vec<_> = change.remove.iter().copied().filter(|node| *node != own).collect();
     let is_unsure = |it: &Follower| it.has_hole() != Some(false);
     let mut successors =
         joining.iter().filter_map(|(node, _)| replication.followers.get(*node)).filter(|it| !it.is_witness());

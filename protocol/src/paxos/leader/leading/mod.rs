@@ -101,7 +101,9 @@ impl Leading {
         let log = replication.log();
         let open = log.from(log.start(), log.length(), usize::MAX);
         let mut lineage = cx.common.past.lineage.clone();
-        Leadership::among(log.start(), &open).for_each(|leadership| lineage.push(leadership));
+        for leadership in Leadership::among(log.start(), &open) {
+            lineage.push(leadership);
+        }
         cx.common.membership.expect(&open);
         replication.followers.follow(&cx.common.membership, now);
         for promised in result.followers {
@@ -120,7 +122,9 @@ impl Leading {
             lineage,
             room: None,
         };
-        result.old_copies.into_iter().for_each(|node| leading.distrust(node, cx));
+        for node in result.old_copies {
+            leading.distrust(node, cx);
+        }
         cx.common.past.claims.remove_met(|_| true);
         cx.spread_claims();
         leading.rounds.beat(&mut leading.replication, cx);
@@ -527,7 +531,9 @@ impl Leading {
     /// entry is chosen, and suspect their leader in the order of succession.
     fn resign(&self, cx: &mut Context<'_>) -> Next {
         cx.effects.note(Event::StepDown, "its replica is no longer a voter".to_owned());
-        self.replication.followers.iter().for_each(|(node, _)| self.replication.send_commit(node, cx));
+        for (node, _) in self.replication.followers.iter() {
+            self.replication.send_commit(node, cx);
+        }
         Next::Follow { until: cx.common.back_off(), tell: false }
     }
 
@@ -569,9 +575,8 @@ impl Leading {
     /// A readable summary of its state.
     pub(super) fn summary(&self) -> Summary {
         let log = self.replication.log();
-        let accepted = self.replication.followers.iter().map(|(node, follower)| match follower.synchronised {
-            true => format!("{node} {}", follower.accepted),
-            false => format!("{node} not in line"),
+        let accepted = self.replication.followers.iter().map(|(node, follower)| {
+            if follower.synchronised { format!("{node} {}", follower.accepted) } else { format!("{node} not in line") }
         });
         let mut shown = vec![
             ("leads with", self.ballot().to_string()),

@@ -188,7 +188,9 @@ impl ReadRounds {
         self.next_heartbeat = cx.common.now + cx.common.config.heartbeat;
         self.of_all = Some(self.last);
         self.answered.clear();
-        self.open.iter_mut().for_each(|open| open.patience = None);
+        for open in self.open.iter_mut() {
+            open.patience = None;
+        }
         replication.beat(self.last, cx);
     }
 

@@ -75,7 +75,9 @@ impl Thinned {
         match result {
             CommandResult::Late(item) => item.index = self.proposed[item.index as usize],
             CommandResult::Transactions(items) => {
-                items.iter_mut().for_each(|item| item.index = self.proposed[item.index as usize]);
+                for item in items.iter_mut() {
+                    item.index = self.proposed[item.index as usize];
+                }
                 let retry = |index: &u32| TransactionItem { index: *index, done: TransferResult::Retry.into() };
                 items.extend(self.withheld.iter().map(retry));
                 items.sort_by_key(|item| item.index);
@@ -123,7 +125,9 @@ mod tests {
             CommandResult::Transactions(vec![item(1, TransferResult::Waiting)]),
             CommandResult::Late(item(1, committed)),
         ];
-        results.iter_mut().for_each(|result| thinned.restore(result));
+        for result in results.iter_mut() {
+            thinned.restore(result);
+        }
         let first = vec![item(0, retry), item(2, retry), item(3, TransferResult::Waiting), item(4, retry)];
         assert_eq!(results, [CommandResult::Transactions(first), CommandResult::Late(item(3, committed))]);
     }

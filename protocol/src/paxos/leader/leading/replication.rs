@@ -280,7 +280,9 @@ impl Replication {
         if self.committed < self.log.chosen() {
             self.committed = self.log.chosen();
             let own = cx.common.config.node;
-            self.followers.iter().filter(|(node, _)| *node != own).for_each(|(node, _)| self.send_commit(node, cx));
+            for (node, _) in self.followers.iter().filter(|(node, _)| *node != own) {
+                self.send_commit(node, cx);
+            }
         }
     }
 
@@ -311,7 +313,9 @@ impl Replication {
         self.send_heartbeats(round, nodes, self.followers.acknowledged(&cx.common.membership), cx);
         let late = self.followers.iter().filter(|(_, follower)| follower.promised.is_none());
         let late: Vec<NodeId> = late.map(|(node, _)| node).collect();
-        late.into_iter().for_each(|node| self.prepare_late(node, cx));
+        for node in late {
+            self.prepare_late(node, cx);
+        }
     }
 
     /// How long the own disk has had entries to write and has made no progress.

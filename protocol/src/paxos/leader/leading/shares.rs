@@ -105,7 +105,7 @@ impl Shares {
     /// The senders that get no turn for the next entry.
     pub(super) fn blocked(&mut self, now: Time) -> Vec<Sender> {
         self.pauses.retain(|(_, until)| now < *until);
-        let mut blocked = Vec::from_iter(self.pauses.iter().map(|(sender, _)| sender.clone()));
+        let mut blocked: Vec<_> = self.pauses.iter().map(|(sender, _)| sender.clone()).collect();
         let share = if now < self.shared_until { SHARE } else { SOLE_SHARE };
         for Load { sender, .. } in &self.loads {
             let own = self.loads.iter().filter(|load| load.sender == *sender);

@@ -183,7 +183,9 @@ impl Nodes {
                 for (link, length) in clogs {
                     by_length.entry(length).or_default().insert(link);
                 }
-                by_length.into_iter().for_each(|(length, links)| self.rule(links, What::Held, length));
+                for (length, links) in by_length {
+                    self.rule(links, What::Held, length);
+                }
             }
             Act::Swizzle(stops) => {
                 for (node, from, until) in stops {
@@ -262,7 +264,9 @@ impl Nodes {
     fn kill(&mut self, nodes: &[(NodeId, u64)]) -> Result<(), Failure> {
         let up: Vec<(NodeId, u64)> = nodes.iter().copied().filter(|(node, _)| !self.down.contains(node)).collect();
         self.local.kill_all(&up.iter().map(|(node, _)| *node).collect::<Vec<_>>())?;
-        up.into_iter().for_each(|(node, length)| self.is_down(node, length));
+        for (node, length) in up {
+            self.is_down(node, length);
+        }
         Ok(())
     }
 
@@ -370,7 +374,7 @@ impl Nodes {
     /// Flips a bit in a file of a running node.
     fn flip(&mut self, node: NodeId) {
         let groups = self.growth.groups().into_iter().filter(|fact| fact.voters.contains(&node));
-        let peers = Vec::from_iter(groups.map(|fact| fact.voters.into_iter().filter(|it| *it != node).collect()));
+        let peers: Vec<_> = groups.map(|fact| fact.voters.into_iter().filter(|it| *it != node).collect()).collect();
         let directory = data::directory(self.local.data(), node);
         self.notes.push(match self.rot.flip(node, &directory, &peers, &mut self.rng) {
             Some(done) => {

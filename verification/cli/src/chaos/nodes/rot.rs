@@ -77,7 +77,7 @@ impl Rot {
             let mut bytes = vec![0; usize::try_from(file.metadata().ok()?.len()).ok()?];
             file.read_exact_at(&mut bytes, 0).ok()?;
             // Zeros may be padding, which no checksum covers.
-            let data = Vec::from_iter((0..bytes.len()).filter(|at| bytes[*at] != 0));
+            let data: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
             let at = *data.get(rng.below(data.len().max(1) as u64) as usize)?;
             bytes[at] ^= 1 << rng.below(8);
             file.write_all_at(&bytes[at..=at], at as u64).ok()?;
@@ -122,7 +122,7 @@ impl Rot {
 
 fn draw_file(directory: &Path, part: &str, rng: &mut Rng) -> Option<PathBuf> {
     let entries = fs::read_dir(directory.join(part)).ok()?.flatten().map(|entry| entry.path());
-    let mut files = Vec::from_iter(entries.filter(|path| path.is_file()));
+    let mut files: Vec<_> = entries.filter(|path| path.is_file()).into_iter().collect();
     files.retain(|path| !part.is_empty() || AT_TOP.iter().any(|name| path.ends_with(name)));
     // A snapshot gets its name later, and then could be hit in both twins.
     files.retain(|path| !path.to_string_lossy().ends_with("unfinished"));

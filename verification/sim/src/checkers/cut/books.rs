@@ -102,7 +102,7 @@ impl Account {
             (By::Chart, _) if index < chart.len() => LineKey::Chart(index as u8),
             (By::Code, _) => LineKey::Code(self.code),
             (By::Name(depth), Some(name)) => {
-                LineKey::Name(Vec::from_iter(name.split(':').take(usize::from(*depth))).join(":"))
+                LineKey::Name(name.split(':').take(usize::from(*depth)).collect::<Vec<_>>().join(":"))
             }
             _ => LineKey::Unassigned,
         };
@@ -112,7 +112,9 @@ impl Account {
 
     fn totals_at(&self, cut: Timestamp) -> Turnover {
         let mut totals = Turnover::default();
-        self.postings.iter().filter(|(at, ..)| at.timestamp < cut).for_each(|(.., amounts)| totals += *amounts);
+        for (.., amounts) in self.postings.iter().filter(|(at, ..)| at.timestamp < cut) {
+            totals += *amounts;
+        }
         totals
     }
 }
@@ -189,7 +191,7 @@ fn posted(lines: &[Line]) -> Vec<Movement> {
 }
 
 fn sorted(movements: impl Iterator<Item = Movement>) -> Vec<Movement> {
-    let mut movements = Vec::from_iter(movements.filter(|(.., amount)| *amount > 0));
+    let mut movements: Vec<_> = movements.filter(|(.., amount)| *amount > 0).collect();
     movements.sort_unstable();
     movements
 }
@@ -302,7 +304,7 @@ impl<'a> Books<'a> {
         let is_wanted =
             |it: &Account| it.ledger == request.ledger && it.is_selected(&request.selector) && it.name > after;
         let wanted = self.accounts.iter().filter(|(_, it)| is_wanted(it));
-        let wanted = BTreeMap::from_iter(wanted.map(|(id, it)| (&it.name, (id, it))));
+        let wanted: BTreeMap<_, _> = wanted.map(|(id, it)| (&it.name, (id, it))).into_iter().collect();
         let mut rows = page.accounts.iter().peekable();
         let mut has_more = false;
         for (name, (id, account)) in wanted {
@@ -413,7 +415,7 @@ impl<'a> Books<'a> {
             if own.iter().map(told).collect::<BTreeSet<Told>>() != expected {
                 return Err(format!("{here:?} must give {expected:?}, but the next ones are {own:?}"));
             }
-            let own_ids = BTreeSet::from_iter(own.iter().map(|event| event.id));
+            let own_ids: BTreeSet<_> = own.iter().map(|event| event.id).collect();
             if own_ids.len() < own.len() || own_ids.iter().any(|id| *ids.entry(*id).or_insert(here) != here) {
                 return Err(format!("one of {own:?} has the id of another event"));
             }

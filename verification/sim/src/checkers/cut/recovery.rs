@@ -631,7 +631,7 @@ impl Recovered {
         let transactions = transactions.filter(|(_, it)| it.transaction.writes()).map(|(txn, it)| (txn, it.outcome()));
         let late = truth.transactions.iter().filter(|((at, _), _)| !self.is_exact(*at));
         let late = late.flat_map(|((_, txn), (_, rows))| rows.iter().filter_map(|row| decided(*txn, row)));
-        let late = BTreeMap::from_iter(late);
+        let late: BTreeMap<_, _> = late.into_iter().collect();
         for (txn, answer) in transfers.chain(transactions).filter(|(txn, _)| !late.contains_key(*txn)) {
             let Some((_, told)) = answer.filter(|(at, _)| *at < self.at) else { continue };
             if truth.outcomes.get(txn) == Some(&told) && self.stream.outcomes.get(txn) != Some(&told) {

@@ -125,7 +125,7 @@ impl Order {
     pub(super) fn replay(&self, mut state: State, end: &End<'_>) -> Result<State, String> {
         let history = end.history;
         let outcomes = self.outcomes()?;
-        let mut audits = Vec::from_iter(&history.audits);
+        let mut audits: Vec<_> = history.audits.iter().collect();
         audits.sort_by_key(|audit| std::cmp::Reverse(audit.balance.cut));
         let cuts = audits.iter().map(|it| (it.invoked, it.balance.cut)).chain(history.backup.checked.iter().copied());
         let of_books = history.books.iter().filter_map(|it| Some((it.invoked, it.reading.cut()?)));
@@ -182,10 +182,14 @@ fn have_acknowledged(
     let transfers = history.transfers.iter().map(|(txn, record)| (txn, record.answers.first().copied()));
     let transactions = history.all_transactions();
     let transactions = transactions.filter(|(_, it)| it.transaction.writes()).map(|(txn, it)| (txn, it.outcome()));
-    let committed = Vec::from_iter(transfers.chain(transactions).filter_map(|(txn, answer)| {
-        let (at, _) = answer.filter(|(_, outcome)| *outcome == Outcome::Committed)?;
-        Some((txn, at, outcomes.get(txn)?.0))
-    }));
+    let committed: Vec<_> = transfers
+        .chain(transactions)
+        .filter_map(|(txn, answer)| {
+            let (at, _) = answer.filter(|(_, outcome)| *outcome == Outcome::Committed)?;
+            Some((txn, at, outcomes.get(txn)?.0))
+        })
+        .into_iter()
+        .collect();
     for (invoked, cut) in cuts {
         if let Some((txn, ..)) = committed.iter().find(|(_, at, timestamp)| *at < invoked && *timestamp >= cut) {
             return Err(format!(

@@ -219,9 +219,10 @@ mod tests {
     fn passes(before: Account, [paid, received]: [u128; 2], forced: bool) -> bool {
         let credit = Transfer { debit: AccountId(2), credit: WALLET, ..debit(received) };
         let sides = [(debit(paid), Sides::Debit), (credit, Sides::Credit)].into_iter().filter(|(it, _)| it.amount > 0);
-        let mut rows = Vec::from_iter(
-            sides.map(|(transfer, sides)| Changed::Posted(Posting { transfer, sides, kind: PostingKind::Within })),
-        );
+        let mut rows: Vec<_> = sides
+            .map(|(transfer, sides)| Changed::Posted(Posting { transfer, sides, kind: PostingKind::Within }))
+            .into_iter()
+            .collect();
         let updated = Update { forced, ..Update::of(WALLET, 0) }.applied_to(before.terms);
         rows.push(Changed::Transition(Box::new(Transition::Updated(updated))));
         let debits_posted = before.debits_posted + paid;

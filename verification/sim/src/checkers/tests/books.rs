@@ -53,11 +53,11 @@ const LIES: [(&str, Lie); 10] = [
     }),
     ("an event without its transfers", |reading| {
         let Reading::Events(_, events) = reading else { return None };
-        events.iter_mut().for_each(|event| {
+        for event in events.iter_mut() {
             if let Happened::Named(receipt) = &mut event.what {
                 receipt.transfers.clear();
             }
-        });
+        }
         Some(())
     }),
 ];

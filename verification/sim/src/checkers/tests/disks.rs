@@ -48,7 +48,9 @@ struct Disks {
 impl Disks {
     fn new() -> Disks {
         let mut disks = Disks { story: Story::new(), tokens: 0 };
-        (1..=3).for_each(|node| disks.starts(node, Recovered::default()));
+        for node in 1..=3 {
+            disks.starts(node, Recovered::default());
+        }
         disks
     }
 
@@ -122,7 +124,9 @@ fn recovered(promise: u64, accepted: u64, chosen: u64, tail: &str) -> Recovered 
 fn promises_that_go_back_and_acceptances_below_them_are_found() {
     let writes = |records: Vec<Record>| {
         let mut disks = Disks::new();
-        records.into_iter().for_each(|record| disks.stores(1, record));
+        for record in records {
+            disks.stores(1, record);
+        }
         disks.found()
     };
     assert_eq!(writes(vec![Record::Promise(ballot(3, 1)), Record::Promise(ballot(2, 2))]), ["ballots"]);
@@ -331,7 +335,9 @@ fn what_no_majority_has_on_disk_is_not_chosen() {
 fn a_later_ballot_without_what_was_chosen_is_found() {
     let judged = |record: Record| {
         let mut disks = Disks::new();
-        (1..=2).for_each(|node| disks.stores(node, synchronise(2, 0, "a b", 0)));
+        for node in 1..=2 {
+            disks.stores(node, synchronise(2, 0, "a b", 0));
+        }
         disks.stores(3, record);
         disks.found()
     };
@@ -553,7 +559,9 @@ fn s24_a_leader_that_the_old_members_have_elected_is_found() {
 fn s19_a_leader_that_counts_what_was_accepted_under_another_ballot_is_found() {
     let told = |chosen: u64| {
         let mut disks = Disks::new();
-        (1..=2).for_each(|node| disks.stores(node, synchronise(1, 0, "a b", 0)));
+        for node in 1..=2 {
+            disks.stores(node, synchronise(1, 0, "a b", 0));
+        }
         disks.stores(1, synchronise(2, 0, "a b c", 0));
         let commit = |chosen| PaxosMessage::Commit(Commit { ballot: ballot(2, 1), chosen: Slot(chosen) });
         disks.sends(1, RoleKind::Leader, commit(1));
@@ -635,7 +643,9 @@ fn what_a_voter_accepted_as_a_learner_of_a_deposed_leader_is_not_chosen() {
     }
     let entries: Vec<Bytes> = [change, at(3)].iter().map(|entry| to_vec(entry).into()).collect();
     let record = SynchroniseRecord { ballot: ballot(2, 2), from: Slot(1), entries, chosen: Slot(1) };
-    (2..=4).for_each(|node| disks.stores(node, Record::Synchronise(record.clone())));
+    for node in 2..=4 {
+        disks.stores(node, Record::Synchronise(record.clone()));
+    }
     disks.stores(1, Record::Promise(ballot(2, 2)));
     assert_eq!(disks.found(), NOTHING);
 }
@@ -646,7 +656,9 @@ fn g36_a_replica_that_is_deleted_too_soon_is_found() {
         let (mut disks, log) = replacing();
         disks.has(Incarnation(4), &log, 0);
         disks.applied(&log);
-        informed.iter().for_each(|node| disks.stores(*node, Record::Chosen(Slot(2))));
+        for node in informed.iter() {
+            disks.stores(*node, Record::Chosen(Slot(2)));
+        }
         let incarnation = Incarnation(deleted);
         let left = Left { node: node_of(incarnation), group: G1, incarnation, is_closed };
         disks.story.happens(move |checker| checker.on_leave(&left));

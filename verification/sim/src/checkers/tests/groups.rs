@@ -378,7 +378,9 @@ fn accounts_and_postings_in_the_wrong_group_are_found() {
 fn dates_that_are_ahead_or_behind_or_differ_between_groups_are_found() {
     let mut differ = Story::new();
     differ.across(transfer(1, 1, 6, 3), 10, 20);
-    (0..3).for_each(|index| differ.replica(G2, index).posted[0].posted_at = Date(1));
+    for index in 0..3 {
+        differ.replica(G2, index).posted[0].posted_at = Date(1);
+    }
     assert_eq!(differ.found(), ["dates"]);
 
     let sent = |ahead: u64, wrong_majority: bool| {

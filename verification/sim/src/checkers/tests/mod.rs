@@ -246,7 +246,9 @@ impl Story {
 
     fn tell(&self, checker: &mut dyn Checker) -> Verdict {
         checker.on_begin(&self.swarm);
-        self.swarm.shape.cluster().groups.iter().for_each(|fact| checker.on_founding(fact));
+        for fact in self.swarm.shape.cluster().groups.iter() {
+            checker.on_founding(fact);
+        }
         self.checks.iter().try_for_each(|check| check(checker))?;
         checker.at_end(&self.end())
     }

@@ -128,7 +128,9 @@ fn a_side_that_a_move_loses_doubles_or_leaves_behind_is_found() {
     let changed = |change: fn(&mut Story, usize, Posted)| {
         let mut story = Story::moved();
         let debit = story.replica(G2, 0).posted[1];
-        (0..3).for_each(|index| change(&mut story, index, debit));
+        for index in 0..3 {
+            change(&mut story, index, debit);
+        }
         story.found()
     };
     assert!(changed(|story, index, _| story.replica(G2, index).posted.truncate(1)).contains(&"atomicity"));
@@ -190,7 +192,7 @@ fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_term_i
             phase,
             term: Term(0),
         });
-        let frozen = Vec::from_iter((phase == Some(DeparturePhase::Frozen(1))).then_some((id, account)));
+        let frozen: Vec<_> = (phase == Some(DeparturePhase::Frozen(1))).then_some((id, account)).into_iter().collect();
         let named = &[(account.id, is_here.then_some(shard))].into();
         let leader = Ballot::default();
         checker.on_shards(&Shards {

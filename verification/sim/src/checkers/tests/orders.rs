@@ -169,7 +169,9 @@ fn a_cycle_among_ten_thousand_operations_is_found() {
     let mut story = Story::new();
     story.swarm.shape.initial_balance = 1_000_000;
     for view in story.groups.values_mut().flatten() {
-        view.accounts.iter_mut().for_each(|account| account.credits_posted = 1_000_000);
+        for account in view.accounts.iter_mut() {
+            account.credits_posted = 1_000_000;
+        }
     }
     let mut debits = 0;
     for n in 0..u128::from(rounds(10_000)) {

@@ -68,7 +68,9 @@ impl State {
         let group = &mut self.groups[THIRD];
         group.pending = Vec::new();
         group.deposed = None;
-        self.nodes[2 * THIRD..].iter_mut().for_each(|node| *node = Shared::new(node.restarted()));
+        for node in self.nodes[2 * THIRD..].iter_mut() {
+            *node = Shared::new(node.restarted());
+        }
         self.network.retain(|letter| letter.to.group != GROUPS[THIRD]);
     }
 

@@ -348,7 +348,9 @@ impl Commit {
         }
         if crash {
             state.nodes[old] = Shared::new(state.nodes[old].restarted());
-            state.clients.iter_mut().filter(|client| client.waits == Some(old)).for_each(|client| client.waits = None);
+            for client in state.clients.iter_mut().filter(|client| client.waits == Some(old)) {
+                client.waits = None;
+            }
         }
         state.groups[index].deposed = (!crash).then_some(old);
         let mut sides = state.groups[index].books.sides.iter().enumerate();
@@ -382,7 +384,7 @@ impl Commit {
                 && client.waits != Some(state.groups[home].leader)
         };
         let open = (0..self.setup.commands).filter(is_open);
-        let mut requests = Vec::from_iter(open.map(|number| self.setup.request(number).start));
+        let mut requests: Vec<_> = open.map(|number| self.setup.request(number).start).into_iter().collect();
         requests.dedup();
         requests
     }

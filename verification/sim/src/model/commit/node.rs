@@ -163,7 +163,7 @@ impl Setup {
         if !self.general {
             return submit(CommandKind::TransfersAcross, number);
         }
-        let body = to_vec(&Vec::from_iter(self.request(number).map(transaction)));
+        let body = to_vec(&self.request(number).map(transaction).into_iter().collect::<Vec<_>>());
         ClientCommand { count: self.commands.into(), ..command(CommandKind::TransactionsAcrossAtOnce, body) }
     }
 

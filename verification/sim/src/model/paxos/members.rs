@@ -64,7 +64,9 @@ pub(super) fn propose_exchange(state: &mut State, count: usize, are_losses_prove
     for _ in 0..PATIENCE {
         let held = deliver(&mut nodes, said, is_earlier);
         if !held.is_empty() {
-            held.into_iter().for_each(|letter| state.network.add(letter));
+            for letter in held {
+                state.network.add(letter);
+            }
             state.nodes = nodes.into_iter().flatten().map(Shared::new).collect();
             state.chosen = state.nodes[0].chosen().iter().map(Shared::digest).collect();
             return;
@@ -87,7 +89,7 @@ impl Paxos {
             (0..state.nodes.len()).map(|index| returns(&index).then(|| state.nodes[index].durable())).collect();
         self.recoveries.get(digest(&disks), || {
             let restart = |index: usize| returns(&index).then(|| state.nodes[index].crash(CALM).0);
-            catch_unwind(AssertUnwindSafe(|| elects(&mut Vec::from_iter((0..state.nodes.len()).map(restart)))))
+            catch_unwind(AssertUnwindSafe(|| elects(&mut (0..state.nodes.len()).map(restart).collect::<Vec<_>>())))
                 .unwrap_or(false)
         })
     }

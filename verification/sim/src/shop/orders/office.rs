@@ -128,7 +128,9 @@ impl Orders {
                     self.issue(later, pay(BANK, wallet, GENEROUS / 10));
                 } else {
                     // The floor would let both pay (hazard R17).
-                    (0..2).for_each(|_| self.issue(0, Payment::of([leg(wallet, BANK, Quantity::Sweep)])));
+                    for _ in 0..2 {
+                        self.issue(0, Payment::of([leg(wallet, BANK, Quantity::Sweep)]));
+                    }
                     self.issue(later, pay(BANK, wallet, 100));
                 }
                 let after = exponential(&mut self.rng, A_WHILE);

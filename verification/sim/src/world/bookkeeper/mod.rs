@@ -235,8 +235,9 @@ impl Job {
     /// Passes the answers to its machine, or lets that begin.
     fn step(&mut self, world: &World<'_>, rng: &mut Rng, answers: Option<Vec<Response>>) -> Result<Next, String> {
         let groups = world.census.data().map(|group| group.id());
-        let groups = Vec::from_iter(groups.filter(|group| !world.newest.map.shards_of(*group).is_empty()));
-        let answers = answers.map(|answers| Vec::from_iter(answers.into_iter().map(Some)));
+        let groups: Vec<_> =
+            groups.filter(|group| !world.newest.map.shards_of(*group).is_empty()).into_iter().collect();
+        let answers = answers.map(|answers| answers.into_iter().map(Some).collect::<Vec<_>>());
         let step = match &mut self.machine {
             Machine::Report(reporter, _) | Machine::Accounts(reporter, _) => match answers {
                 Some(answers) => reporter.on_answers(answers),
@@ -387,7 +388,9 @@ fn count(world: &mut World<'_>, reading: &Reading) {
         world.count(Kind::BooksSeeds, READINGS[kind]);
     }
     let names = [Some(READINGS[kind]), special, is_restored.then_some("read after a restore")];
-    names.into_iter().flatten().for_each(|name| world.count(Kind::Books, name));
+    for name in names.into_iter().flatten() {
+        world.count(Kind::Books, name);
+    }
 }
 
 /// Sends a request as one of its users; returns the correlation id.

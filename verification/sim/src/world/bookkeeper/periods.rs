@@ -196,7 +196,9 @@ pub(in crate::world) fn on_turn(world: &mut World<'_>) {
         {
             let is_slow = rng.chance(60);
             world.newest.bookkeeper.jobs[BESIDE] = Some(begin(world, &mut rng, Task::Report(before), is_slow));
-            (0..3).for_each(|_| import(world, &mut rng));
+            for _ in 0..3 {
+                import(world, &mut rng);
+            }
         }
     }
     if rng.chance(if is_closing(world) { 25 } else { 1 }) {

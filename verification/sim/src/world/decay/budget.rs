@@ -139,7 +139,7 @@ pub(in crate::world) fn needs_peers(world: &World<'_>, group: GroupId) -> bool {
 pub(in crate::world) fn keeps_copies(world: &World<'_>, group: &Group, gone: Option<NodeId>) -> bool {
     let id = group.id();
     let hosts = world.nodes.iter().filter(|host| host.disk.incarnation(id).is_some());
-    let replicas = Vec::from_iter(hosts.map(|host| (host, Lacks::of(host, id))));
+    let replicas: Vec<_> = hosts.map(|host| (host, Lacks::of(host, id))).into_iter().collect();
     let is_sound = |host: &Node| Some(host.id) != gone && !host.damaged && !host.is_at_risk && !host.lost;
     let is_full = |host: &Node| host.disk.incarnation(id).is_some_and(|it| !it.is_witness());
     let chosen = |host: &Node| host.disk.acknowledged(id).map_or(Slot(0), |it| it.chosen);
@@ -147,7 +147,7 @@ pub(in crate::world) fn keeps_copies(world: &World<'_>, group: &Group, gone: Opt
     let is_held = |spares: &dyn Fn(&Lacks) -> bool, has: &dyn Fn(&Node, &Lacks) -> bool| {
         let may_hold = |host: &Node| is_sound(host) && is_full(host) && world.admits(id, host.id);
         let holders = replicas.iter().filter(|(host, lacks)| may_hold(host) && spares(lacks) && has(host, lacks));
-        let holders = Vec::from_iter(holders.map(|(host, _)| host.id));
+        let holders: Vec<_> = holders.map(|(host, _)| host.id).into_iter().collect();
         // A full replica is only admitted once it has caught up, so it can take the place of a holder.
         let will_hold = |node: &NodeId| {
             let is_spared = replicas.iter().all(|(host, lacks)| host.id != *node || spares(lacks));

@@ -82,13 +82,15 @@ fn destroy(world: &mut World<'_>, rng: &mut Rng) {
     world.count(Kind::Decay, "seeds with a destroyed unit");
     // A running replica has its state in memory.
     if place != Place::Rows {
-        hosts(world, group).into_iter().for_each(|node| world.crash(node, Crash::Kill, RETRY));
+        for node in hosts(world, group) {
+            world.crash(node, Crash::Kill, RETRY);
+        }
     }
 }
 
 /// Draws a data group whose members are not changing. Returns it unless a replica is damaged.
 pub(super) fn draw_whole_group(world: &World<'_>, rng: &mut Rng) -> Option<GroupId> {
-    let groups = Vec::from_iter(world.census.data().filter(|it| it.is_steady()).map(Group::id));
+    let groups: Vec<_> = world.census.data().filter(|it| it.is_steady()).map(Group::id).into_iter().collect();
     let group = (!groups.is_empty()).then(|| pick(rng, &groups))?;
     let is_bad = |node: &usize| world.is_hurt(*node) || world.nodes[*node].damaged;
     (!hosts(world, group).iter().any(is_bad) && !budget::needs_peers(world, group)).then_some(group)
@@ -105,10 +107,14 @@ pub(super) fn flip(world: &mut World<'_>, group: GroupId, flips: &Flips, end: u6
     let is_spared = |other: &Group| other.id() == group || budget::keeps_copies(world, other, None);
     let is_too_deep = |wound: &Wound| wound.risk > Risk::None || extent(wound, group).is_some_and(|it| it.end > end);
     if wounds.iter().any(|(_, wound)| is_too_deep(wound)) || !world.census.open().all(is_spared) {
-        wounds.into_iter().for_each(|(node, wound)| world.nodes[node].disk.undo(wound.id));
+        for (node, wound) in wounds {
+            world.nodes[node].disk.undo(wound.id);
+        }
         return None;
     }
-    flips.iter().zip(&wounds).for_each(|((node, target, _), (_, wound))| show(world, *node, target, wound));
+    for ((node, target, _), (_, wound)) in flips.iter().zip(&wounds) {
+        show(world, *node, target, wound);
+    }
     Some(wounds)
 }
 
@@ -237,7 +243,7 @@ pub(super) fn unrest(world: &World<'_>) -> Option<String> {
     if let Some(node) = unreplaced(world, destroyed) {
         return Some(format!("{node} takes no snapshot since {destroyed:?}"));
     }
-    let holes = Vec::from_iter(world.nodes.iter().flat_map(|host| host.damage(destroyed.group).holes));
+    let holes: Vec<_> = world.nodes.iter().flat_map(|host| host.damage(destroyed.group).holes).collect();
     Some(format!("no replica reports as lost {destroyed:?}, only {holes:?}"))
 }
 
@@ -245,7 +251,11 @@ pub(super) fn unrest(world: &World<'_>) -> Option<String> {
 fn revive(world: &mut World<'_>) {
     let Some(Destroyed { group, wounds, .. }) = world.newest.decay.destroyed.take() else { return };
     world.trace.event(world.now, b"revive", || TraceEvent::World("MENDED", format!("the destroyed unit of {group}")));
-    wounds.into_iter().for_each(|(node, id)| world.nodes[node].disk.undo(id));
-    hosts(world, group).into_iter().for_each(|node| world.crash(node, Crash::Kill, RETRY));
+    for (node, id) in wounds {
+        world.nodes[node].disk.undo(id);
+    }
+    for node in hosts(world, group) {
+        world.crash(node, Crash::Kill, RETRY);
+    }
     world.grace = world.grace.max(world.now.saturating_sub(world.since + world.swarm.safety));
 }

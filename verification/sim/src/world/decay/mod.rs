@@ -121,9 +121,9 @@ pub(super) fn strike(world: &mut World<'_>) {
     let group = draw_group(world, rng);
     // The history and the log have most of the bytes, and most of the code.
     let weight = |place: &Place| if matches!(place, Place::Rows | Place::Log) { 3 } else { 1 };
-    let places = Vec::from_iter(options.places.iter().flat_map(|place| vec![*place; weight(place)]));
+    let places: Vec<_> = options.places.iter().flat_map(|place| vec![*place; weight(place)]).collect();
     let place = pick(rng, &places);
-    let manners = Vec::from_iter(options.manners.iter().copied());
+    let manners: Vec<_> = options.manners.iter().copied().collect();
     let mut nodes = hosts(world, group);
     shuffle(rng, &mut nodes);
     if rng.chance(30) {
@@ -147,18 +147,18 @@ pub(super) fn strike(world: &mut World<'_>) {
 pub(super) fn befall(world: &mut World<'_>, node: usize, manner: Manner) -> bool {
     let options = &world.swarm.decay;
     let rng = &mut world.newest.decay.rng.fork();
-    let groups = Vec::from_iter(world.nodes[node].disk.hosted().keys().copied());
+    let groups: Vec<_> = world.nodes[node].disk.hosted().keys().copied().collect();
     if groups.is_empty() || !options.manners.contains(&manner) {
         return false;
     }
     let group = pick(rng, &groups);
-    let place = pick(rng, &Vec::from_iter(options.places.iter().copied()));
+    let place = pick(rng, &options.places.iter().copied().collect::<Vec<_>>());
     wound(world, (node, group), (place, manner), &mut Aim::Anywhere, rng)
 }
 
 /// Prefers a group whose members are changing.
 fn draw_group(world: &World<'_>, rng: &mut Rng) -> GroupId {
-    let mut groups = Vec::from_iter(world.census.open());
+    let mut groups: Vec<_> = world.census.open().into_iter().collect();
     shuffle(rng, &mut groups);
     if rng.chance(80) {
         groups.sort_by_key(|group| !group.founding.is_data());

@@ -42,8 +42,11 @@ impl Occasion {
         let running = || status.followers.iter().filter(|it| it.is_heard && it.votes);
         match self {
             Occasion::Hole(damaged) => {
-                let others =
-                    Vec::from_iter(running().map(|it| it.node).filter(|it| ![damaged, address.node].contains(it)));
+                let others: Vec<_> = running()
+                    .map(|it| it.node)
+                    .filter(|it| ![damaged, address.node].contains(it))
+                    .into_iter()
+                    .collect();
                 let rng = &mut world.newest.decay.rng;
                 if world.swarm.members.is_some() && !world.healed && !others.is_empty() && rng.chance(20) {
                     let remove = vec![pick(rng, &others)];

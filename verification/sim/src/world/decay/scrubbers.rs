@@ -48,7 +48,9 @@ pub(in crate::world) fn on_turn(world: &mut World<'_>) {
     for node in 0..world.nodes.len() {
         if world.nodes[node].is_up() && !world.nodes[node].paused {
             let findings = scrub(world, node);
-            findings.iter().for_each(|finding| report(world, node, finding));
+            for finding in findings.iter() {
+                report(world, node, finding);
+            }
             check_all(world, node);
             if !findings.is_empty() {
                 world.sync(node);

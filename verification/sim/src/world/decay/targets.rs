@@ -70,7 +70,8 @@ impl Aim {
 /// Notes in the new history files of all running replicas what they have.
 pub(super) fn label(world: &mut World<'_>) {
     for host in &mut world.nodes {
-        let kept = Vec::from_iter(host.ledgers().flat_map(|(group, ledger)| label_files(host, group, ledger)));
+        let kept: Vec<_> =
+            host.ledgers().flat_map(|(group, ledger)| label_files(host, group, ledger)).into_iter().collect();
         for (number, loss) in kept {
             world.newest.decay.wounds += 1;
             let id = world.newest.decay.wounds;
@@ -122,7 +123,7 @@ pub(super) fn find(host: &Node, group: GroupId, place: Place) -> Vec<Target> {
             }
             (Place::Log | Place::Tail, File::Segment(segment)) => {
                 let summary = summary?;
-                let mut parts = Vec::from_iter(records(bytes).into_iter().map(|(at, n)| at..at + n));
+                let mut parts: Vec<_> = records(bytes).into_iter().map(|(at, n)| at..at + n).collect();
                 if !parts.is_empty() {
                     parts.insert(0, 0..HEADER as usize);
                 }
@@ -134,7 +135,7 @@ pub(super) fn find(host: &Node, group: GroupId, place: Place) -> Vec<Target> {
                 [0, promise::SECOND].map(|at| at..at + promise::SLOT).to_vec()
             }
             (Place::Summary, File::Summary) | (Place::Map, File::Map(_)) | (Place::Identity, File::Identity(_)) => {
-                Vec::from_iter(Some(0..bytes.len()))
+                Some(0..bytes.len()).into_iter().collect::<Vec<_>>()
             }
             _ => return None,
         };
@@ -147,8 +148,8 @@ fn of_history(host: &Node, group: GroupId, has_rows: bool) -> Vec<Target> {
     let targets = host.history_files(group).into_iter().filter_map(|(number, file)| {
         let content = file.content();
         let label = content.label.clone().filter(|label| label.first.is_some() == has_rows)?;
-        let ends = Vec::from_iter([0].into_iter().chain(label.ends.iter().map(|end| *end as usize)));
-        let mut parts = Vec::from_iter(ends.windows(2).map(|pair| pair[0]..pair[1]));
+        let ends: Vec<_> = [0].into_iter().chain(label.ends.iter().map(|end| *end as usize)).collect();
+        let mut parts: Vec<_> = ends.windows(2).map(|pair| pair[0]..pair[1]).collect();
         parts.push(*ends.last()?..content.bytes.len());
         Some(Target { spot: Spot::History(number), parts, label: Some(label) })
     });
@@ -234,7 +235,7 @@ impl Target {
             File::Snapshot(group, slot) | File::Twin(group, slot) => {
                 let other =
                     if matches!(file, File::Twin(..)) { File::Snapshot(group, slot) } else { File::Twin(group, slot) };
-                let hit = |range: &Range<usize>| Vec::from_iter(self.hit(range));
+                let hit = |range: &Range<usize>| self.hit(range).into_iter().collect::<Vec<_>>();
                 let is_spared =
                     |change: &Change| !self.hit(&change.range(size)).any(|part| hit(&range).contains(&part));
                 let is_covered = host.disk.is_copy(other, file, is_spared);
@@ -256,7 +257,9 @@ impl Target {
 
     /// The rows in these bytes of a history file. Its last part is its index, which all pages need.
     fn rows(&self, label: &Label, range: &Range<usize>) -> Loss {
-        let (Some(first), hit, pages) = (label.first, Vec::from_iter(self.hit(range)), label.ends.len()) else {
+        let (Some(first), hit, pages) =
+            (label.first, self.hit(range).into_iter().collect::<Vec<_>>(), label.ends.len())
+        else {
             return Loss::Nothing;
         };
         let chunk = pages.div_ceil(16);

@@ -23,7 +23,9 @@ impl Lists {
             items.push((same[0].1, same.iter().map(|entry| entry.2).sum()));
             starts[same[0].0 as usize + 1] += 1;
         }
-        (0..count).for_each(|vertex| starts[vertex + 1] += starts[vertex]);
+        for vertex in 0..count {
+            starts[vertex + 1] += starts[vertex];
+        }
         Lists { starts, items }
     }
 
@@ -47,7 +49,9 @@ impl Tally {
 
     /// Replaces the sums with those of these positive weights.
     pub(super) fn count(&mut self, weights: impl Iterator<Item = (usize, u64)>) {
-        self.used.drain(..).for_each(|index| self.sums[index] = 0);
+        for index in self.used.drain(..) {
+            self.sums[index] = 0;
+        }
         for (index, weight) in weights {
             if self.sums[index] == 0 {
                 self.used.push(index);

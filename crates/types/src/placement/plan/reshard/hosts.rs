@@ -69,7 +69,7 @@ pub(super) fn choose(
     // Hosts spread from the accounts that have one. A community that moves as a whole starts from one of its members.
     let is_near = |vertex: usize| hosts[vertex].is_none() && partners(vertex).any(|(other, _)| hosts[other].is_some());
     let mut queue: VecDeque<usize> = (0..graph.len()).filter(|vertex| is_near(*vertex)).collect();
-    let mut is_done = Vec::from_iter(hosts.iter().map(Option::is_some));
+    let mut is_done: Vec<_> = hosts.iter().map(Option::is_some).collect();
     let mut rest = 0..graph.len();
     while let Some(vertex) = queue.pop_front().or_else(|| rest.next()) {
         if std::mem::replace(&mut is_done[vertex], true) {

@@ -155,7 +155,9 @@ impl Effect {
                 let now = present.group_of(*account)?;
                 Some((now, targets.get(account).copied().unwrap_or(now)))
             }));
-            groups.iter().for_each(|(_, after)| *loads.entry(*after).or_default() += 1);
+            for (_, after) in groups.iter() {
+                *loads.entry(*after).or_default() += 1;
+            }
             let now = groups.iter().any(|(group, _)| *group != groups[0].0);
             let after = groups.iter().any(|(_, group)| *group != groups[0].1);
             effect.transactions += 1;
@@ -206,7 +208,7 @@ pub fn from_history(sample: &Sample, present: &Present, limit: usize) -> Proposa
 
 /// Plans for some transactions of a sample.
 fn plan(sample: &Sample, range: Range<usize>, present: &Present, limit: usize) -> Vec<(PlannedMove, u64)> {
-    let groups = Vec::from_iter(BTreeSet::from_iter(present.map.owners.iter().copied()));
+    let groups: Vec<_> = present.map.owners.iter().copied().collect::<BTreeSet<_>>().into_iter().collect();
     let home = |account: AccountId| groups.binary_search(&present.group_of(account)?).ok();
     let mut accounts = sample.distinct(range.clone());
     accounts.retain(|account| home(*account).is_some() && !present.map.layout.is_reserved(*account));

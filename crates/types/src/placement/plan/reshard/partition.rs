@@ -46,7 +46,9 @@ pub(super) fn partition(graph: &Graph, homes: &[usize], fixed: &[u64], moves: us
         return best;
     }
     let mut present = Partition { groups: homes.to_vec(), ..empty };
-    homes.iter().zip(&graph.loads).for_each(|(home, load)| present.loads[*home] += load);
+    for (home, load) in homes.iter().zip(&graph.loads) {
+        present.loads[*home] += load;
+    }
     let mut units = vec![Vec::new(); count];
     for vertex in (0..graph.len()).filter(|vertex| best[*vertex] != homes[*vertex]) {
         units[clusters[vertex] as usize].push((vertex, best[vertex]));
@@ -201,7 +203,9 @@ impl Partition {
         let fits = unit.iter().zip(&before).all(|((_, to), (_, load))| self.loads[*to] <= self.limit.max(*load));
         let is_kept = keep && fits && gain > 0;
         if !is_kept {
-            unit.iter().zip(before).for_each(|((vertex, _), (home, _))| self.shift(graph, *vertex, home));
+            for ((vertex, _), (home, _)) in unit.iter().zip(before) {
+                self.shift(graph, *vertex, home);
+            }
         }
         (gain, is_kept)
     }

@@ -55,9 +55,11 @@ fn communities_come_together_and_a_second_plan_has_nothing_to_do() {
 fn a_few_communities_stay_whole_although_each_is_a_third_of_a_group() {
     let present = cluster();
     let mut sample = Sample::default();
-    let [one, two, three] = [1, 2, 3].map(|group| Vec::from_iter(born_in(&present, group).take(9)));
+    let [one, two, three] = [1, 2, 3].map(|group| born_in(&present, group).take(9).into_iter().collect::<Vec<_>>());
     for at in (0..9).cycle().take(90) {
-        [[one[at], two[at]], [two[at], three[at]], [three[at], one[at]]].into_iter().for_each(|pair| sample.push(pair));
+        for pair in [[one[at], two[at]], [two[at], three[at]], [three[at], one[at]]] {
+            sample.push(pair);
+        }
     }
     let Proposal { moves, effect } = for_workload(&sample, &present, usize::MAX);
     assert_eq!((moves.len(), effect.across_now, effect.across_after), (18, 270, 0));
@@ -119,7 +121,9 @@ fn an_account_goes_to_its_birth_shard_or_to_its_partners_shard_while_that_has_ro
     let [first, second] = [near[0], near[1]].map(|account| present.map.shard_of(account));
     assert_eq!(hosts(&present), [first, second, first, first]);
 
-    present.map.guests.iter_mut().for_each(|tally| tally.count = GUESTS_LIMIT as u32);
+    for tally in present.map.guests.iter_mut() {
+        tally.count = GUESTS_LIMIT as u32;
+    }
     present.map.guests[usize::from(first.unwrap().0)].count -= 1;
     assert_eq!(hosts(&present), [first, second, first, None]);
 }
@@ -140,6 +144,8 @@ fn samples_without_anything_to_move_give_no_plan() {
 fn a_name_moves_with_its_home_only_if_that_is_a_party() {
     let home = |name: &str| cluster().map.layout.home_of(&name.parse().unwrap());
     let mut sample = Sample::default();
-    ["a@~1", "b@~3"].into_iter().for_each(|name| sample.push([home(name), AccountId(1), AccountId(2)]));
+    for name in ["a@~1", "b@~3"] {
+        sample.push([home(name), AccountId(1), AccountId(2)]);
+    }
     assert_eq!(sample.accounts, [AccountId(1), AccountId(2), home("b@~3"), AccountId(1), AccountId(2)]);
 }
