@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn g44_a_changed_configuration_shuts_no_node_out() {
+    fn a_changed_configuration_shuts_no_node_out() {
         let scratch = tempfile::tempdir().unwrap();
         let data = scratch.path().join("data");
         let settings = Settings::sample().with_id(ClusterId(7));

@@ -64,7 +64,7 @@ fn under(rig: &Rig, program: &[&str], line: &str) -> Command {
 }
 
 #[test]
-fn b12_a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stopped() {
+fn a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stopped() {
     let rig = Rig::start("backup-follow", &configuration(1, &[&[1], &[1]]));
     let taken = ports::take(1, drachma::id::random().unwrap() as u64).unwrap();
     let port = taken.ports[0];
@@ -146,7 +146,7 @@ fn files_with_books_are_private(rig: &Rig) {
 }
 
 #[test]
-fn b12_a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
+fn a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
     let mut rig = Rig::small("backup");
     rig.scratch.file("key", &"0f".repeat(32));
     rig.scratch.file("wrong", &"f0".repeat(32));
@@ -186,7 +186,7 @@ fn b12_a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
 }
 
 #[test]
-fn b13_two_writers_make_one_chain_and_another_cluster_is_refused() {
+fn two_writers_make_one_chain_and_another_cluster_is_refused() {
     let rig = Rig::small("backup-writers");
     rig.pay_across(1..101);
     let writers = [(); 3].map(|()| rig.spawn("backup b --timeout 30s"));
@@ -264,7 +264,7 @@ fn a_full_store_keeps_what_it_has(rig: &Rig) {
 }
 
 #[test]
-fn b24_keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
+fn keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
     let rig = Rig::start("backup-keys", &(configuration(1, &[&[1], &[1]]) + "[limits]\nkey_change_bytes = 1\n"));
     rig.says(0, "kv mput a 1 b 2 c 3");
     rig.says(0, "backup b");
@@ -325,7 +325,7 @@ fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
 }
 
 #[test]
-fn b13_a_cluster_on_older_disks_does_not_continue_its_backup() {
+fn a_cluster_on_older_disks_does_not_continue_its_backup() {
     let mut rig = Rig::start("backup-fork", &configuration(1, &[&[1], &[1]]));
     let disk = data::directory(rig.cluster.data(), NodeId(1));
     let copy = rig.scratch.0.join("copy");

@@ -99,8 +99,8 @@ fn a_skewed_load_is_advised_on_and_then_balanced() {
 }
 
 #[test]
-fn p11_p14_operators_need_force_to_fill_a_disk_or_a_zone() {
-    let rig = start("p11_p14_operators_need_force_to_fill_a_disk_or_a_zone", "abcaa");
+fn operators_need_force_to_fill_a_disk_or_a_zone() {
+    let rig = start("operators_need_force_to_fill_a_disk_or_a_zone", "abcaa");
     let said = rig.says(1, "group member replace n3 n4");
     assert!(said.contains("would be in zone a") && !said.contains("Copying") && !said.contains("cancelled"), "{said}");
     rig.expect(1, "group member replace n3 n4 --direct", "would be in zone a");

@@ -37,7 +37,7 @@ fn postings(transactions: &[Value]) -> impl Iterator<Item = &Value> {
 }
 
 #[test]
-fn b6_every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
+fn every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
     let mut rig = Rig::by_range("b6_every_reader_gets_the_same_sequence");
     let mut follower = rig.spawn("changes --follow");
     let followed = lines(follower.stdout.take().unwrap());
@@ -91,7 +91,7 @@ fn b6_every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
 }
 
 #[test]
-fn b31_a_reader_leaves_a_replica_that_is_cut_off() {
+fn a_reader_leaves_a_replica_that_is_cut_off() {
     // On a small machine, other clusters have no thread per group.
     let more = "[limits]\nthread_per_group = true\n[chaos]\nallowed = true\n";
     let mut rig = Rig::start("b31_a_reader_leaves", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + more));

@@ -135,7 +135,7 @@ fn a_group_that_was_restored_alone_stops_and_is_recovered() {
 }
 
 #[test]
-fn b32_a_dismissed_loss_of_one_side_of_a_transfer_stops_backups() {
+fn a_dismissed_loss_of_one_side_of_a_transfer_stops_backups() {
     let mut rig = g2_restored_alone("a_dismissed_loss", "transfer 6 56 4");
     rig.says(0, "group claims g2 --dismiss n1 --reason wrong --yes");
     rig.await_leader(GroupId(2), None);

@@ -114,7 +114,7 @@ fn target_of_s0(rig: &Rig) -> String {
 }
 
 #[test]
-fn p16_a_step_whose_target_dies_is_cancelled_and_says_so() {
+fn a_step_whose_target_dies_is_cancelled_and_says_so() {
     let mut rig = apart("events-dead");
     rig.says(0, "cluster placement set repair=off");
     let moving = rig.spawn("shard move s0 g3 --rate 1KiB");

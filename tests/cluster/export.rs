@@ -37,7 +37,7 @@ fn printed(rig: &Rig, line: &str) -> String {
 }
 
 #[test]
-fn b3_a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
+fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
     let mut rig = Rig::start("export", &configuration(2, &[&[1], &[2]]));
     for line in [
         "ledger define EUR --number 978 --scale 2",

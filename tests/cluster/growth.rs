@@ -105,8 +105,8 @@ fn a_live_leader_and_a_dead_node_are_replaced_under_load() {
 
 /// A removed disk that is plugged in again neither votes nor serves, and its node deletes the replica.
 #[test]
-fn g39_a_replaced_node_that_comes_back_has_no_say() {
-    let mut rig = start("g39_a_replaced_node_that_comes_back_has_no_say", 4, &["n1 n2 n3"]);
+fn a_replaced_node_that_comes_back_has_no_say() {
+    let mut rig = start("a_replaced_node_that_comes_back_has_no_say", 4, &["n1 n2 n3"]);
     let load = patient(&mut rig);
     load.wait_committed(100);
     rig.cluster.kill(NodeId(3)).unwrap();
@@ -124,8 +124,8 @@ fn g39_a_replaced_node_that_comes_back_has_no_say() {
 }
 
 #[test]
-fn g43_a_copied_disk_that_runs_beside_the_original_is_refused() {
-    let mut rig = start("g43_a_copied_disk_that_runs_beside_the_original_is_refused", 3, &["n1 n2 n3"]);
+fn a_copied_disk_that_runs_beside_the_original_is_refused() {
+    let mut rig = start("a_copied_disk_that_runs_beside_the_original_is_refused", 3, &["n1 n2 n3"]);
     let load = patient(&mut rig);
     load.wait_committed(100);
     let n3 = NodeId(3);
@@ -324,8 +324,8 @@ fn bad_orders_are_refused_and_change_nothing() {
 
 /// A new voter that is down keeps the change open, so that further orders meet it.
 #[test]
-fn g38_an_open_change_keeps_other_orders_out_until_it_is_cancelled() {
-    let mut rig = start("g38_an_open_change_keeps_other_orders_out_until_it_is_cancelled", 5, &["n1 n2 n3"]);
+fn an_open_change_keeps_other_orders_out_until_it_is_cancelled() {
+    let mut rig = start("an_open_change_keeps_other_orders_out_until_it_is_cancelled", 5, &["n1 n2 n3"]);
     rig.cluster.kill(NodeId(4)).unwrap();
     let (leader, status) = rig.block_on(rig.client.leader(G1, PATIENCE)).unwrap();
     let after = status.members.unwrap().last;

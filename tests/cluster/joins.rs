@@ -149,7 +149,7 @@ fn a_node_joins_with_only_the_file_from_cert_join() {
 }
 
 #[test]
-fn g43_an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
+fn an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
     let rig = Rig::start("join-twice", &configuration(1, &[&[1], &[1]]));
     let machine = Scratch::new("twice-a");
     let other = Scratch::new("twice-b");
@@ -183,7 +183,7 @@ fn g43_an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
 }
 
 #[test]
-fn g35_a_node_that_returns_to_a_group_is_a_new_replica() {
+fn a_node_that_returns_to_a_group_is_a_new_replica() {
     let mut rig = three("g35", "");
     add_node(&mut rig, N10);
     rig.assert_serves(1);
@@ -203,7 +203,7 @@ fn g35_a_node_that_returns_to_a_group_is_a_new_replica() {
 }
 
 #[test]
-fn g39_an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
+fn an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
     let mut rig = three("old-disk", "");
     add_node(&mut rig, N10);
     rig.cluster.kill(N3).unwrap();

@@ -179,7 +179,7 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
 
 #[test]
 #[ignore = "needs cgroups, and takes minutes: ./check.sh memory"]
-fn d18_a_flood_in_512_mib_gets_a_warning_and_then_refusals_and_ends_no_node() {
+fn a_flood_in_512_mib_gets_a_warning_and_then_refusals_and_ends_no_node() {
     let cgroups = match Cgroups::create() {
         Ok(cgroups) => cgroups,
         Err(error) => return skip(&format!("cannot create cgroups with a memory limit ({error}); set DRACHMA_CGROUP")),

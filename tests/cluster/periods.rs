@@ -30,7 +30,7 @@ fn assert_final(rig: &Rig, report: &str, name: &str) {
 }
 
 #[test]
-fn r10_a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_recovery() {
+fn a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_recovery() {
     let mut rig = Rig::start("periods", &configuration(1, &[&[1], &[1]]));
     rig.scratch.file("chart.json", r#"{"lines": [{"label": "Cash", "type": "asset", "match": "*"}]}"#);
     for line in [

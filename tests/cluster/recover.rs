@@ -20,7 +20,7 @@ fn summary(directory: &Path) -> serde_json::Value {
 }
 
 #[test]
-fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
+fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
     let mut rig = Rig::start("recover_one", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
     let kept = "transfer 1 2 3 --id a1";
     let lost = "transfer 1 2 4 --id a2";
@@ -99,7 +99,7 @@ fn b17_one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
 }
 
 #[test]
-fn b18_a_recovery_keeps_everything_before_an_entry_that_panics() {
+fn a_recovery_keeps_everything_before_an_entry_that_panics() {
     let mut rig = Rig::start("recover_entry", &configuration(1, &[&[1], &[1]]));
     rig.says(0, "transfer 1 2 3 --id a1");
     rig.says(0, "backup earlier");

@@ -267,8 +267,8 @@ fn a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group() 
 }
 
 #[test]
-fn p7_lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move() {
-    let rig = small("p7_lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move", "");
+fn lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move() {
+    let rig = small("lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move", "");
     let paid: Vec<Transfer> = (1..=200).map(|id| transfer(id, id, id + 200, 1)).collect();
     assert!(rig.block_on(rig.client.transfers(&paid, None)).iter().all(|it| it.status == Status::Committed));
     let count = |line: &str| rig.columns(line, &["ledger"]).split(", ").count();

@@ -85,7 +85,7 @@ fn every_option_finds_its_cut(old: &Rig, url: &str) {
 }
 
 #[test]
-fn b15_b16_three_groups_are_restored_into_two() {
+fn three_groups_are_restored_into_two() {
     let three = configuration(3, &[&[1], &[2], &[3]]).replace("199999, group = \"g1\"", "199999, group = \"g3\"");
     let old = Rig::start("restore_old", &three);
     for line in [
@@ -165,7 +165,7 @@ fn b15_b16_three_groups_are_restored_into_two() {
 }
 
 #[test]
-fn b27_a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut() {
+fn a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut() {
     let old = Rig::start("continued_old", &configuration(1, &[&[1], &[1]]));
     let url = old.scratch.path("backup");
     let prepared = old.scratch.path("new.toml");

@@ -69,8 +69,8 @@ fn repair_log(rig: &Rig, node: NodeId) {
 }
 
 #[test]
-fn d8_every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() {
-    let mut rig = Rig::start("d8_every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced", CLUSTER);
+fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() {
+    let mut rig = Rig::start("every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced", CLUSTER);
     let n1 = directory(&rig, NODES[0]);
     let processes = NODES.map(|node| rig.pid(node));
     let sent: Vec<Transfer> = (1..=100).map(|id| transfer(id * 77 % 211, id % 10 + 1, (id + 1) % 10 + 1, 1)).collect();

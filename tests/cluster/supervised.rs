@@ -150,7 +150,7 @@ pub(super) fn has_namespaces() -> bool {
 
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "only debug builds read DRACHMA_NEXT_LEVEL")]
-fn g47_versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothing() {
+fn versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothing() {
     let site = Site::new("levels", &[1, 2, 3], "");
     let new = |node: &str| site.start(&format!("exec env DRACHMA_NEXT_LEVEL=1 drachma node --id {node}"));
     let says = |line: &str| {

@@ -10,7 +10,7 @@ step_cost() { bench/cost.sh; }
 # Endless holds, keys and accounts, with each node in a cgroup of 512 MiB.
 step_memory() {
   build_release
-  DRACHMA_NODE=$(realpath "$target/release/drachma") test_optimised --test cluster memory::d18 -- --ignored --nocapture
+  DRACHMA_NODE=$(realpath "$target/release/drachma") test_optimised --test cluster memory::a_flood_in_512_mib -- --ignored --nocapture
 }
 
 # 10,000 clients that reconnect at once.

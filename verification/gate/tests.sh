@@ -43,6 +43,6 @@ step_timed() { DRACHMA_TIMED=1 RUST_TEST_THREADS=1 step_clusters; }
 # The ignored tests that no other step runs.
 step_slow-tests() {
   build_optimised
-  local elsewhere=(releases::record releases::upgrade disk_matrix:: memory::d18)
+  local elsewhere=(releases::record releases::upgrade disk_matrix:: memory::a_flood_in_512_mib)
   DRACHMA_TIMED=1 test_optimised --lib --test all --test cluster --test measures --test simulations -- --ignored "${elsewhere[@]/#/--skip=}"
 }

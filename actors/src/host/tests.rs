@@ -210,7 +210,7 @@ fn a_node_is_admitted_when_it_has_joined_and_dismissed_when_it_is_removed() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn g43_a_second_group_of_one_name_is_reported_and_an_invalid_map_is_refused() {
+fn a_second_group_of_one_name_is_reported_and_an_invalid_map_is_refused() {
     let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), parrot());
     let before = map_of(&node);
     let mut peer = peer(&node, 2);
@@ -224,7 +224,7 @@ fn g43_a_second_group_of_one_name_is_reported_and_an_invalid_map_is_refused() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn g33_a_node_gets_to_know_one_that_joined_while_it_was_away() {
+fn a_node_gets_to_know_one_that_joined_while_it_was_away() {
     let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let [old, new] = free.map(|listener| listener.local_addr().unwrap().to_string());
     let founders = [(1, old), (2, "127.0.0.1:1".to_owned())];

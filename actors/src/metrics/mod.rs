@@ -417,7 +417,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn g45_only_the_gateway_has_no_group() {
+    fn only_the_gateway_has_no_group() {
         let actor = |group| ActorStatus { group, role: "leader".to_owned(), depth: 0, handled: 0 };
         assert_eq!(labels_of(&actor(GroupId(0)), "g0"), [("group", "g0"), ("role", "leader")]);
         assert_eq!(labels_of(&actor(GroupId::NONE), "none"), [("role", "leader")]);

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn b31_a_node_is_cut_off_once_it_reaches_no_group() {
+    fn a_node_is_cut_off_once_it_reaches_no_group() {
         let problem = |kind: &str, group, peer| {
             let kind = kind.to_owned();
             let text = String::new();

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn d9_both_ways_of_reading_pass_the_page_cache_and_give_the_same_bytes() {
+    fn both_ways_of_reading_pass_the_page_cache_and_give_the_same_bytes() {
         let directory = Directory::formatted();
         let path = directory.0.join("file");
         let mut into = Vec::new();

@@ -119,7 +119,7 @@ fn in_a_new_directory_nothing_stands_in_for_a_missing_or_damaged_map() {
 }
 
 #[test]
-fn g35_a_replica_that_is_created_again_has_nothing_of_the_old_one() {
+fn a_replica_that_is_created_again_has_nothing_of_the_old_one() {
     let directory = Directory::formatted();
     let opened = directory.open().unwrap();
     let old = opened.groups[&G1].incarnation;

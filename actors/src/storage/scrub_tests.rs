@@ -228,7 +228,7 @@ fn records_and_snapshots_that_come_during_a_pass_are_no_damage() {
 }
 
 #[test]
-fn d9_a_node_that_keeps_restarting_reaches_the_end_of_its_history() {
+fn a_node_that_keeps_restarting_reaches_the_end_of_its_history() {
     let directory = Directory::formatted();
     let (log, _ledger) = with_snapshot(&directory);
     let last = linked(&directory).pop().unwrap();

@@ -352,7 +352,7 @@ fn each_chunk_of_a_snapshot_comes_from_either_file() {
 }
 
 #[test]
-fn d29_two_editions_of_one_slot_are_noticed_and_never_mixed() {
+fn two_editions_of_one_slot_are_noticed_and_never_mixed() {
     let directory = Directory::formatted();
     let (_, old) = directory.write_twins(7);
     let (paths, new) = directory.write_twins(8);

@@ -640,7 +640,7 @@ fn a_replica_that_may_have_lost_a_promise_is_moved_aside() {
 }
 
 #[test]
-fn d10_a_read_error_costs_its_block_and_other_errors_are_no_damage() {
+fn a_read_error_costs_its_block_and_other_errors_are_no_damage() {
     use rustix::io::Errno;
     let read = |errno: Errno| {
         let disk = |at: u64, into: &mut [u8]| {

@@ -119,7 +119,7 @@ fn a_clients_frame_has_at_most_4_mib() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn hazard_l9_a_peers_frame_has_64_kib_more() {
+fn a_peers_frame_has_64_kib_more() {
     let node = pair();
     let mut peer = peer_of(&node);
     peer.send(&accept_frame(LIMIT_PEER));
@@ -580,7 +580,7 @@ fn what_is_not_here_is_refused_and_the_nodes_own_is_answered() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn g45_group_0_is_a_group_and_not_the_node() {
+fn group_0_is_a_group_and_not_the_node() {
     let config = config(1, &[(1, "127.0.0.1:0".to_owned())]);
     let node = TestNode::start_in(&[0], config, NodeLimits::default(), parrot());
     let mut client = node.client();

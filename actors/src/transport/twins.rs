@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn g43_two_processes_of_one_node_are_refused_until_one_is_gone() {
+    fn two_processes_of_one_node_are_refused_until_one_is_gone() {
         let hellos =
             [(1, 0), (2, 60_000), (1, 60_020), (2, 60_040), (1, 60_060), (2, 60_080), (1, 63_000), (1, 63_080)];
         assert_eq!(verdicts(hellos), [Same, Successor, Successor, Successor, Twins, Twins, Twins, Same]);

@@ -87,7 +87,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn g42_an_older_map_brings_back_no_member_group_or_node() {
+    fn an_older_map_brings_back_no_member_group_or_node() {
         let nodes = vec![NodeId(2)];
         let newer = MapDone {
             groups: vec![GroupNodes { group: GroupId(1), nodes, version: ReplicaId(4), ..GroupNodes::default() }],

@@ -651,7 +651,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn g42_maps_with_the_same_epoch_are_merged_and_an_older_one_changes_nothing() {
+    async fn maps_with_the_same_epoch_are_merged_and_an_older_one_changes_nothing() {
         let first = maps::tests::map();
         let router = Router::new(first.clone(), Dialer::new(hello(), None, &[]), NodeId(1), &[]);
         let after = |shard, owner| {

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn r8_a_name_without_postings_has_no_line() {
+    fn a_name_without_postings_has_no_line() {
         let request = ReportRequest { pattern: "customer:*".parse().ok(), ..ReportRequest::new(By::Name(2)) };
         assert_eq!(report(&request), ["customer:a 100 875 975", "customer:b 0 0 0", "all 100 875 975"]);
         assert_eq!(report(&ReportRequest { balances: false, ..request }), ["customer:a - 875 -", "all - 875 -"]);

@@ -172,7 +172,7 @@ const AMOUNTS: [(&str, u8, Option<u128>); 21] = [
 ];
 
 #[test]
-fn h12_no_amount_is_guessed_or_rounded() {
+fn no_amount_is_guessed_or_rounded() {
     for (text, scale, units) in AMOUNTS {
         assert_eq!(text.parse().and_then(|it: Amount| it.units(scale)).ok(), units, "{text}");
         for units in units.iter() {
@@ -189,7 +189,7 @@ fn h12_no_amount_is_guessed_or_rounded() {
 }
 
 #[test]
-fn h25_digits_are_a_name_and_each_number_has_one_spelling() {
+fn digits_are_a_name_and_each_number_has_one_spelling() {
     let ids = ["7", "007", "~7"].map(|text| parse::<AccountRef>(text).id(978));
     assert!(ids[0] != ids[1] && ids[0] != ids[2] && ids[2] == AccountId(7));
     assert!(["~007", "~+7", "~", "~a", "a?b"].iter().all(|text| text.parse::<AccountRef>().is_err()));
@@ -242,7 +242,7 @@ fn a_receipt_shows_the_request_with_the_scale_of_each_ledger() {
 }
 
 #[test]
-fn h4_every_spelling_is_a_replay_and_every_other_change_a_conflict() {
+fn every_spelling_is_a_replay_and_every_other_change_a_conflict() {
     let first = made("a", &everything(), None);
     let is_replay = |change: &dyn Fn(&mut Payment)| {
         let mut payment = everything();
@@ -274,7 +274,7 @@ fn h4_every_spelling_is_a_replay_and_every_other_change_a_conflict() {
 }
 
 #[test]
-fn h28_a_forged_note_counts_for_nothing() {
+fn a_forged_note_counts_for_nothing() {
     let honest = plan("a", &pay("alice bob 20.00"), None);
     let genuine = sent(&honest, |_| {});
     // The genuine note on other operations, or on none.
@@ -309,7 +309,7 @@ fn no_damaged_note_panics() {
 }
 
 #[test]
-fn h10_h22_a_sweep_takes_what_is_available_and_is_replayed_with_its_first_amount() {
+fn a_sweep_takes_what_is_available_and_is_replayed_with_its_first_amount() {
     let plan = plan("a", &pay("bob fees 1.00, bob bank sweep, alice bob 5.00"), None);
     let sweep = |account| stored(&sent(&plan, |facts| facts.swept = vec![account]));
     let swept =
@@ -323,7 +323,7 @@ fn h10_h22_a_sweep_takes_what_is_available_and_is_replayed_with_its_first_amount
 }
 
 #[test]
-fn h11_a_capture_ends_every_transfer_of_a_hold() {
+fn a_capture_ends_every_transfer_of_a_hold() {
     let held = made("h", &hold("alice bob 15.00, alice fees 1.00, alice tip 0.00"), None);
     let end = |payment: &Payment| made("c", payment, Some(&held));
     assert_eq!(
@@ -346,7 +346,7 @@ fn h11_a_capture_ends_every_transfer_of_a_hold() {
 }
 
 #[test]
-fn h8_reversals_share_slots_and_never_exceed_their_payment() {
+fn reversals_share_slots_and_never_exceed_their_payment() {
     let paid =
         made("p", &Payment { reference: Some("inv-88".to_owned()), ..pay("alice bob 20.00, alice fees 0.20") }, None);
     let after = |name, amounts, earlier: &[&Transaction]| {
@@ -393,7 +393,7 @@ fn a_slot_that_holds_no_reversal_is_skipped() {
 }
 
 #[test]
-fn h23_only_posted_transfers_are_reversed() {
+fn only_posted_transfers_are_reversed() {
     let held = made("h", &hold("alice bob 15.00"), None);
     let captured = made("c", &capture("h", "12.00"), Some(&held));
     let reversal = made("r", &reverse("c", ""), Some(&captured));

@@ -186,7 +186,7 @@ fn rules(file: &str) -> Rules {
 }
 
 #[tokio::test]
-async fn d20_beside_a_list_the_file_only_revokes_and_rescues() {
+async fn beside_a_list_the_file_only_revokes_and_rescues() {
     let (.., proof) = connected().await;
     let token = Token::generate().unwrap().digest();
     let user = format!("{USER}tokens = ['{token}']\n");
@@ -208,7 +208,7 @@ async fn d20_beside_a_list_the_file_only_revokes_and_rescues() {
 }
 
 #[tokio::test]
-async fn d22_a_change_must_leave_its_caller_an_admin() {
+async fn a_change_must_leave_its_caller_an_admin() {
     let (.., proof) = connected().await;
     let token = Token::generate().unwrap().digest();
     let admin = USER.replace("poster", "admin");

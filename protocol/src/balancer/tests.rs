@@ -344,7 +344,7 @@ fn the_search_predicts_what_the_cost_model_of_new_groups_does() {
 }
 
 #[test]
-fn p8_a_load_that_changes_sides_moves_shards_ever_more_rarely() {
+fn a_load_that_changes_sides_moves_shards_ever_more_rarely() {
     let mut cluster = Cluster::of(&[[1, 2, 3], [4, 5, 6]]);
     cluster.sample = 64;
     cluster.policy.set(Setting::ReportEvery, 60 * SECOND);
@@ -366,7 +366,7 @@ fn p8_a_load_that_changes_sides_moves_shards_ever_more_rarely() {
 }
 
 #[test]
-fn p8_bursts_idle_groups_and_small_gains_move_nothing() {
+fn bursts_idle_groups_and_small_gains_move_nothing() {
     let mut bursts = Cluster::new();
     for turn in 0..20 {
         bursts.heat(G1, [0.9, 0.3][turn % 2]);
@@ -387,7 +387,7 @@ fn p8_bursts_idle_groups_and_small_gains_move_nothing() {
 }
 
 #[test]
-fn p8_a_hot_account_is_named_and_not_passed_around() {
+fn a_hot_account_is_named_and_not_passed_around() {
     let mut cluster = Cluster::new();
     cluster.traffic = vec![(0, 0, 900.0), (3, 3, 20.0)];
     cluster.hottest = Some((AccountId(42), 384));
@@ -396,7 +396,7 @@ fn p8_a_hot_account_is_named_and_not_passed_around() {
 }
 
 #[test]
-fn p9_only_load_counts_and_not_the_number_of_shards() {
+fn only_load_counts_and_not_the_number_of_shards() {
     let mut cluster = Cluster::new();
     for shard in 3..SHARDS {
         cluster.move_shard(ShardId(shard), G1);
@@ -411,7 +411,7 @@ fn p9_only_load_counts_and_not_the_number_of_shards() {
 }
 
 #[test]
-fn p10_a_new_leader_a_move_or_an_event_begins_the_period_again() {
+fn a_new_leader_a_move_or_an_event_begins_the_period_again() {
     let changes: [fn(&mut Cluster); 4] = [
         |cluster| _ = cluster.leaders.insert(G2, (NodeId(5), 2)),
         |cluster| cluster.move_shard(ShardId(1), G3),
@@ -431,7 +431,7 @@ fn p10_a_new_leader_a_move_or_an_event_begins_the_period_again() {
 }
 
 #[test]
-fn p10_a_missing_report_is_not_a_load_of_zero() {
+fn a_missing_report_is_not_a_load_of_zero() {
     let mut cluster = Cluster::new();
     cluster.traffic = (0..SHARDS).map(|shard| (shard, shard, 40.0)).collect();
     cluster.run(2 * MINUTE);
@@ -441,7 +441,7 @@ fn p10_a_missing_report_is_not_a_load_of_zero() {
 }
 
 #[test]
-fn p11_no_copy_fills_a_disk() {
+fn no_copy_fills_a_disk() {
     let mut cluster = Cluster::skewed();
     cluster.disks = [(NodeId(5), 79), (NodeId(9), 81)].into();
     assert_eq!(cluster.run(2 * MINUTE), [], "one shard gains too little");
@@ -468,7 +468,7 @@ fn p11_no_copy_fills_a_disk() {
 }
 
 #[test]
-fn p12_no_shard_goes_to_a_group_with_a_dead_new_or_flapping_node() {
+fn no_shard_goes_to_a_group_with_a_dead_new_or_flapping_node() {
     let faults: [fn(&mut Cluster); 4] = [
         |cluster| cluster.down = ids([6]),
         |cluster| cluster.maintenance = ids([6]),
@@ -562,7 +562,7 @@ fn a_repair_that_cannot_begin_says_why() {
 }
 
 #[test]
-fn p13_one_observer_a_reboot_or_maintenance_is_no_death() {
+fn one_observer_a_reboot_or_maintenance_is_no_death() {
     let faults: [fn(&mut Cluster); 4] = [
         |cluster| cluster.cut_from_placer = ids([5]),
         |cluster| cluster.cut_from_leaders = ids([5]),
@@ -586,7 +586,7 @@ fn p13_one_observer_a_reboot_or_maintenance_is_no_death() {
 }
 
 #[test]
-fn p13_a_new_or_stalled_placer_counts_from_zero() {
+fn a_new_or_stalled_placer_counts_from_zero() {
     let changes: [fn(&mut Cluster); 2] = [|it| it.observer = Observer::default(), |it| it.seconds += 20 * MINUTE];
     for change in changes {
         let mut cluster = Cluster::new();
@@ -598,7 +598,7 @@ fn p13_a_new_or_stalled_placer_counts_from_zero() {
 }
 
 #[test]
-fn p14_the_outage_of_a_zone_is_not_repaired() {
+fn the_outage_of_a_zone_is_not_repaired() {
     let mut cluster = Cluster::new();
     cluster.down = ids([2, 5, 8]);
     assert_eq!(cluster.run(HOUR), []);
@@ -608,7 +608,7 @@ fn p14_the_outage_of_a_zone_is_not_repaired() {
 }
 
 #[test]
-fn p14_no_step_puts_a_majority_into_one_zone() {
+fn no_step_puts_a_majority_into_one_zone() {
     let after = |zones: &str| {
         let mut cluster = Cluster::new();
         cluster.set_zones(zones);
@@ -630,7 +630,7 @@ fn p14_no_step_puts_a_majority_into_one_zone() {
 }
 
 #[test]
-fn p15_repair_neither_waits_for_other_events_nor_shares_the_switch_of_balancing() {
+fn repair_neither_waits_for_other_events_nor_shares_the_switch_of_balancing() {
     let mut cluster = Cluster::new();
     cluster.policy.set(Setting::Balance, 0);
     cluster.down = ids([5]);

@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn d5_a_swept_chunk_comes_whole_from_one_replica_and_any_other_page_by_page() {
+    fn a_swept_chunk_comes_whole_from_one_replica_and_any_other_page_by_page() {
         // A chunk has two pages. Each log lacks one of the first chunk's, or none.
         let log = |is_removed: fn(u64) -> bool, hole: Option<usize>| {
             let mut log = RowLog::new(1, 32);
@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn d25_a_rebuild_that_a_merge_has_ended_leaves_no_run_to_the_next_one() {
+    fn a_rebuild_that_a_merge_has_ended_leaves_no_run_to_the_next_one() {
         let mut device = MemoryDevice::default();
         let [mut log, merged] = [(); 2].map(|()| {
             let mut log: RowLog<Row> = RowLog::new(1, 1);

@@ -11,7 +11,7 @@ use crate::time::LogTime;
 const N1: NodeId = NodeId(1);
 
 #[test]
-fn l7_a_leader_whose_history_hangs_on_its_disk_steps_down() {
+fn a_leader_whose_history_hangs_on_its_disk_steps_down() {
     let mut group = Group::new(1);
     for line in ["quiet", "run 1000"] {
         group.command(line);
@@ -28,7 +28,7 @@ fn l7_a_leader_whose_history_hangs_on_its_disk_steps_down() {
 }
 
 #[test]
-fn l7_a_leader_that_waits_for_a_page_for_ever_is_followed() {
+fn a_leader_that_waits_for_a_page_for_ever_is_followed() {
     let mut group = Group::new(3);
     let n2 = NodeId(2);
     let n3 = NodeId(3);
@@ -67,7 +67,7 @@ fn group_led_by_n1(replicas: u16) -> Group {
 }
 
 #[test]
-fn l7_a_leader_does_not_take_its_own_pause_for_a_lost_quorum() {
+fn a_leader_does_not_take_its_own_pause_for_a_lost_quorum() {
     for replicas in [1, 3] {
         let mut group = group_led_by_n1(replicas);
         for millis in [240, 300, 5_000] {
@@ -82,7 +82,7 @@ fn l7_a_leader_does_not_take_its_own_pause_for_a_lost_quorum() {
 }
 
 #[test]
-fn l7_a_paused_leader_without_a_quorum_steps_down_after_an_election_timeout() {
+fn a_paused_leader_without_a_quorum_steps_down_after_an_election_timeout() {
     let mut group = group_led_by_n1(3);
     group.command("cut n1");
     group.command("pause 5000");
@@ -91,7 +91,7 @@ fn l7_a_paused_leader_without_a_quorum_steps_down_after_an_election_timeout() {
 }
 
 #[test]
-fn l7_a_leader_that_is_always_late_steps_down_only_without_a_quorum() {
+fn a_leader_that_is_always_late_steps_down_only_without_a_quorum() {
     let mut group = group_led_by_n1(3);
     let stutter = |group: &mut Group| {
         for _ in 0..20 {

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn s24_a_change_needs_a_majority_of_the_old_and_of_the_new_members() {
+    fn a_change_needs_a_majority_of_the_old_and_of_the_new_members() {
         let mut group = Membership::new(NodeId(1), (1..=3).map(NodeId).collect());
         let first: Vec<Member> = (1..=3).map(|n| member(n, n as u16, u128::from(n))).collect();
         assert!(group.is_quorum(of(&[1, 2, 3])) && !group.is_quorum(of(&[1, 2])), "a new group needs all members");
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn s24_a_candidate_does_not_win_before_it_has_applied_what_is_chosen() {
+    fn a_candidate_does_not_win_before_it_has_applied_what_is_chosen() {
         let n2 = NodeId(2);
         let lines = ["quiet", "run 300", "crash n1", "link n1 down", "time 5", "deliver n2 n3"];
         for is_behind in [false, true] {

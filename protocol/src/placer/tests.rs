@@ -382,7 +382,7 @@ fn a_repair_pauses_moves_and_they_resume_after_it() {
 }
 
 #[test]
-fn p16_a_resumed_event_does_not_wait_for_ever_for_the_moves_of_one_that_has_overtaken_it() {
+fn a_resumed_event_does_not_wait_for_ever_for_the_moves_of_one_that_has_overtaken_it() {
     let mut world = World::new();
     world.submit(EventKind::Move, vec![shard(0)]);
     world.order(CatalogOrder::Pause(1));
@@ -394,7 +394,7 @@ fn p16_a_resumed_event_does_not_wait_for_ever_for_the_moves_of_one_that_has_over
 }
 
 #[test]
-fn p11_a_copy_is_refused_at_the_disk_limit_and_cancelled_beyond_it() {
+fn a_copy_is_refused_at_the_disk_limit_and_cancelled_beyond_it() {
     let mut world = World::new();
     world.disks = [(NodeId(4), 81), (NodeId(5), 81)].into();
     world.fail_over();
@@ -416,7 +416,7 @@ fn p11_a_copy_is_refused_at_the_disk_limit_and_cancelled_beyond_it() {
 }
 
 #[test]
-fn p11_a_new_replica_needs_room_for_its_whole_group_but_an_account_does_not() {
+fn a_new_replica_needs_room_for_its_whole_group_but_an_account_does_not() {
     let mut world = World::new();
     let shards = (0..100).map(|shard| ShardSize { shard: ShardId(shard), term: Term(1), bytes: 1 }).collect();
     let load = GroupLoad { shards, ..GroupLoad::default() };
@@ -430,7 +430,7 @@ fn p11_a_new_replica_needs_room_for_its_whole_group_but_an_account_does_not() {
 }
 
 #[test]
-fn p14_only_a_forced_event_puts_a_majority_into_one_zone() {
+fn only_a_forced_event_puts_a_majority_into_one_zone() {
     let mut world = World::new();
     for (fact, zone) in world.map.nodes.iter_mut().zip("abcdaa".chars()) {
         fact.zone = Some(zone.into());
@@ -486,7 +486,7 @@ fn a_step_whose_target_dies_is_cancelled_and_a_new_or_stalled_placer_counts_afre
 }
 
 #[test]
-fn p16_a_drain_names_what_it_waits_for_and_what_it_has_skipped() {
+fn a_drain_names_what_it_waits_for_and_what_it_has_skipped() {
     let mut world = World::new();
     world.down.extend(nodes(&[4, 5]));
     world.submit(EventKind::Drain, vec![replace(G2, 4, 6), replace(G1, 3, 5)]);
@@ -504,7 +504,7 @@ fn p16_a_drain_names_what_it_waits_for_and_what_it_has_skipped() {
 }
 
 #[test]
-fn p16_a_repair_does_not_wait_for_ever_behind_a_direct_change_whose_learner_is_dead() {
+fn a_repair_does_not_wait_for_ever_behind_a_direct_change_whose_learner_is_dead() {
     let mut world = World::new();
     world.members.get_mut(&G1).unwrap().change.add = nodes(&[6]);
     world.submit(EventKind::Replace, vec![replace(G1, 3, 5)]);
@@ -516,7 +516,7 @@ fn p16_a_repair_does_not_wait_for_ever_behind_a_direct_change_whose_learner_is_d
 }
 
 #[test]
-fn g43_a_group_is_founded_only_when_a_majority_has_reserved_its_id() {
+fn a_group_is_founded_only_when_a_majority_has_reserved_its_id() {
     let mut world = World::new();
     let found = |node| Goal::Found(GroupFact::founding(GroupId(3), nodes(&[node]), Vec::new()).into());
     world.down.extend(nodes(&[1, 2, 3]));

@@ -325,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn d9_a_restart_within_the_first_file_of_a_pass_continues_that_pass() {
+    fn a_restart_within_the_first_file_of_a_pass_continues_that_pass() {
         let next = |verified: u64| {
             let cursor = Cursor { begun: Date(4_000), verified: Date(verified), after: None };
             Scrubber::new(Span(8_000), Date(4_100), Some(cursor)).history.next

@@ -131,32 +131,32 @@ mod tests {
     }
 
     #[test]
-    fn i1_of_a_newer_ballot_nothing_is_said() {
+    fn of_a_newer_ballot_nothing_is_said() {
         assert_eq!(answer(ballot(5), ballot(6), Known::Nothing), ("I1", Answer::Silence));
         assert_eq!(answer(ballot(5), ballot(6), Known::Replaced), ("I1", Answer::Silence));
     }
 
     #[test]
     #[should_panic(expected = "newer ballot")]
-    fn i1_nothing_can_be_known_of_a_newer_ballot() {
+    fn nothing_can_be_known_of_a_newer_ballot() {
         answer(ballot(5), ballot(6), Known::Decided(Verdict::Commit));
     }
 
     #[test]
-    fn i1_replicas_order_ballots_of_one_round() {
+    fn replicas_order_ballots_of_one_round() {
         let other = Ballot { replica: ReplicaId(2), ..ballot(5) };
         assert_eq!(answer(ballot(5), other, Known::Nothing).0, "I1");
         assert_eq!(answer(other, ballot(5), Known::Nothing).0, "I4");
     }
 
     #[test]
-    fn i2_what_is_under_way_is_waited_for() {
+    fn what_is_under_way_is_waited_for() {
         assert_eq!(older(Known::UnderWay), ("I2", Answer::Silence));
         assert_eq!(own(Known::UnderWay), ("I2", Answer::Silence));
     }
 
     #[test]
-    fn i3_what_is_decided_is_told() {
+    fn what_is_decided_is_told() {
         for verdict in [Verdict::Commit, Verdict::Abort, REJECT] {
             assert_eq!(older(Known::Decided(verdict)), ("I3", Answer::Resolve(verdict)));
             assert_eq!(own(Known::Decided(verdict)), ("I3", Answer::Resolve(verdict)));
@@ -164,35 +164,35 @@ mod tests {
     }
 
     #[test]
-    fn i4_an_unknown_attempt_of_an_older_ballot_is_dead() {
+    fn an_unknown_attempt_of_an_older_ballot_is_dead() {
         assert_eq!(older(Known::Nothing), ("I4", ABORT));
     }
 
     #[test]
-    fn i5_an_unknown_attempt_of_the_own_ballot_is_dead() {
+    fn an_unknown_attempt_of_the_own_ballot_is_dead() {
         assert_eq!(own(Known::Nothing), ("I5", ABORT));
     }
 
     #[test]
-    fn i6_a_replaced_attempt_is_dead() {
+    fn a_replaced_attempt_is_dead() {
         assert_eq!(older(Known::Replaced), ("I6", ABORT));
         assert_eq!(own(Known::Replaced), ("I6", ABORT));
     }
 
     #[test]
-    fn t2_an_undecided_record_is_asked_for_again() {
+    fn an_undecided_record_is_asked_for_again() {
         assert_eq!(recovery_action(None, Span(7), 1), ("T2", RecoveryAction::AskAgain(Span(7))));
         assert_eq!(recovery_action(None, Span(7), 0), ("T2", RecoveryAction::AskAgain(Span(7))));
     }
 
     #[test]
-    fn t3_an_undecided_record_past_its_deadline_is_aborted() {
+    fn an_undecided_record_past_its_deadline_is_aborted() {
         assert_eq!(recovery_action(None, Span(0), 1), ("T3", RecoveryAction::Abort));
         assert_eq!(recovery_action(None, Span(0), 0), ("T3", RecoveryAction::Abort));
     }
 
     #[test]
-    fn t4_a_decided_record_is_told_again_however_late() {
+    fn a_decided_record_is_told_again_however_late() {
         for verdict in [Verdict::Commit, Verdict::Abort, REJECT] {
             assert_eq!(recovery_action(Some(verdict), Span(0), 2), ("T4", RecoveryAction::Tell(verdict)));
             assert_eq!(recovery_action(Some(verdict), Span(7), 1), ("T4", RecoveryAction::Tell(verdict)));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn t5_a_decided_record_of_one_group_is_forgotten() {
+    fn a_decided_record_of_one_group_is_forgotten() {
         assert_eq!(recovery_action(Some(REJECT), Span(0), 0), ("T5", RecoveryAction::Forget));
     }
 }

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn d11_after_a_break_every_chosen_entry_with_a_record_is_found_and_no_other() {
+    fn after_a_break_every_chosen_entry_with_a_record_is_found_and_no_other() {
         for seed in 0..2_000 {
             let mut rng = Rng::new(seed);
             let mut log = GroupLog::default();

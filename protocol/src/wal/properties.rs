@@ -500,7 +500,7 @@ fn a_segment_that_went_away_is_missed_if_anything_of_it_is_needed() {
 /// Hazard S30: removing the segments that busy groups no longer need loses nothing of an idle group; and a crash may
 /// restore any of the removed segments.
 #[test]
-fn s30_segments_that_nothing_needs_may_go_in_any_choice() {
+fn segments_that_nothing_needs_may_go_in_any_choice() {
     let mut removed = 0;
     for seed in 0..200 {
         let mut world = World::new(seed);

@@ -187,7 +187,7 @@ fn the_peer_vectors_have_every_kind_of_message_and_command() {
 }
 
 #[test]
-fn g47_the_peer_vectors_of_every_release_keep_their_bytes() {
+fn the_peer_vectors_of_every_release_keep_their_bytes() {
     let entries = fs::read_dir(Path::new(ROOT).join("../tests/releases")).unwrap();
     for release in entries.map(|it| it.unwrap().path()).filter(|path| path.is_dir()) {
         let text = fs::read_to_string(release.join(FILE)).unwrap();

@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn d21_no_node_passes_off_its_own_list_as_the_newest() {
+    fn no_node_passes_off_its_own_list_as_the_newest() {
         let [old, new, forged] = [(0, 4, "old"), (0, 5, "new"), (0, 99, "forged")].map(Some);
         assert_eq!(survey([old, new, None, forged, new]).current().unwrap().unwrap().text, "new");
         assert!(survey([old, None, None, new, new]).current().is_err());

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn b13_without_hard_links_no_writer_replaces_the_file_of_another() {
+    fn without_hard_links_no_writer_replaces_the_file_of_another() {
         let directory = tempfile::tempdir().unwrap();
         let barrier = Barrier::new(4);
         let path = |round: usize| directory.path().join(round.to_string());
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn b13_the_claim_of_a_killed_writer_is_finished_or_dropped() {
+    fn the_claim_of_a_killed_writer_is_finished_or_dropped() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("object");
         for left in ["first", "too late"] {

@@ -105,7 +105,7 @@ async fn windows_begin_at_any_timestamp() {
 }
 
 #[tokio::test]
-async fn b12_every_flipped_byte_and_every_wrong_object_is_found() {
+async fn every_flipped_byte_and_every_wrong_object_is_found() {
     let (directory, _) = written(&three()).await;
     let (other, _) = written(&three()).await;
     let second = object(&directory, 2);
@@ -127,7 +127,7 @@ async fn b12_every_flipped_byte_and_every_wrong_object_is_found() {
 }
 
 #[tokio::test]
-async fn b13_the_second_writer_of_an_object_changes_nothing() {
+async fn the_second_writer_of_an_object_changes_nothing() {
     let (directory, mut first) = written(&[]).await;
     let mut second = writer(&directory).await.unwrap();
     assert!(append(&mut first, &changes(5, vec![paid(2, 1, 1)])).await);
@@ -136,7 +136,7 @@ async fn b13_the_second_writer_of_an_object_changes_nothing() {
 }
 
 #[tokio::test]
-async fn b12_a_directory_that_vanishes_is_not_created_again_with_a_hole() {
+async fn a_directory_that_vanishes_is_not_created_again_with_a_hole() {
     let (directory, mut backup) = written(&three()).await;
     fs::remove_dir_all(directory.path()).unwrap();
     let tip = backup.last.tip.clone();
@@ -145,7 +145,7 @@ async fn b12_a_directory_that_vanishes_is_not_created_again_with_a_hole() {
 }
 
 #[tokio::test]
-async fn b12_a_patrol_misses_any_object_until_it_is_back_and_looks_at_a_page_a_round() {
+async fn a_patrol_misses_any_object_until_it_is_back_and_looks_at_a_page_a_round() {
     let (directory, backup) = written(&three()).await;
     let (other, _) = written(&[]).await;
     let last = 2 * PAGE + 9;
@@ -195,7 +195,7 @@ async fn a_forged_founding_does_not_exhaust_the_memory() {
 }
 
 #[tokio::test]
-async fn b27_a_higher_format_level_is_neither_read_nor_continued() {
+async fn a_higher_format_level_is_neither_read_nor_continued() {
     let (directory, _) = written(&three()).await;
     let envelope = Envelope::open(&fs::read(object(&directory, 3)).unwrap().into()).unwrap();
     fs::write(object(&directory, 3), Envelope { level: FORMAT + 1, ..envelope }.seal()).unwrap();
@@ -204,7 +204,7 @@ async fn b27_a_higher_format_level_is_neither_read_nor_continued() {
 }
 
 #[tokio::test]
-async fn b27_the_part_before_a_higher_format_level_can_be_restored() {
+async fn the_part_before_a_higher_format_level_can_be_restored() {
     let (directory, _) = written(&three()).await;
     let open = async || Backup::open_readable(url(directory.path()), None).await.unwrap();
     assert!(matches!(open().await, (backup, None) if backup.end() == Timestamp(35)));
@@ -219,7 +219,7 @@ async fn b27_the_part_before_a_higher_format_level_can_be_restored() {
 }
 
 #[tokio::test]
-async fn b22_intact_objects_with_wrong_books_are_refused() {
+async fn intact_objects_with_wrong_books_are_refused() {
     let name: TxnName = "order".parse().unwrap();
     let operations = vec![(0, Operation::Transfer(transfer(0, 1))), (1, Operation::Transfer(transfer(0, 2)))];
     let record = Record { decision: Decision::of(None, Date(0)), operations, ..Record::cancelled(name, Date(0)) };
@@ -334,7 +334,7 @@ async fn a_gap_in_some_keys_leaves_the_others_restorable_at_every_cut() {
 }
 
 #[tokio::test]
-async fn b24_a_scan_replaces_all_keys_and_cuts_in_the_gap_are_refused() {
+async fn a_scan_replaces_all_keys_and_cuts_in_the_gap_are_refused() {
     let (_directory, backup) = written(&[
         changes(10, vec![put(5, pair("deleted in the gap", "1"))]),
         gap(20, KeyParts::default(), Vec::new()),

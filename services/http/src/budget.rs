@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn r33_a_user_has_one_turn_and_takes_none_from_the_others() {
+    fn a_user_has_one_turn_and_takes_none_from_the_others() {
         let budget = Budget::new(BUDGET);
         let of = |user: &str| budget.share_of(Some(&user.parse().unwrap()));
         let shop = of("shop");

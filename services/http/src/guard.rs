@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn h14_only_names_of_this_machine_are_loopback_hosts() {
+    fn only_names_of_this_machine_are_loopback_hosts() {
         for host in ["localhost", "LocalHost:7100", "127.0.0.1", "127.8.9.1:80", "[::1]", "[::1]:7100"] {
             assert!(is_loopback(host.as_bytes()), "{host}");
         }

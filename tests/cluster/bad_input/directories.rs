@@ -61,7 +61,7 @@ fn the_directory_of_another_cluster_is_refused() {
 
 /// A cluster stays one for nodes and clients, whatever becomes of the file.
 #[test]
-fn g44_an_edited_configuration_shuts_nobody_out() {
+fn an_edited_configuration_shuts_nobody_out() {
     let scratch = formatted("edited");
     let port = free_port();
     let output = |arguments: &[&str]| {

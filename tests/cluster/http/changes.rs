@@ -111,7 +111,7 @@ fn r21_a_payment_that_is_sent_again_keeps_its_event(first: &Value, second: &Valu
 }
 
 #[test]
-fn b32_an_unreadable_transaction_is_reported_and_can_be_skipped() {
+fn an_unreadable_transaction_is_reported_and_can_be_skipped() {
     let mut rig = Rig::with_http("http-unreadable", &configuration(2, &[&[1], &[2]]));
     let api = Api::new(&rig);
     let [tenant] = rig.tokens(["one --role reader --ledgers 1 --names all"]).map(|token| api.as_user(&token));
@@ -136,7 +136,7 @@ fn b32_an_unreadable_transaction_is_reported_and_can_be_skipped() {
 }
 
 #[test]
-fn b15_a_cursor_beyond_the_restored_cut_is_refused() {
+fn a_cursor_beyond_the_restored_cut_is_refused() {
     let [cut, beyond] = [10, 11].map(|timestamp| ChangeCursor::before(ClusterId(7), Timestamp(timestamp)));
     let users = "[[user]]\nname = 'owner'\nroles = ['operator', 'admin']";
     let restore = format!("[restore]\nusers = {users:?}\ncut = \"{cut}\"\nancestors = []\nnonce = \"a\"\n");

@@ -66,7 +66,7 @@ fn erased_before(rig: &Rig, node: NodeId) -> u64 {
 }
 
 #[test]
-fn r23_a_deleted_value_leaves_every_file_stream_and_new_backup() {
+fn a_deleted_value_leaves_every_file_stream_and_new_backup() {
     let (mut rig, api) = start_with("http-erasure", &[1, 2, 3], SETTINGS);
     let data = rig.cluster.data().to_owned();
     let key = format!("customer/{NAME}");

@@ -70,7 +70,7 @@ fn only_stored_outcomes_remain(rig: &Rig) {
 }
 
 #[test]
-fn b28_b29_misleading_rows_of_an_old_backup_stop_no_reader() {
+fn misleading_rows_of_an_old_backup_stop_no_reader() {
     let backups = Release::old_backup("misleading-rows").unpack(BACKUPS);
     let mut rig = restore(&backups.path("backup"), &configuration(1, &[&[1], &[1]]));
     let changes = consume(&Api::new(&rig), &fs::read_to_string(backups.path("cursor")).unwrap());

@@ -280,7 +280,7 @@ fn a_run_of_a_version_without_manifests_is_not_paid_again_in_another_form() {
 }
 
 #[test]
-fn r20_a_restore_leaves_out_a_planted_chart() {
+fn a_restore_leaves_out_a_planted_chart() {
     let backups = Release::old_backup("reserved-key").unpack(BACKUPS);
     let rig = restore(&backups.path("backup"), &configuration(1, &[&[1], &[1]]));
     Api::new(&rig).get("/v1/ledgers/EUR/chart").fails(404, "no_such_chart");

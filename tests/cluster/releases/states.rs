@@ -34,7 +34,7 @@ pub(super) fn replayed(release: &Release) -> String {
 }
 
 #[test]
-fn g48_the_logs_of_every_release_give_the_same_digests() {
+fn the_logs_of_every_release_give_the_same_digests() {
     Release::each_with_data(|release| {
         assert_eq!(replayed(release), fs::read_to_string(release.0.join(STATES)).unwrap())
     });

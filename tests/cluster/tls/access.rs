@@ -55,7 +55,7 @@ fn start(rig: &mut Rig, node: NodeId) {
 }
 
 #[test]
-fn d20_d21_d22_one_command_changes_the_users_of_all_nodes() {
+fn one_command_changes_the_users_of_all_nodes() {
     let text = configuration(5, &[&[1], &[2]]).replace("[placement]\n", "[placement]\nnodes = ['n3', 'n4', 'n5']\n");
     let mut rig = Rig::with_http("access-list", &(text + "[chaos]\nallowed = true\n"));
     rig.expect(0, "access export", "# Access list g0/1");

@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn v1_caps_processes_and_exempts_threads() {
+    fn caps_processes_and_exempts_threads() {
         let expected = [
             "cpu.shares: 2048",
             "n1/cgroup.procs: 10",
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn v2_caps_processes_and_exempts_threads() {
+    fn caps_processes_and_exempts_threads() {
         let expected = [
             "cgroup.subtree_control: +cpu",
             "cgroup.threads: 11, 21, 22",

@@ -148,7 +148,7 @@ async fn silence_is_unknown_at_the_deadline() {
 
 /// The first copy may have arrived, and may commit later.
 #[tokio::test(start_paused = true)]
-async fn s15_what_later_copies_are_refused_for_is_no_answer() {
+async fn what_later_copies_are_refused_for_is_no_answer() {
     for why in [Why::Overloaded, Why::Expired, Why::NotLeader] {
         let copies = AtomicU32::new(0);
         let fake = Fake::start(&[&[1, 2, 3]], &[], move |_| match copies.fetch_add(1, Ordering::SeqCst) {
@@ -511,7 +511,7 @@ async fn a_request_without_a_deadline_outlives_a_node_that_was_away() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn g17_a_refused_or_moved_creation_is_no_answer_and_a_reserved_id_is_one() {
+async fn a_refused_or_moved_creation_is_no_answer_and_a_reserved_id_is_one() {
     let tries = AtomicU32::new(0);
     let fake = Fake::start(&[&[1]], &[], move |question| {
         if question.command().kind == CommandKind::Register {

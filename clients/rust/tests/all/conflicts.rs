@@ -98,7 +98,7 @@ async fn a_transaction_with_a_transfer_whose_id_is_taken_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn h26_a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
+async fn a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
     type First = fn() -> Reply;
     let cases: [(First, Status); 3] = [
         (|| Reply::HangUp, Status::Unknown),
@@ -128,7 +128,7 @@ async fn h26_a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid
 }
 
 #[tokio::test(start_paused = true)]
-async fn h26_an_attempt_whose_data_has_moved_leaves_no_doubt() {
+async fn an_attempt_whose_data_has_moved_leaves_no_doubt() {
     type Moved = fn(&Question) -> Reply;
     let forms: [Moved; 2] = [|it| it.transacted(&TransferResult::Moved.into()), |_| refused(Why::Moved, None)];
     // The large one gets a command of its own.
@@ -148,7 +148,7 @@ async fn h26_an_attempt_whose_data_has_moved_leaves_no_doubt() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn h26_a_denial_waits_for_the_copy_that_another_node_got() {
+async fn a_denial_waits_for_the_copy_that_another_node_got() {
     let after = |millis: u64, reply: Reply| match reply {
         Reply::Answer(response) => Reply::Later(Duration::from_millis(millis), response),
         other => other,

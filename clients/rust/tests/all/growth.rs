@@ -79,7 +79,7 @@ async fn every_request_follows_a_group_whose_nodes_are_all_gone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn g31_every_request_follows_the_shards_of_a_closed_group_to_a_new_one() {
+async fn every_request_follows_the_shards_of_a_closed_group_to_a_new_one() {
     every_request_follows(replace_group, || refused(Why::Moved, None)).await;
     every_request_follows(replace_group, || refused(Why::WrongNode, None)).await;
 }
@@ -98,7 +98,7 @@ async fn an_idle_client_outlives_all_nodes_that_it_knew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn g31_a_session_and_a_list_that_name_a_closed_group_still_work() {
+async fn a_session_and_a_list_that_name_a_closed_group_still_work() {
     let fake = start(|| refused(Why::WrongNode, None)).await;
     let client = early_client(&fake).await;
     let mut token = client.session().token();

@@ -105,7 +105,7 @@ async fn a_moved_transfer_does_not_wait_for_the_rest_of_its_batch() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn g13_a_session_gets_the_position_of_the_new_owner_once() {
+async fn a_session_gets_the_position_of_the_new_owner_once() {
     let asked = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&asked);
     let fake = Fake::start(&[&[1], &[2]], &[], move |question| {
@@ -163,7 +163,7 @@ async fn a_token_names_a_guest_by_its_birth_shard() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn p7_a_read_of_all_groups_waits_while_accounts_are_between_two_groups() {
+async fn a_read_of_all_groups_waits_while_accounts_are_between_two_groups() {
     let handler = |question: Question| match question.request.call {
         Call::Read(_) => Reply::Answer(Response::Read(ReadDone { account: None, slot: Slot(70) })),
         _ => serve(&question),

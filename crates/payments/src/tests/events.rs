@@ -76,7 +76,7 @@ fn outcome(id: TxnId, record: &Record) -> Changed {
 }
 
 #[test]
-fn r21_the_id_of_an_event_follows_from_its_content() {
+fn the_id_of_an_event_follows_from_its_content() {
     let ids = |timestamp, txn, rows| events(timestamp, txn, rows).iter().map(|event| event.id).collect::<Vec<_>>();
     let other = TxnId { id: TransferId(6), ..RAW };
     let expiries = || vec![hold(1, PendingState::Expired, 0), hold(2, PendingState::Expired, 0)];
@@ -189,7 +189,7 @@ fn a_filter_selects_a_record_by_the_transfers_that_its_event_shows() {
 }
 
 #[test]
-fn r21_a_closing_has_one_event_whichever_transaction_records_it() {
+fn a_closing_has_one_event_whichever_transaction_records_it() {
     let closing = |from, to| {
         let update = Update { closed_before: Some(Date(to)), ..Update::of(AccountId::of_ledger(978), 978) };
         let before = Terms { closed_before: Date(from), ..Terms::default() };

@@ -40,7 +40,7 @@ fn finds(filter: &TransactionFilter, stored: &Stored) -> (bool, bool) {
 }
 
 #[test]
-fn r2_nodes_find_what_a_note_says_and_the_reader_only_believes_a_true_one() {
+fn nodes_find_what_a_note_says_and_the_reader_only_believes_a_true_one() {
     let payment = noted(hold("dana hotel 87.50, -zero hotel 0.00"), "Stay-30", &[("merchant", "Hotel Aurora")]);
     let auth = made("-auth@978:dana", &payment, None);
     let pair = |key: &str, value: &str| TransactionFilter {
@@ -143,7 +143,7 @@ fn history(count: u64, bytes: usize) -> Vec<ListedRecord> {
 }
 
 #[test]
-fn r1_the_pages_have_each_match_once_and_newest_first_whatever_their_limits() {
+fn the_pages_have_each_match_once_and_newest_first_whatever_their_limits() {
     let records = history(30, 0);
     let mut asked = 0;
     for (filter, step) in [(TransactionFilter::default(), 1), (text("rare"), 4)] {

@@ -82,7 +82,7 @@ fn only_a_decision_is_final() {
 }
 
 #[test]
-fn h10_h26_the_record_tells_a_replay_from_a_reused_name() {
+fn the_record_tells_a_replay_from_a_reused_name() {
     let sweep = |cents| payer("s", pay("bob bank sweep"), [euros(), balance(cents, Rule::NoOverdraft)]);
     let conflicted = || {
         let mut payer = sweep(0);
@@ -114,7 +114,7 @@ fn a_sweep_is_only_refused_if_its_name_is_free() {
 }
 
 #[test]
-fn h8_a_reversal_that_loses_its_slot_reads_on_and_takes_the_rest() {
+fn a_reversal_that_loses_its_slot_reads_on_and_takes_the_rest() {
     let paid = made("p", &pay("alice bob 20.00"), None);
     let start =
         |name, amounts| payer(name, reverse("p", amounts), [found(&paid), euros(), Answer::Outcomes(vec![None; 2])]);
@@ -134,7 +134,7 @@ fn h8_a_reversal_that_loses_its_slot_reads_on_and_takes_the_rest() {
 }
 
 #[test]
-fn b29_a_date_after_9998_is_refused_unless_the_name_has_its_outcome() {
+fn a_date_after_9998_is_refused_unless_the_name_has_its_outcome() {
     let dated = |date| Payment { effective_at: Some(date), ..pay("alice bob 1.00") };
     assert_eq!(sending(&payer("p", dated(Date::LAST), [euros()])).transfers().count(), 1);
     let late = dated(Date(Date::LAST.0 + 1));

@@ -56,7 +56,7 @@ fn closer(before: u64) -> Closer {
 }
 
 #[test]
-fn r9_a_closing_is_recorded_after_all_earlier_votes_and_their_decisions() {
+fn a_closing_is_recorded_after_all_earlier_votes_and_their_decisions() {
     let reach =
         |at| Continue(PeriodQuestion::Leaders(CutQuestion::Reach(Moment { timestamp: Timestamp(at), date: Date(0) })));
     let fence = Continue(PeriodQuestion::Leaders(CutQuestion::Fence(OCTOBER)));
@@ -129,7 +129,7 @@ fn report(step: PeriodStep<Report>) -> Report {
 }
 
 #[test]
-fn r35_only_a_closing_from_before_the_cut_makes_a_report_complete() {
+fn only_a_closing_from_before_the_cut_makes_a_report_complete() {
     assert_eq!(october(true).begin(), Continue(PeriodQuestion::Account(AccountId::of_ledger(978))));
     let is_complete = |before| report(after(&mut october(true), [closed(before), chart(), paid(1)])).complete;
     assert_eq!([0, 49, 50, 51].map(is_complete), [false, false, true, true]);

@@ -103,7 +103,7 @@ fn a_rejection_points_at_the_update_or_the_frozen_debit() {
 }
 
 #[test]
-fn r17_a_sweep_needs_what_it_has_read_and_fails_for_lack_of_funds() {
+fn a_sweep_needs_what_it_has_read_and_fails_for_lack_of_funds() {
     let conditions = vec![Check::Committed(parse("kyc"))];
     let payment = Payment { conditions, ..pay("alice fees 1.00, bob fees 1.00, bob bank sweep") };
     let sweep = |cents| sending(&payer("s", payment.clone(), [euros(), balance(cents, Rule::NoOverdraft)]));
@@ -127,7 +127,7 @@ fn r17_a_sweep_needs_what_it_has_read_and_fails_for_lack_of_funds() {
 }
 
 #[test]
-fn r26_a_request_forces_all_its_transfers_from_an_account_or_none() {
+fn a_request_forces_all_its_transfers_from_an_account_or_none() {
     let both = || pay("alice bob 1.00, alice mallory 99.00");
     assert!(try_plan("f", &forcing(both(), &[0, 1]), None).is_ok());
     for one in [0, 1] {
@@ -146,7 +146,7 @@ fn r26_a_request_forces_all_its_transfers_from_an_account_or_none() {
 }
 
 #[test]
-fn r27_a_record_answers_a_request_only_with_its_updates() {
+fn a_record_answers_a_request_only_with_its_updates() {
     let with = |update: Vec<AccountUpdate>| Payment { update, ..pay("alice bob 1.00") };
     let requests = [
         with(Vec::new()),

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn hazard_l9_a_clients_largest_request_fits_a_peers_frame() {
+    fn a_clients_largest_request_fits_a_peers_frame() {
         let entry = bytes::Bytes::from(vec![0; LIMIT_CLIENT - HEADER]);
         let accept = Accept {
             ballot: crate::ids::Ballot { round: u64::MAX, replica: crate::ids::ReplicaId(u32::MAX) },

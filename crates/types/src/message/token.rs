@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn g13_a_shard_that_was_seen_in_another_group_needs_a_position() {
+    fn a_shard_that_was_seen_in_another_group_needs_a_position() {
         let shard = ShardId(5);
         let [g1, g2] = [1, 2].map(GroupId);
         let mut token = SessionToken::new(ClusterId(1));

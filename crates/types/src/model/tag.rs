@@ -235,7 +235,7 @@ mod tests {
 
     /// The numbers are from another implementation of XXH3.
     #[test]
-    fn r28_tags_never_change() {
+    fn tags_never_change() {
         let long = "X".repeat(65);
         for (text, tag) in [
             ("auth-9", 0x76ac_a6e8),
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn r28_a_note_always_gives_the_same_tags() {
+    fn a_note_always_gives_the_same_tags() {
         // A doomed reversal of `p`: 5 from `a` to `~42` in ledger 1, with the reference `r`, `k` = `v`, and the effective date 9.
         let note = b"\x9b\x01\xc4\x00\x04\xa1p\x91\x98\x05\x01\xa1a\xa3~42\x05\x01\x00\x00\xc0\xa1r\x91\x92\xa1k\xa1v\x09\xc3\xc0";
         let decision = Decision::of(Some(Reason::Condition.into()), Date(7));

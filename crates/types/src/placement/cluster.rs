@@ -640,7 +640,7 @@ mod tests {
     }
 
     #[test]
-    fn g42_maps_are_merged_fact_by_fact_in_any_order() {
+    fn maps_are_merged_fact_by_fact_in_any_order() {
         let mut one = founded();
         let mut two = founded();
         one.learn_group(&at(9, &[1, 2, 4]));
@@ -707,7 +707,7 @@ mod tests {
     }
 
     #[test]
-    fn g43_a_second_node_of_the_same_name_is_refused() {
+    fn a_second_node_of_the_same_name_is_refused() {
         let mut one = founded();
         let mut two = founded();
         assert_eq!(
@@ -724,7 +724,7 @@ mod tests {
     }
 
     #[test]
-    fn g43_a_second_group_of_the_same_name_is_refused() {
+    fn a_second_group_of_the_same_name_is_refused() {
         let mut one = founded();
         let mut two = founded();
         let first = order(2, &[4]);

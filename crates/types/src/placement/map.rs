@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn g42_maps_are_merged_shard_by_shard() {
+    fn maps_are_merged_shard_by_shard() {
         let founded = ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]);
         let at = |shard, term, owner| Ownership {
             shard: ShardId(shard),

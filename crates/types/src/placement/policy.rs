@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p8_the_rest_doubles_when_a_shard_returns_or_circles() {
+    fn the_rest_doubles_when_a_shard_returns_or_circles() {
         let policy = Policy::default();
         let hour = 3600 * SECOND;
         let rests = |moves: &[(u64, u16, u16)]| {

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn b15_a_cursor_of_the_old_cluster_is_valid_up_to_the_restored_cut() {
+    fn a_cursor_of_the_old_cluster_is_valid_up_to_the_restored_cut() {
         let old = ClusterId(1);
         let new = ClusterId(2);
         let ancestors = vec![(ClusterId(1), Timestamp(10))];

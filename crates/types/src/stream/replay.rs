@@ -386,7 +386,7 @@ mod tests {
     use crate::time::Moment;
 
     #[test]
-    fn r13_a_posting_in_a_closed_period_is_counted_but_no_error() {
+    fn a_posting_in_a_closed_period_is_counted_but_no_error() {
         let origin = StreamOrigin { layout: Layout::hash(1), accounts: 2, initial_balance: 10, ancestors: Vec::new() };
         let mut books = Replay::new(&origin);
         let definition = AccountId::of_ledger(1);
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn r20_a_reserved_key_is_only_kept_with_the_commit_that_has_set_it_as_a_chart() {
+    fn a_reserved_key_is_only_kept_with_the_commit_that_has_set_it_as_a_chart() {
         let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() };
         let honest = chart(1).put(TransferId(7), 978);
         // In an old backup, a reader of the ledger may have put an id under its definition, too.

@@ -597,7 +597,7 @@ mod tests {
     }
 
     #[test]
-    fn g3_what_is_held_comes_before_what_is_known() {
+    fn what_is_held_comes_before_what_is_known() {
         for known in [Known::Committed, Known::Rejected(REASON), Known::Conflict] {
             assert_eq!(prepare(known, YES), PrepareRow::Repeat);
             assert_eq!(prepare(known, OLDER), PrepareRow::Unresolved);

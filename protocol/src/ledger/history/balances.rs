@@ -170,7 +170,7 @@ mod tests {
     use crate::wire::codec::to_vec;
 
     #[test]
-    fn g48_the_digest_of_a_row_covers_its_position_its_encoding_and_a_letter() {
+    fn the_digest_of_a_row_covers_its_position_its_encoding_and_a_letter() {
         let after = BalancesAt {
             account: AccountId(7),
             transfer: TransferId(u128::MAX),

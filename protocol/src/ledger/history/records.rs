@@ -281,7 +281,7 @@ mod tests {
     use crate::wire::codec::to_vec;
 
     #[test]
-    fn g48_the_digest_of_a_row_covers_a_letter_its_position_and_its_encoding() {
+    fn the_digest_of_a_row_covers_a_letter_its_position_and_its_encoding() {
         let bytes = Bytes::from_static(b"record");
         let row = Fragment { home: AccountId(7), outcome: (300, 1), bytes, is_last: true, tagging: None };
         for position in [0, 127, 128, 1 << 40] {

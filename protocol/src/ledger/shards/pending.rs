@@ -647,7 +647,7 @@ mod tests {
     }
 
     #[test]
-    fn d18_holds_that_end_free_their_chunks_although_a_later_one_stays() {
+    fn holds_that_end_free_their_chunks_although_a_later_one_stays() {
         let last = 20 * CHUNK as u128;
         for ended in [(0..last).collect::<Vec<_>>(), (0..last).rev().collect::<Vec<_>>()] {
             let mut table = PendingTransfers::new(1);

@@ -134,7 +134,7 @@ fn a_restart_does_not_repeat_the_sweep_after_an_account_has_left() {
 }
 
 #[test]
-fn p2_an_account_that_has_left_is_never_taken_for_missing() {
+fn an_account_that_has_left_is_never_taken_for_missing() {
     let (mut g1, mut g2) = pair();
     let session = g1.register(5);
     move_accounts(&[1], S1, &mut g1, &mut g2);
@@ -157,7 +157,7 @@ fn p2_an_account_that_has_left_is_never_taken_for_missing() {
 }
 
 #[test]
-fn p1_a_group_votes_moved_unless_each_account_is_in_the_shard_that_the_attempt_names() {
+fn a_group_votes_moved_unless_each_account_is_in_the_shard_that_the_attempt_names() {
     let (mut g1, mut g2) = pair();
     move_accounts(&[12], S2, &mut g2, &mut g1);
     move_accounts(&[2], S1, &mut g1, &mut g2);
@@ -169,7 +169,7 @@ fn p1_a_group_votes_moved_unless_each_account_is_in_the_shard_that_the_attempt_n
 
 // A group that has nothing of an attempt votes `Moved` anyway. Here it has account 11, and only rule M4 saves the credit.
 #[test]
-fn p1_a_group_votes_moved_although_it_has_the_other_accounts_of_a_transaction() {
+fn a_group_votes_moved_although_it_has_the_other_accounts_of_a_transaction() {
     let (mut g1, mut g2) = pair();
     let stale = Over::new(of(1, &[pay(1, 12, 4), Operation::Read(AccountId(11))]), 1);
     assert_eq!(votes(&g2.clone().one(stale.prepare())), [VoteKind::Yes]);
@@ -178,7 +178,7 @@ fn p1_a_group_votes_moved_although_it_has_the_other_accounts_of_a_transaction() 
 }
 
 #[test]
-fn p1_an_account_that_arrives_after_the_vote_is_not_posted_again() {
+fn an_account_that_arrives_after_the_vote_is_not_posted_again() {
     let (mut g1, mut g2) = pair();
     let transfer = move_money(1, 1, 11, 4);
     g1.begin(transfer, 1, 1);
@@ -192,7 +192,7 @@ fn p1_an_account_that_arrives_after_the_vote_is_not_posted_again() {
 }
 
 #[test]
-fn p5_the_term_of_an_account_grows_with_each_move() {
+fn the_term_of_an_account_grows_with_each_move() {
     let (mut g1, mut g2) = pair();
     for _ in 0..2 {
         move_shard(S0, &mut g1, &mut g2);
@@ -212,7 +212,7 @@ fn p5_the_term_of_an_account_grows_with_each_move() {
 }
 
 #[test]
-fn m3_only_the_accounts_of_a_move_drain_and_freeze() {
+fn only_the_accounts_of_a_move_drain_and_freeze() {
     let (mut g1, mut g2) = pair();
     let own = move_money(1, 1, 11, 4);
     let other = move_money(2, 2, 12, 4);
@@ -236,7 +236,7 @@ fn m3_only_the_accounts_of_a_move_drain_and_freeze() {
 }
 
 #[test]
-fn p3_rows_of_a_cancelled_copy_and_of_an_earlier_stay_do_not_count() {
+fn rows_of_a_cancelled_copy_and_of_an_earlier_stay_do_not_count() {
     let (mut g1, mut g2) = pair();
     g1.transfer(move_money(1, 1, 2, 1));
     let mut cancelled = start(&[1], S1, &mut g1, &mut g2);
@@ -256,7 +256,7 @@ fn p3_rows_of_a_cancelled_copy_and_of_an_earlier_stay_do_not_count() {
 }
 
 #[test]
-fn p4_late_messages_of_a_move_that_has_ended_are_acknowledged_and_change_nothing() {
+fn late_messages_of_a_move_that_has_ended_are_acknowledged_and_change_nothing() {
     let (mut g1, mut g2) = pair();
     let moving = start(&[1], S1, &mut g1, &mut g2);
     let offer = moving.offer;
@@ -270,7 +270,7 @@ fn p4_late_messages_of_a_move_that_has_ended_are_acknowledged_and_change_nothing
 }
 
 #[test]
-fn m7_a_shard_stays_while_accounts_move_to_or_from_it() {
+fn a_shard_stays_while_accounts_move_to_or_from_it() {
     let (mut g1, mut g2) = pair();
     let mut moving = start(&[1], S1, &mut g1, &mut g2);
     moving.round(&mut g1, &mut g2);
@@ -294,7 +294,7 @@ fn m7_a_shard_stays_while_accounts_move_to_or_from_it() {
 }
 
 #[test]
-fn p7_crossings_cancel_only_if_both_ends_of_each_move_are_seen() {
+fn crossings_cancel_only_if_both_ends_of_each_move_are_seen() {
     let (mut g1, mut g2) = pair();
     let seen = |one: &World, two: &World| {
         let mut map = one.ledger.view().map().clone();

@@ -100,7 +100,7 @@ fn an_end_that_contradicts_the_votes_has_no_effect() {
 }
 
 #[test]
-fn s35_a_bundle_of_an_older_leader_has_no_effect_at_home() {
+fn a_bundle_of_an_older_leader_has_no_effect_at_home() {
     let mut g1 = World::new(G1);
     let transfer = move_money(1, 1, 11, 4);
     g1.lead(2);
@@ -112,7 +112,7 @@ fn s35_a_bundle_of_an_older_leader_has_no_effect_at_home() {
 
 /// Hazard S36: only what the home knows to be posted is acknowledged.
 #[test]
-fn s36_an_end_is_acknowledged_again_only_if_all_of_it_is_posted() {
+fn an_end_is_acknowledged_again_only_if_all_of_it_is_posted() {
     let mut g2 = World::new(G2);
     let all = [move_money(1, 1, 11, 4)];
     assert_eq!(g2.one(Command::BundleEnd(end(id(1, 1), &all, &[]))), [], "an end without its bundle");
@@ -129,7 +129,7 @@ fn s36_an_end_is_acknowledged_again_only_if_all_of_it_is_posted() {
 
 /// Hazard S37: a deposed leader that missed the first votes would tell its clients what these say.
 #[test]
-fn s37_after_its_end_a_bundle_gets_no_other_final_vote() {
+fn after_its_end_a_bundle_gets_no_other_final_vote() {
     let mut g2 = World::new(G2);
     let all = [move_money(1, 1, 11, 4), move_money(2, 1, 99, 4), move_money(3, 1, 11, 4)];
     g2.one(bundle(id(1, 2), &all));
@@ -204,7 +204,7 @@ fn a_conflict_in_a_bundle_leaves_the_attempt_with_the_other_content_held() {
 }
 
 #[test]
-fn l14_a_target_holds_a_limited_number_of_bundles_and_of_transfers() {
+fn a_target_holds_a_limited_number_of_bundles_and_of_transfers() {
     let mut g2 = World::with(G2, Limits { in_doubt_per_group: 2, ..Limits::default() });
     let all = [1, 2, 3].map(|id| move_money(id, 1, 11, 1));
     assert_eq!(refusals(&g2.one(bundle(id(1, 1), &all))), Some(vec![(2, Refusal::Later)]));

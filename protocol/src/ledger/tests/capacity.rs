@@ -90,7 +90,7 @@ fn with_holds(holds: u64) -> Capacity {
 }
 
 #[test]
-fn d18_a_full_group_rejects_new_holds_and_ends_old_ones() {
+fn a_full_group_rejects_new_holds_and_ends_old_ones() {
     let mut world = World::new(G1);
     world.lead_with(2, with_holds(3));
     let results = [1, 2, 3, 4].map(|id| result(&mut world, &pend(id, id, 9, 2, None)));
@@ -107,7 +107,7 @@ fn d18_a_full_group_rejects_new_holds_and_ends_old_ones() {
 }
 
 #[test]
-fn d17_a_hold_counts_from_its_vote_on_whatever_memory_a_replica_has() {
+fn a_hold_counts_from_its_vote_on_whatever_memory_a_replica_has() {
     let (_, mut g2) = pair();
     g2.lead_with(2, with_holds(1));
     let mut other = World { ledger: reloaded(&mut g2), time: 0, log: Vec::new() };

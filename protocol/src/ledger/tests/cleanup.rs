@@ -204,7 +204,7 @@ fn a_cancelled_copy_is_removed_and_one_in_progress_is_not() {
 }
 
 #[test]
-fn g7_what_a_group_did_for_another_outlives_the_clean_up() {
+fn what_a_group_did_for_another_outlives_the_clean_up() {
     let (mut g1, mut g2) = groups();
     let alone = move_money(IDS + 1, 11, 1, 4);
     let bundled = [move_money(IDS + 2, 11, 1, 3)];

@@ -35,7 +35,7 @@ fn a_group_without_shards_takes_some_and_serves_them() {
 }
 
 #[test]
-fn g31_a_group_with_a_shard_or_a_copy_does_not_close() {
+fn a_group_with_a_shard_or_a_copy_does_not_close() {
     let mut g2 = World::new(G2);
     let mut g3 = World::new(G3);
     assert_eq!(close(&mut g2), CloseResult::HasShards);
@@ -46,7 +46,7 @@ fn g31_a_group_with_a_shard_or_a_copy_does_not_close() {
 }
 
 #[test]
-fn g31_a_group_keeps_the_record_of_a_move_until_it_is_acknowledged() {
+fn a_group_keeps_the_record_of_a_move_until_it_is_acknowledged() {
     let mut g2 = World::new(G2);
     let mut g3 = World::new(G3);
     let mut moving = Moving::start(S1, &mut g2, &mut g3);
@@ -59,7 +59,7 @@ fn g31_a_group_keeps_the_record_of_a_move_until_it_is_acknowledged() {
 }
 
 #[test]
-fn g31_a_group_keeps_a_decision_until_it_is_acknowledged() {
+fn a_group_keeps_a_decision_until_it_is_acknowledged() {
     let mut g2 = World::new(G2);
     let mut g3 = World::new(G3);
     let transfer = move_money(1, 11, 1, 4);
@@ -72,7 +72,7 @@ fn g31_a_group_keeps_a_decision_until_it_is_acknowledged() {
 }
 
 #[test]
-fn g31_a_group_keeps_the_end_of_a_bundle_until_it_is_acknowledged() {
+fn a_group_keeps_the_end_of_a_bundle_until_it_is_acknowledged() {
     let mut g2 = World::new(G2);
     let mut g3 = World::new(G3);
     let id = crate::ids::BundleId { home: G2, target: G1, ..id(1, 1) };
@@ -85,7 +85,7 @@ fn g31_a_group_keeps_the_end_of_a_bundle_until_it_is_acknowledged() {
 }
 
 #[test]
-fn g31_a_group_keeps_its_votes_on_a_bundle_even_if_it_holds_nothing() {
+fn a_group_keeps_its_votes_on_a_bundle_even_if_it_holds_nothing() {
     let mut g2 = World::new(G2);
     let mut g3 = World::new(G3);
     move_shard(S1, &mut g2, &mut g3);
@@ -97,7 +97,7 @@ fn g31_a_group_keeps_its_votes_on_a_bundle_even_if_it_holds_nothing() {
 }
 
 #[test]
-fn g31_a_closed_group_takes_nothing_on() {
+fn a_closed_group_takes_nothing_on() {
     let mut g1 = World::new(G1);
     let mut g2 = World::new(G2);
     move_shard(S1, &mut g2, &mut g1);
@@ -113,7 +113,7 @@ fn g31_a_closed_group_takes_nothing_on() {
 }
 
 #[test]
-fn g31_the_digest_shows_that_a_group_is_closed() {
+fn the_digest_shows_that_a_group_is_closed() {
     let mut open = World::new(G3);
     let mut closed = World::new(G3);
     open.run([]);

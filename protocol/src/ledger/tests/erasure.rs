@@ -43,7 +43,7 @@ fn kept(world: &mut World, transaction: &Transaction) -> (bool, bool) {
 }
 
 #[test]
-fn r23_an_entry_is_due_when_a_value_is_and_drops_it_no_earlier() {
+fn an_entry_is_due_when_a_value_is_and_drops_it_no_earlier() {
     let mut world = group(G1);
     let key = key_of(G1, 0);
     assert_eq!(next_erasure(world.ledger.view()), None);
@@ -64,7 +64,7 @@ fn r23_an_entry_is_due_when_a_value_is_and_drops_it_no_earlier() {
 }
 
 #[test]
-fn r23_a_move_keeps_the_dates_of_replies_and_expires_no_newer_ones() {
+fn a_move_keeps_the_dates_of_replies_and_expires_no_newer_ones() {
     let mut g1 = group(G1);
     let mut g2 = group(G2);
     let old = write(1, &moving_key());

@@ -67,7 +67,7 @@ fn a_fence_only_rises_and_needs_its_date_and_room() {
 }
 
 #[test]
-fn r9_a_vote_from_before_the_fence_still_commits_and_holds_the_mark_back_until_then() {
+fn a_vote_from_before_the_fence_still_commits_and_holds_the_mark_back_until_then() {
     let mut g2 = november(G2);
     let import = late_booking(1, 1, 11, 1);
     assert_eq!(g2.prepare(import, 1, 1), [VoteKind::Yes]);
@@ -80,7 +80,7 @@ fn r9_a_vote_from_before_the_fence_still_commits_and_holds_the_mark_back_until_t
 }
 
 #[test]
-fn r10_a_shard_takes_the_fences_of_its_group_along() {
+fn a_shard_takes_the_fences_of_its_group_along() {
     let mut g1 = november(G1);
     let mut g2 = november(G2);
     g1.fence(OCTOBER);
@@ -91,7 +91,7 @@ fn r10_a_shard_takes_the_fences_of_its_group_along() {
 }
 
 #[test]
-fn r10_a_group_does_not_confirm_a_fence_while_a_shard_may_leave_without_it() {
+fn a_group_does_not_confirm_a_fence_while_a_shard_may_leave_without_it() {
     let mut g1 = november(G1);
     let mut g2 = november(G2);
     let mut moving = Moving::start(ShardId(0), &mut g1, &mut g2);
@@ -113,7 +113,7 @@ fn r10_a_group_does_not_confirm_a_fence_while_a_shard_may_leave_without_it() {
 }
 
 #[test]
-fn r11_a_retry_gets_its_stored_outcome() {
+fn a_retry_gets_its_stored_outcome() {
     let mut world = november(G1);
     let import = late_booking(1, 1, 2, 1);
     let transaction = of(2, &[Operation::Transfer(late_booking(0, 1, 2, 1))]);
@@ -124,7 +124,7 @@ fn r11_a_retry_gets_its_stored_outcome() {
 }
 
 #[test]
-fn r11_what_has_waited_is_checked_again() {
+fn what_has_waited_is_checked_again() {
     let mut world = november(G1);
     let all = move_money(1, 1, 11, 10);
     assert_eq!(world.begin(all, 1, 5), [VoteKind::Yes]);
@@ -140,7 +140,7 @@ fn r11_what_has_waited_is_checked_again() {
 }
 
 #[test]
-fn r11_votes_and_bundles_are_checked() {
+fn votes_and_bundles_are_checked() {
     let mut g2 = november(G2);
     g2.fence(OCTOBER);
     assert_eq!(g2.prepare(late_booking(1, 1, 11, 1), 1, 1), [VoteKind::No(Reason::PeriodClosed.into())]);
@@ -149,7 +149,7 @@ fn r11_votes_and_bundles_are_checked() {
 }
 
 #[test]
-fn r11_a_hold_with_an_effective_date_in_a_closed_period_can_only_be_released() {
+fn a_hold_with_an_effective_date_in_a_closed_period_can_only_be_released() {
     let mut world = november(G1);
     let hold = |id| of(id, &[Operation::Pend(Pend { transfer: late_booking(id, 1, 2, 3), timeout: None })]);
     world.committed(&hold(1));

@@ -100,7 +100,7 @@ fn a_target_that_has_lost_its_room_meanwhile_confirms_no_copy() {
 }
 
 #[test]
-fn g8_shards_that_move_towards_each_other_drain_because_decisions_pass() {
+fn shards_that_move_towards_each_other_drain_because_decisions_pass() {
     let (mut g1, mut g2) = pair();
     let east = move_money(1, 1, 11, 4);
     let west = move_money(2, 12, 2, 3);
@@ -123,7 +123,7 @@ fn g8_shards_that_move_towards_each_other_drain_because_decisions_pass() {
 }
 
 #[test]
-fn g8_prepares_that_wait_in_a_draining_shard_are_told_to_come_again() {
+fn prepares_that_wait_in_a_draining_shard_are_told_to_come_again() {
     let (mut g1, mut g2) = pair();
     g1.begin(move_money(1, 1, 11, 10), 1, 5);
     assert_eq!(g1.begin(move_money(3, 1, 12, 1), 1, 1), []);
@@ -138,7 +138,7 @@ fn g8_prepares_that_wait_in_a_draining_shard_are_told_to_come_again() {
 }
 
 #[test]
-fn g29_a_write_that_waits_keeps_its_place_and_the_shard_open() {
+fn a_write_that_waits_keeps_its_place_and_the_shard_open() {
     let (mut g1, mut g2) = pair();
     // The doubt is in the shard that stays.
     let held = move_money(1, 1, 11, 10);
@@ -154,7 +154,7 @@ fn g29_a_write_that_waits_keeps_its_place_and_the_shard_open() {
 }
 
 #[test]
-fn g9_g16_a_copy_serves_nothing_until_the_source_has_decided() {
+fn a_copy_serves_nothing_until_the_source_has_decided() {
     let (mut g1, mut g2) = pair();
     let mut moving = Moving::start(S0, &mut g1, &mut g2);
     let transfer = move_money(1, 1, 2, 4);
@@ -169,7 +169,7 @@ fn g9_g16_a_copy_serves_nothing_until_the_source_has_decided() {
 }
 
 #[test]
-fn g10_a_new_leader_opens_a_frozen_shard_and_continues_the_history() {
+fn a_new_leader_opens_a_frozen_shard_and_continues_the_history() {
     let (mut g1, mut g2) = pair();
     g1.transfer(move_money(1, 1, 2, 4));
     let mut first = Moving::start(S0, &mut g1, &mut g2);
@@ -182,7 +182,7 @@ fn g10_a_new_leader_opens_a_frozen_shard_and_continues_the_history() {
 }
 
 #[test]
-fn g11_the_commit_of_an_earlier_attempt_has_no_effect() {
+fn the_commit_of_an_earlier_attempt_has_no_effect() {
     let (mut g1, mut g2) = pair();
     let mut moving = Moving::start(S0, &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
@@ -195,7 +195,7 @@ fn g11_the_commit_of_an_earlier_attempt_has_no_effect() {
 }
 
 #[test]
-fn g12_a_shard_has_one_target_and_a_cancelled_move_never_commits() {
+fn a_shard_has_one_target_and_a_cancelled_move_never_commits() {
     let (mut g1, mut g2) = pair();
     let mut moving = Moving::start(S0, &mut g1, &mut g2);
     assert_eq!(g1.order(S0, to(G3)), OrderResult::OtherTarget);
@@ -211,7 +211,7 @@ fn g12_a_shard_has_one_target_and_a_cancelled_move_never_commits() {
 }
 
 #[test]
-fn g13_late_messages_of_a_move_do_not_bring_a_shard_that_has_left_again() {
+fn late_messages_of_a_move_do_not_bring_a_shard_that_has_left_again() {
     let (mut g1, mut g2) = pair();
     let moving = Moving::start(S0, &mut g1, &mut g2);
     let offer = moving.offer;
@@ -223,7 +223,7 @@ fn g13_late_messages_of_a_move_do_not_bring_a_shard_that_has_left_again() {
 }
 
 #[test]
-fn g14_the_source_serves_reads_until_the_commit_and_none_after_it() {
+fn the_source_serves_reads_until_the_commit_and_none_after_it() {
     let (mut g1, mut g2) = pair();
     let mut moving = Moving::start(S0, &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
@@ -235,7 +235,7 @@ fn g14_the_source_serves_reads_until_the_commit_and_none_after_it() {
 }
 
 #[test]
-fn g15_versions_of_two_terms_differ() {
+fn versions_of_two_terms_differ() {
     let (mut g1, mut g2) = pair();
     let key = keys().next().unwrap();
     g1.committed(&of(1, &[put(&key, "old")]));
@@ -249,7 +249,7 @@ fn g15_versions_of_two_terms_differ() {
 }
 
 #[test]
-fn g18_nothing_that_is_applied_behind_the_freeze_changes_the_shard() {
+fn nothing_that_is_applied_behind_the_freeze_changes_the_shard() {
     let (mut g1, mut g2) = pair();
     let done = move_money(9, 1, 2, 1);
     g1.transfer(done);
@@ -275,7 +275,7 @@ fn g18_nothing_that_is_applied_behind_the_freeze_changes_the_shard() {
 }
 
 #[test]
-fn g19_a_piece_applies_once_in_its_order_and_only_for_the_newest_stream() {
+fn a_piece_applies_once_in_its_order_and_only_for_the_newest_stream() {
     let (mut g1, mut g2) = pair();
     for id in 1..=160 {
         g1.transfer(move_money(id, 1 + id % 2, 2 - id % 2, 1));
@@ -292,7 +292,7 @@ fn g19_a_piece_applies_once_in_its_order_and_only_for_the_newest_stream() {
 }
 
 #[test]
-fn g20_values_that_come_back_and_deleted_keys_reach_the_copy() {
+fn values_that_come_back_and_deleted_keys_reach_the_copy() {
     let (mut g1, mut g2) = pair();
     let keys: Vec<Key> = keys().take(300).collect();
     let mut moving = Moving::start(S0, &mut g1, &mut g2);
@@ -333,7 +333,7 @@ fn a_copy_that_differs_from_its_seal_is_never_complete() {
 }
 
 #[test]
-fn g21_a_round_only_examines_the_chunks_that_have_changed() {
+fn a_round_only_examines_the_chunks_that_have_changed() {
     let large = |group| {
         let map = ShardMap::new(Layout::hash(2), vec![G1, G2]);
         let genesis = Genesis { map, accounts: 100_000, ..genesis(group, Limits::default()) };
@@ -350,7 +350,7 @@ fn g21_a_round_only_examines_the_chunks_that_have_changed() {
 }
 
 #[test]
-fn g23_nothing_expires_while_frozen_and_dates_do_not_go_back() {
+fn nothing_expires_while_frozen_and_dates_do_not_go_back() {
     let (mut g1, mut g2) = pair();
     g1.committed(&pend(1, 1, 101, 4, Span(1_500_000)));
     g1.committed(&pend(2, 101, 2, 3, Span(1_500_000)));
@@ -369,7 +369,7 @@ fn g23_nothing_expires_while_frozen_and_dates_do_not_go_back() {
 }
 
 #[test]
-fn g24_rows_that_stay_behind_do_not_count() {
+fn rows_that_stay_behind_do_not_count() {
     let (mut g1, mut g2) = pair();
     let flags = Flags::HISTORY;
     g1.create(&[NewAccount { id: AccountId(102), ledger: 1, code: 1, flags, ..NewAccount::default() }]);
@@ -394,7 +394,7 @@ fn g24_rows_that_stay_behind_do_not_count() {
 }
 
 #[test]
-fn g25_a_pending_transfer_whose_accounts_part_and_meet_ends_on_both_sides() {
+fn a_pending_transfer_whose_accounts_part_and_meet_ends_on_both_sides() {
     let (mut g1, mut g2) = pair();
     g1.committed(&pend(1, 1, 101, 4, Span(500)));
     g1.committed(&pend(2, 1, 101, 3, None));
@@ -413,7 +413,7 @@ fn g25_a_pending_transfer_whose_accounts_part_and_meet_ends_on_both_sides() {
 }
 
 #[test]
-fn g25_one_row_arrives_ended_while_the_other_awaits_the_decision() {
+fn one_row_arrives_ended_while_the_other_awaits_the_decision() {
     let (mut g1, mut g2) = pair();
     let begun = Over::new(pend(1, 1, 11, 4, None), 1);
     let replies = begun.prepare_both(&mut g1, &mut g2);
@@ -429,7 +429,7 @@ fn g25_one_row_arrives_ended_while_the_other_awaits_the_decision() {
 }
 
 #[test]
-fn g26_the_money_that_a_shard_has_sent_counts_in_both_groups() {
+fn the_money_that_a_shard_has_sent_counts_in_both_groups() {
     let (mut g1, mut g2) = pair();
     g1.transfer(move_money(1, 1, 101, 4));
     move_shard(S0, &mut g1, &mut g2);
@@ -440,7 +440,7 @@ fn g26_the_money_that_a_shard_has_sent_counts_in_both_groups() {
 }
 
 #[test]
-fn g28_a_cursor_continues_after_its_last_row_wherever_the_shard_is() {
+fn a_cursor_continues_after_its_last_row_wherever_the_shard_is() {
     for newest in [false, true] {
         let (mut g1, mut g2) = pair();
         // More rows than one search examines.
@@ -473,7 +473,7 @@ fn g28_a_cursor_continues_after_its_last_row_wherever_the_shard_is() {
 }
 
 #[test]
-fn g30_importing_reads_no_page() {
+fn importing_reads_no_page() {
     let mut g1 = World::new(G1);
     let mut g2 = World::found(FORMAT, Ledger::with_parts(7, &genesis(G2, Limits::default()), 1));
     let id = |n: u128| n.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
@@ -498,7 +498,7 @@ fn g30_importing_reads_no_page() {
 }
 
 #[test]
-fn g31_the_record_of_a_move_outlives_its_leader() {
+fn the_record_of_a_move_outlives_its_leader() {
     let (mut g1, mut g2) = pair();
     let mut moving = Moving::start(S0, &mut g1, &mut g2);
     assert_eq!(moves(g1.step(MoveCommand::Forget(moving.id))), [], "it is undecided");

@@ -7,7 +7,7 @@ use crate::message::client::Why;
 use crate::model::Flags;
 
 #[test]
-fn s1_a_read_is_evaluated_where_nothing_is_in_doubt() {
+fn a_read_is_evaluated_where_nothing_is_in_doubt() {
     // (b) and (c): a read sees either all or nothing of a transaction that is prepared while it waits, and of a
     // transfer that is posted meanwhile.
     let mut world = World::new(G1);
@@ -22,7 +22,7 @@ fn s1_a_read_is_evaluated_where_nothing_is_in_doubt() {
 }
 
 #[test]
-fn s3a_a_credit_decided_elsewhere_is_not_ignored() {
+fn a_credit_decided_elsewhere_is_not_ignored() {
     let mut world = World::new(G2);
     world.transfer(move_money(1, 11, 12, 10));
     let decided_in_g1 = move_money(2, 1, 11, 10);
@@ -32,7 +32,7 @@ fn s3a_a_credit_decided_elsewhere_is_not_ignored() {
 }
 
 #[test]
-fn s3b_all_debits_in_doubt_count_together() {
+fn all_debits_in_doubt_count_together() {
     let mut world = World::new(G1);
     world.begin(move_money(1, 1, 11, 4), 1, 1);
     world.begin(move_money(2, 1, 11, 4), 1, 2);
@@ -45,7 +45,7 @@ fn s3b_all_debits_in_doubt_count_together() {
 }
 
 #[test]
-fn s4_a_prepared_effect_is_always_applicable() {
+fn a_prepared_effect_is_always_applicable() {
     let mut world = World::new(G1);
     let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, flags: Flags::NONE, ..NewAccount::default() };
     world.create(&[new(101), new(102)]);
@@ -65,7 +65,7 @@ fn s4_a_prepared_effect_is_always_applicable() {
 }
 
 #[test]
-fn s7_a_delayed_abort_of_an_older_attempt_does_not_release_the_newer() {
+fn a_delayed_abort_of_an_older_attempt_does_not_release_the_newer() {
     let mut world = World::new(G2);
     let transfer = move_money(1, 1, 11, 5);
     assert_eq!(world.prepare(transfer, 1, 1), [VoteKind::Yes]);
@@ -85,7 +85,7 @@ fn s7_a_delayed_abort_of_an_older_attempt_does_not_release_the_newer() {
 }
 
 #[test]
-fn s7_a_newer_attempt_does_not_end_one_that_may_be_committed() {
+fn a_newer_attempt_does_not_end_one_that_may_be_committed() {
     // Attempt 1 has committed in g1, and its resolve is late. A retry of the client sends a `Prepare` for attempt 2,
     // whose `Begin` outputs `Known`. Cleaning up attempt 2 must not cost attempt 1 its credit.
     let mut world = World::new(G2);
@@ -99,7 +99,7 @@ fn s7_a_newer_attempt_does_not_end_one_that_may_be_committed() {
 }
 
 #[test]
-fn s7_a_begin_after_its_own_abort_is_void() {
+fn a_begin_after_its_own_abort_is_void() {
     let mut world = World::new(G1);
     let transfer = move_money(1, 1, 11, 5);
     world.begin(transfer, 1, 1);
@@ -113,7 +113,7 @@ fn s7_a_begin_after_its_own_abort_is_void() {
 }
 
 #[test]
-fn s8_a_prepare_repeated_after_the_end_is_answered_from_the_record() {
+fn a_prepare_repeated_after_the_end_is_answered_from_the_record() {
     let mut world = World::new(G2);
     let transfer = move_money(1, 1, 11, 5);
     world.prepare(transfer, 1, 1);
@@ -129,7 +129,7 @@ fn s8_a_prepare_repeated_after_the_end_is_answered_from_the_record() {
 }
 
 #[test]
-fn s9_a_decision_without_a_begin_is_void_and_the_first_one_stands() {
+fn a_decision_without_a_begin_is_void_and_the_first_one_stands() {
     let mut world = World::new(G1);
     let transfer = move_money(1, 1, 11, 5);
     assert_eq!(world.decide(transfer, 1, Verdict::Commit), []);
@@ -141,7 +141,7 @@ fn s9_a_decision_without_a_begin_is_void_and_the_first_one_stands() {
 }
 
 #[test]
-fn s10_what_is_prepared_never_expires() {
+fn what_is_prepared_never_expires() {
     let mut world = World::new(G2);
     let transfer = move_money(1, 1, 11, 5);
     world.prepare(transfer, 1, 1);
@@ -154,7 +154,7 @@ fn s10_what_is_prepared_never_expires() {
 }
 
 #[test]
-fn s11_an_unknown_commit_is_never_acknowledged() {
+fn an_unknown_commit_is_never_acknowledged() {
     let mut world = World::new(G2);
     let transfer = move_money(1, 1, 11, 5);
     assert_eq!(world.resolve(transfer, 1, Verdict::Commit), []);
@@ -165,7 +165,7 @@ fn s11_an_unknown_commit_is_never_acknowledged() {
 }
 
 #[test]
-fn s15_an_id_belongs_to_its_debit_account_and_rejections_are_final() {
+fn an_id_belongs_to_its_debit_account_and_rejections_are_final() {
     let mut world = World::new(G1);
     assert_eq!(world.transfer(move_money(7, 1, 2, 1)), Some(COMMITTED));
     assert_eq!(world.transfer(move_money(7, 3, 2, 1)), Some(COMMITTED), "the same id under another account");
@@ -175,7 +175,7 @@ fn s15_an_id_belongs_to_its_debit_account_and_rejections_are_final() {
 }
 
 #[test]
-fn s15_a_cancel_stops_the_first_copy_that_arrives_late() {
+fn a_cancel_stops_the_first_copy_that_arrives_late() {
     let mut world = World::new(G1);
     let transfer = move_money(7, 1, 2, 1);
     let settled = |outputs: &[Output]| match outputs.last() {
@@ -194,7 +194,7 @@ fn s15_a_cancel_stops_the_first_copy_that_arrives_late() {
 }
 
 #[test]
-fn s16_a_retry_attaches_to_what_waits() {
+fn a_retry_attaches_to_what_waits() {
     let mut world = World::new(G1);
     let debit = move_money(1, 1, 11, 10);
     world.begin(debit, 1, 1);
@@ -209,7 +209,7 @@ fn s16_a_retry_attaches_to_what_waits() {
 }
 
 #[test]
-fn s17_a_second_registration_is_another_session_and_none_is_evicted() {
+fn a_second_registration_is_another_session_and_none_is_evicted() {
     let limits = Limits { sessions: 3, ..Limits::default() };
     let mut world = World::with(G1, limits);
     let first = world.register(5);
@@ -239,7 +239,7 @@ fn s17_a_second_registration_is_another_session_and_none_is_evicted() {
 }
 
 #[test]
-fn s26_log_time_never_goes_back() {
+fn log_time_never_goes_back() {
     let mut world = World::new(G1);
     world.time = 100;
     world.run([]);
@@ -249,7 +249,7 @@ fn s26_log_time_never_goes_back() {
 }
 
 #[test]
-fn s35_a_begin_of_an_older_ballot_is_void_after_a_newer_leaders_first_entry() {
+fn a_begin_of_an_older_ballot_is_void_after_a_newer_leaders_first_entry() {
     let mut world = World::new(G1);
     world.lead(2);
     let outputs = world.one(begin(move_money(1, 1, 11, 5), 1, 1));
@@ -258,7 +258,7 @@ fn s35_a_begin_of_an_older_ballot_is_void_after_a_newer_leaders_first_entry() {
 }
 
 #[test]
-fn l1_a_prepare_does_not_queue_behind_an_older_waiting_one() {
+fn a_prepare_does_not_queue_behind_an_older_waiting_one() {
     let mut world = World::new(G1);
     world.begin(move_money(1, 1, 11, 10), 1, 30);
     assert_eq!(world.begin(move_money(2, 1, 11, 10), 1, 10), [], "older than the holder");
@@ -266,7 +266,7 @@ fn l1_a_prepare_does_not_queue_behind_an_older_waiting_one() {
 }
 
 #[test]
-fn l2_a_prepare_never_waits_for_a_one_group_operation() {
+fn a_prepare_never_waits_for_a_one_group_operation() {
     let mut world = World::new(G1);
     world.begin(move_money(1, 2, 11, 4), 1, 1);
     // It also needs account 1 with nothing in doubt.
@@ -277,7 +277,7 @@ fn l2_a_prepare_never_waits_for_a_one_group_operation() {
 }
 
 #[test]
-fn l3_a_later_debit_does_not_starve_one_that_waits() {
+fn a_later_debit_does_not_starve_one_that_waits() {
     let mut world = World::new(G1);
     let held = move_money(1, 1, 11, 5);
     world.begin(held, 1, 1);
@@ -291,7 +291,7 @@ fn l3_a_later_debit_does_not_starve_one_that_waits() {
 }
 
 #[test]
-fn l4_later_prepares_die_for_a_read_that_waits() {
+fn later_prepares_die_for_a_read_that_waits() {
     let mut world = World::new(G2);
     let first = move_money(1, 1, 11, 5);
     world.prepare(first, 1, 1);
@@ -304,7 +304,7 @@ fn l4_later_prepares_die_for_a_read_that_waits() {
 }
 
 #[test]
-fn l4_a_read_is_evaluated_before_the_next_grant() {
+fn a_read_is_evaluated_before_the_next_grant() {
     let mut world = World::new(G1);
     let holder = move_money(1, 1, 11, 10);
     world.begin(holder, 1, 50);
@@ -318,7 +318,7 @@ fn l4_a_read_is_evaluated_before_the_next_grant() {
 }
 
 #[test]
-fn l5_deadlines_are_spans_of_this_groups_log_time() {
+fn deadlines_are_spans_of_this_groups_log_time() {
     let mut world = World::new(G1);
     world.time = 3_600_000_000;
     world.run([]);
@@ -331,7 +331,7 @@ fn l5_deadlines_are_spans_of_this_groups_log_time() {
 }
 
 #[test]
-fn l6_a_group_raises_its_counter_to_what_it_sees() {
+fn a_group_raises_its_counter_to_what_it_sees() {
     let mut world = World::new(G2);
     world.prepare(move_money(1, 1, 11, 5), 1, 700);
     assert_eq!(world.ledger.view().counter(), 700);
@@ -340,7 +340,7 @@ fn l6_a_group_raises_its_counter_to_what_it_sees() {
 }
 
 #[test]
-fn l8_what_ends_a_wait_is_never_refused() {
+fn what_ends_a_wait_is_never_refused() {
     let mut world = World::with(G1, Limits { waiting: 0, in_doubt_per_group: 1, ..Limits::default() });
     let transfer = move_money(1, 1, 11, 5);
     world.begin(transfer, 1, 1);
@@ -348,7 +348,7 @@ fn l8_what_ends_a_wait_is_never_refused() {
 }
 
 #[test]
-fn l12_the_abort_of_a_waiting_prepare_takes_it_out() {
+fn the_abort_of_a_waiting_prepare_takes_it_out() {
     let mut world = World::new(G1);
     let holder = move_money(1, 11, 1, 5);
     world.prepare(holder, 1, 50);
@@ -367,7 +367,7 @@ fn l12_the_abort_of_a_waiting_prepare_takes_it_out() {
 }
 
 #[test]
-fn l14_what_is_in_doubt_for_one_group_is_bounded() {
+fn what_is_in_doubt_for_one_group_is_bounded() {
     let limits = Limits { in_doubt_per_group: 2, ..Limits::default() };
     let mut world = World::with(G2, limits);
     for id in 1..=2 {
@@ -386,7 +386,7 @@ fn l14_what_is_in_doubt_for_one_group_is_bounded() {
 }
 
 #[test]
-fn a1_what_is_sent_less_what_is_received_is_the_difference() {
+fn what_is_sent_less_what_is_received_is_the_difference() {
     let mut world = World::new(G1);
     world.begin(move_money(1, 1, 11, 4), 1, 1);
     world.decide(move_money(1, 1, 11, 4), 1, Verdict::Commit);
@@ -398,7 +398,7 @@ fn a1_what_is_sent_less_what_is_received_is_the_difference() {
 }
 
 #[test]
-fn a4_a_batch_is_answered_with_the_number_that_wait() {
+fn a_batch_is_answered_with_the_number_that_wait() {
     let mut world = World::new(G1);
     world.begin(move_money(1, 1, 11, 10), 1, 1);
     let outputs = world.one(transfers(&[move_money(2, 1, 2, 6), move_money(3, 3, 2, 6), move_money(4, 3, 2, 6)]));
@@ -407,7 +407,7 @@ fn a4_a_batch_is_answered_with_the_number_that_wait() {
 }
 
 #[test]
-fn a5_expiry_comes_before_the_commands_of_an_entry() {
+fn expiry_comes_before_the_commands_of_an_entry() {
     let mut world = World::new(G1);
     let debit = move_money(1, 1, 11, 10);
     world.begin(debit, 1, 1);

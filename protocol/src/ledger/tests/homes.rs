@@ -35,7 +35,7 @@ fn assert_elsewhere(world: &mut World, text: &str) {
 }
 
 #[test]
-fn m3_names_follow_their_home_to_a_host_with_the_host_and_back() {
+fn names_follow_their_home_to_a_host_with_the_host_and_back() {
     let (mut g1, mut g2) = pair();
     let mut g3 = World::new(GroupId(3));
     let paid = payment("a@~1", 1, 2, 3);
@@ -118,7 +118,7 @@ fn a_home_drains_and_freezes_with_its_names_although_it_is_no_leg() {
 }
 
 #[test]
-fn p1_a_condition_on_a_name_is_only_judged_where_its_home_is() {
+fn a_condition_on_a_name_is_only_judged_where_its_home_is() {
     let (mut g1, mut g2) = pair();
     assert_eq!(run(&mut g2, &payment("a@~11", 13, 12, 1)).result, COMMITTED);
     let [paid, unpaid] = ["a@~11", "b@~11"].map(|text| [Condition::Committed(parse(text))]);
@@ -132,7 +132,7 @@ fn p1_a_condition_on_a_name_is_only_judged_where_its_home_is() {
 }
 
 #[test]
-fn h19_no_raw_call_uses_up_a_name_at_its_home() {
+fn no_raw_call_uses_up_a_name_at_its_home() {
     let mut world = World::new(G1);
     let name = parse("a@~1");
     let txn = name.txn(&map());

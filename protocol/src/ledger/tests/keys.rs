@@ -336,7 +336,7 @@ fn an_account_gives_what_it_gets_in_the_same_transaction() {
 }
 
 #[test]
-fn s4_over_groups_an_account_passes_on_what_it_gets() {
+fn over_groups_an_account_passes_on_what_it_gets() {
     let (mut g1, mut g2) = pair();
     let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
     g1.create(&[NewAccount { id: AccountId(101), ledger: 1, code: 1, flags, ..NewAccount::default() }]);
@@ -374,7 +374,7 @@ fn a_scan_reads_its_part_in_order_and_says_where_to_go_on() {
 }
 
 #[test]
-fn s5_a_swap_between_groups_writes_what_was_read_under_its_locks() {
+fn a_swap_between_groups_writes_what_was_read_under_its_locks() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
@@ -389,7 +389,7 @@ fn s5_a_swap_between_groups_writes_what_was_read_under_its_locks() {
 }
 
 #[test]
-fn s5_a_decision_without_the_values_to_write_is_not_acknowledged() {
+fn a_decision_without_the_values_to_write_is_not_acknowledged() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
@@ -400,7 +400,7 @@ fn s5_a_decision_without_the_values_to_write_is_not_acknowledged() {
 }
 
 #[test]
-fn s2_a_condition_locks_what_it_has_read_until_the_decision() {
+fn a_condition_locks_what_it_has_read_until_the_decision() {
     let (mut g1, mut g2) = pair();
     // Two transactions, each of which would be rejected after the other.
     let ta = Over::new(when(1, &[at_least(1, 10)], &[pay(11, 12, 10)]), 1);
@@ -419,7 +419,7 @@ fn s2_a_condition_locks_what_it_has_read_until_the_decision() {
 }
 
 #[test]
-fn s2_a_condition_locks_the_key_that_it_has_read_until_the_decision() {
+fn a_condition_locks_the_key_that_it_has_read_until_the_decision() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
@@ -435,7 +435,7 @@ fn s2_a_condition_locks_the_key_that_it_has_read_until_the_decision() {
 }
 
 #[test]
-fn s2_a_read_of_accounts_in_two_groups_sees_no_mixture() {
+fn a_read_of_accounts_in_two_groups_sees_no_mixture() {
     let (mut g1, mut g2) = pair();
     let read = |account| Operation::Read(AccountId(account));
     let over = Over::new(of(1, &[read(1), read(11)]), 5);
@@ -454,7 +454,7 @@ fn s2_a_read_of_accounts_in_two_groups_sees_no_mixture() {
 }
 
 #[test]
-fn s6_what_is_scanned_does_not_grow_before_the_decision() {
+fn what_is_scanned_does_not_grow_before_the_decision() {
     let (mut g1, mut g2) = pair();
     let x = key_of(G2, 0);
     let below = Key::new([x.as_bytes(), b"/new"].concat()).expect("a key");
@@ -475,7 +475,7 @@ fn s6_what_is_scanned_does_not_grow_before_the_decision() {
 }
 
 #[test]
-fn l1_l2_a_prepare_waits_for_younger_ones_only_and_never_for_one_group_operations() {
+fn a_prepare_waits_for_younger_ones_only_and_never_for_one_group_operations() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
@@ -530,7 +530,7 @@ fn a_waiting_transaction_expires_and_a_copy_attaches_to_it() {
 }
 
 #[test]
-fn a11_a_transfer_of_a_transaction_has_taken_effect_under_its_own_id_too() {
+fn a_transfer_of_a_transaction_has_taken_effect_under_its_own_id_too() {
     let (mut g1, mut g2) = pair();
     let inner = Operation::Transfer(move_money(77, 1, 2, 3));
     g1.committed(&of(1, std::slice::from_ref(&inner)));

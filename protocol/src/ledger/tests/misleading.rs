@@ -49,7 +49,7 @@ fn void(id: u128, pending: u128) -> Operation {
 }
 
 #[test]
-fn b28_no_operation_has_an_id_that_its_transaction_derives() {
+fn no_operation_has_an_id_that_its_transaction_derives() {
     let (mut g1, mut g2) = lenient_pair();
     g1.committed(&pend(9, 1, 2, 1, None));
     let old = twins(1, 2, (3, 2));
@@ -79,7 +79,7 @@ fn b28_no_operation_has_an_id_that_its_transaction_derives() {
 }
 
 #[test]
-fn b28_another_transaction_under_a_derived_id_keeps_no_payment_out() {
+fn another_transaction_under_a_derived_id_keeps_no_payment_out() {
     let mut world = World::new(G1);
     assert_eq!(world.transfer(move_money(derived(1), 1, 2, 2)), Some(COMMITTED));
     world.one(cancel(move_money(derived(2), 1, 2, 1)));
@@ -93,7 +93,7 @@ fn b28_another_transaction_under_a_derived_id_keeps_no_payment_out() {
 }
 
 #[test]
-fn b29_dates_end_with_9998() {
+fn dates_end_with_9998() {
     let (mut g1, mut g2) = lenient_pair();
     let dated = |id, credit, date| Transfer { effective_at: Date(date), ..move_money(id, 1, credit, 1) };
     let late = Date::LAST.0 + 1;

@@ -30,7 +30,7 @@ fn a_moved_shard_has_its_accounts_and_its_money() {
 }
 
 #[test]
-fn g4_a_decision_is_acknowledged_to_the_home_that_the_attempt_names() {
+fn a_decision_is_acknowledged_to_the_home_that_the_attempt_names() {
     let mut g1 = World::new(G1);
     let mut g2 = World::new(G2);
     let transfer = move_money(1, 1, 11, 4);
@@ -65,7 +65,7 @@ fn a_rejection_has_its_content_in_a_group_that_missed_its_prepare() {
 }
 
 #[test]
-fn g5_an_attempt_after_a_move_is_newer_whatever_its_ballot() {
+fn an_attempt_after_a_move_is_newer_whatever_its_ballot() {
     let mut g2 = World::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     assert_eq!(g2.prepare(transfer, 9, 1), [VoteKind::Yes]);
@@ -83,7 +83,7 @@ fn g5_an_attempt_after_a_move_is_newer_whatever_its_ballot() {
 }
 
 #[test]
-fn g5_a_begin_from_an_earlier_term_of_its_shard_is_void() {
+fn a_begin_from_an_earlier_term_of_its_shard_is_void() {
     let mut g1 = World::new(G1);
     let mut g2 = World::new(G2);
     move_shard(S0, &mut g1, &mut g2);
@@ -108,7 +108,7 @@ fn over_three_shards() -> Over {
 }
 
 #[test]
-fn g1_a_group_that_lacks_a_shard_of_its_list_votes_moved() {
+fn a_group_that_lacks_a_shard_of_its_list_votes_moved() {
     let mut g1 = World::new(G1);
     let mut g2 = World::new(G2);
     let mut g3 = World::new(GroupId(3));
@@ -121,7 +121,7 @@ fn g1_a_group_that_lacks_a_shard_of_its_list_votes_moved() {
 }
 
 #[test]
-fn g1_a_begin_whose_lists_leave_a_shard_out_is_void() {
+fn a_begin_whose_lists_leave_a_shard_out_is_void() {
     let mut g1 = World::new(G1);
     let over = over_three_shards();
     let lists = [
@@ -138,7 +138,7 @@ fn g1_a_begin_whose_lists_leave_a_shard_out_is_void() {
 }
 
 #[test]
-fn g2_a_group_carries_out_what_is_listed_for_it() {
+fn a_group_carries_out_what_is_listed_for_it() {
     let mut g1 = World::new(G1);
     let mut g2 = World::new(G2);
     let over = over_three_shards();
@@ -151,7 +151,7 @@ fn g2_a_group_carries_out_what_is_listed_for_it() {
 }
 
 #[test]
-fn g3_an_outcome_that_arrives_first_does_not_end_what_is_held() {
+fn an_outcome_that_arrives_first_does_not_end_what_is_held() {
     let mut g1 = World::new(G1);
     let mut g2 = World::new(G2);
     let transfer = move_money(1, 1, 11, 4);
@@ -169,7 +169,7 @@ fn g3_an_outcome_that_arrives_first_does_not_end_what_is_held() {
 }
 
 #[test]
-fn g6_an_id_is_known_where_its_first_account_is() {
+fn an_id_is_known_where_its_first_account_is() {
     let mut g1 = World::new(G1);
     let mut g2 = World::new(G2);
     let new = NewAccount { id: AccountId(101), ledger: 1, code: 1, ..NewAccount::default() };
@@ -193,7 +193,7 @@ fn g6_an_id_is_known_where_its_first_account_is() {
 }
 
 #[test]
-fn g7_a_group_remembers_what_it_did_when_the_outcome_has_left() {
+fn a_group_remembers_what_it_did_when_the_outcome_has_left() {
     let mut g1 = World::new(G1);
     let mut g2 = World::new(G2);
     let mut g3 = World::new(GroupId(3));
@@ -211,7 +211,7 @@ fn g7_a_group_remembers_what_it_did_when_the_outcome_has_left() {
 }
 
 #[test]
-fn g3_a_bundle_ends_at_its_target_after_the_outcomes_have_come_there() {
+fn a_bundle_ends_at_its_target_after_the_outcomes_have_come_there() {
     let mut g1 = World::new(G1);
     let mut g2 = World::new(G2);
     let id = bundles::id(1, 1);
@@ -229,7 +229,7 @@ fn g3_a_bundle_ends_at_its_target_after_the_outcomes_have_come_there() {
 }
 
 #[test]
-fn g6_a_bundle_records_nothing_under_an_id_that_has_left() {
+fn a_bundle_records_nothing_under_an_id_that_has_left() {
     let mut g1 = World::new(G1);
     let mut g2 = World::new(G2);
     move_shard(S0, &mut g1, &mut g2);

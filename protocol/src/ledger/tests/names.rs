@@ -179,7 +179,7 @@ fn a_cancelled_name_answers_every_content_whether_it_was_new_waiting_or_in_doubt
 }
 
 #[test]
-fn h19_no_call_without_the_name_can_use_up_its_identity() {
+fn no_call_without_the_name_can_use_up_its_identity() {
     let (mut g1, mut g2) = pair();
     let txn = name(0).txn(&map());
     let all = Grant::UNRESTRICTED;
@@ -209,7 +209,7 @@ fn h19_no_call_without_the_name_can_use_up_its_identity() {
 }
 
 #[test]
-fn h19_a_name_is_only_used_cancelled_and_looked_up_within_the_users_prefixes() {
+fn a_name_is_only_used_cancelled_and_looked_up_within_the_users_prefixes() {
     let mut world = World::new(G1);
     let order = named(&name(0), &[], &[pay(1, 2, 1)]);
     let txn = name(0).txn(&map());
@@ -243,7 +243,7 @@ fn h19_a_name_is_only_used_cancelled_and_looked_up_within_the_users_prefixes() {
 }
 
 #[test]
-fn b20_a_transaction_that_requires_a_commit_comes_after_it_although_its_group_is_behind() {
+fn a_transaction_that_requires_a_commit_comes_after_it_although_its_group_is_behind() {
     let (mut g1, mut g2) = pair();
     g1.time = 5000;
     let refund = |number: usize| {
@@ -315,7 +315,7 @@ fn labelled(ledger: u32) -> (NewAccount, Label) {
 }
 
 #[test]
-fn h20_a_number_that_is_derived_from_a_name_is_only_created_with_that_name_in_its_ledger() {
+fn a_number_that_is_derived_from_a_name_is_only_created_with_that_name_in_its_ledger() {
     let mut world = World::new(G1);
     let (bob, label) = labelled(1);
     let mallory = user(&[Manager], Some(2), None);
@@ -337,7 +337,7 @@ fn h20_a_number_that_is_derived_from_a_name_is_only_created_with_that_name_in_it
 }
 
 #[test]
-fn h21_a_name_and_a_number_get_one_definition_which_nobody_changes() {
+fn a_name_and_a_number_get_one_definition_which_nobody_changes() {
     let mut world = World::new(G1);
     let is_here = |account| map().owner_of(account) == Some(G1);
     let names = (0..).map(|n| format!("L{n}").parse::<crate::model::LedgerName>().unwrap());

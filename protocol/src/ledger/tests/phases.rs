@@ -249,7 +249,7 @@ fn limits_hold_both_ways_for_what_is_pending() {
 }
 
 #[test]
-fn s3c_a_transfer_waits_for_what_is_in_doubt_and_not_for_what_is_pending() {
+fn a_transfer_waits_for_what_is_in_doubt_and_not_for_what_is_pending() {
     let mut world = World::new(G1);
     assert_eq!(world.result(&pend(1, 1, 2, 8, FOR_EVER)), COMMITTED);
     assert_eq!(world.transfer(move_money(2, 1, 3, 3)), Some(rejected(Reason::ExceedsCredits)), "8 are taken");
@@ -529,7 +529,7 @@ fn an_account_that_was_closed_is_still_the_one_that_was_created() {
 }
 
 #[test]
-fn hazard_s4_an_account_is_not_closed_under_what_is_in_doubt() {
+fn an_account_is_not_closed_under_what_is_in_doubt() {
     let (mut g1, mut g2) = pair();
     let credit = move_money(1, 11, 1, 5);
     assert_eq!(g1.prepare(credit, 1, 7), [VoteKind::Yes]);

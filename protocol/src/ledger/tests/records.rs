@@ -103,7 +103,7 @@ fn check(worlds: [&World; 2]) -> usize {
 }
 
 #[test]
-fn r1_records_come_by_timestamp_before_and_after_a_move() {
+fn records_come_by_timestamp_before_and_after_a_move() {
     let mut g1 = small(G1);
     let mut g2 = small(G2);
     write(&mut g1, 1, 40);
@@ -139,7 +139,7 @@ fn a_tag_saves_the_scan_and_a_record_may_have_more_tags_than_a_row() {
 }
 
 #[test]
-fn r3_r29_a_tenant_neither_gets_nor_examines_the_records_of_others() {
+fn a_tenant_neither_gets_nor_examines_the_records_of_others() {
     let mut world = small(G1);
     write(&mut world, 1, 60);
     let keys = [put(&key_of(G1, 0), "x")];

@@ -223,7 +223,7 @@ fn month(by: By) -> SumsRequest {
 }
 
 #[test]
-fn r5_a_report_is_that_of_its_cut_whatever_is_posted_between_its_pages() {
+fn a_report_is_that_of_its_cut_whatever_is_posted_between_its_pages() {
     let narrow = Grouping { pattern: "shop:*".parse().ok(), ..month(By::Code).grouping };
     for request in [
         month(By::Name(255)),
@@ -245,7 +245,7 @@ fn r5_a_report_is_that_of_its_cut_whatever_is_posted_between_its_pages() {
 }
 
 #[test]
-fn r5_a_move_restarts_a_report_and_another_replica_continues_it() {
+fn a_move_restarts_a_report_and_another_replica_continues_it() {
     let mut bank = Bank::new(16);
     let request = month(By::Name(255));
     let before = bank.check(&request, idle).lines;
@@ -274,7 +274,7 @@ fn r5_a_move_restarts_a_report_and_another_replica_continues_it() {
 }
 
 #[test]
-fn r6_a_late_booking_counts_at_its_effective_date_and_other_runs_are_skipped() {
+fn a_late_booking_counts_at_its_effective_date_and_other_runs_are_skipped() {
     let mut bank = Bank::new(16);
     // The bookings with effective dates up to 100 were posted until 1,000. This one counts long after it was posted.
     bank.pay(0, Date(5_000));
@@ -296,7 +296,7 @@ fn r6_a_late_booking_counts_at_its_effective_date_and_other_runs_are_skipped() {
 }
 
 #[test]
-fn r7_r8_a_complete_report_never_changes() {
+fn a_complete_report_never_changes() {
     let mut bank = Bank::new(16);
     let request = SumsRequest { until: Some(Date(2_000)), ..month(By::Name(255)) };
     assert!(!bank.check(&request, idle).is_complete);
@@ -333,7 +333,7 @@ fn opening_accounts_count_before_every_period() {
 }
 
 #[test]
-fn r32_a_missing_name_or_posting_fails_a_report() {
+fn a_missing_name_or_posting_fails_a_report() {
     let mut bank = Bank::new(16);
     bank.alter = |answer| {
         if let ReportAnswer::Lines(page) = answer {

@@ -426,7 +426,7 @@ fn no_vote_depends_on_the_pending_transfers_of_other_ledgers() {
 }
 
 #[test]
-fn r20_rights_to_a_ledger_alone_govern_its_keys() {
+fn rights_to_a_ledger_alone_govern_its_keys() {
     let map = genesis(G1, Limits::default()).map;
     let key_of = |ledger| Key::of_ledger(ledger, "chart");
     let ledger = (3..).find(|ledger| map.shard_of_key(&key_of(*ledger)).0 == 0).unwrap();

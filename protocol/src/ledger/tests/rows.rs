@@ -248,7 +248,7 @@ fn records_of_any_size_are_read_back_from_files_and_move_in_small_pieces() {
 }
 
 #[test]
-fn b23_a_record_arrives_at_a_group_that_knows_the_name_as_a_participant() {
+fn a_record_arrives_at_a_group_that_knows_the_name_as_a_participant() {
     let (mut g1, mut g2) = pair();
     let name = name_in(G1, "shop", 0);
     let payment = named(&name, &[], &[pay(11, 12, 3)]);

@@ -161,7 +161,7 @@ fn balance_at(world: &World, of: (AccountId, Dated), date: Option<u64>, looks: u
 }
 
 #[test]
-fn b3_entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_balances() {
+fn entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_balances() {
     let mut world = world(Flags::NONE);
     let mut rng = Rng::new(9);
     let mut changes = [Vec::new(), Vec::new()];

@@ -129,7 +129,7 @@ fn replay(origin: &StreamOrigin, rows: &[Change], check: &Check) -> Result<(), R
 }
 
 #[test]
-fn b6_b7_b8_the_sequence_depends_neither_on_the_size_of_windows_nor_on_moves() {
+fn the_sequence_depends_neither_on_the_size_of_windows_nor_on_moves() {
     let mut cluster = story();
     let all = all_rows(&mut cluster);
     assert_eq!(all.last().map(|row| row.txn.id), Some(TransferId(9)), "the quiet group was advanced");
@@ -179,7 +179,7 @@ fn windows_that_are_read_ahead_give_the_same_sequence() {
 }
 
 #[test]
-fn b12_b22_a_replay_matches_the_check_at_every_cut_and_no_longer_without_any_row() {
+fn a_replay_matches_the_check_at_every_cut_and_no_longer_without_any_row() {
     let mut cluster = story();
     let all = all_rows(&mut cluster);
     let origin = origin(&cluster);
@@ -207,7 +207,7 @@ fn b12_b22_a_replay_matches_the_check_at_every_cut_and_no_longer_without_any_row
 }
 
 #[test]
-fn b19_rows_that_were_stored_before_any_reader_have_all_that_the_stream_needs() {
+fn rows_that_were_stored_before_any_reader_have_all_that_the_stream_needs() {
     let expected = all_rows(&mut story());
     let mut cluster = story();
     for world in &mut cluster {
@@ -222,7 +222,7 @@ fn b19_rows_that_were_stored_before_any_reader_have_all_that_the_stream_needs() 
 }
 
 #[test]
-fn b21_no_cursor_falls_between_a_transaction_and_the_outcomes_of_its_transfers() {
+fn no_cursor_falls_between_a_transaction_and_the_outcomes_of_its_transfers() {
     let mut cluster = story();
     let legs = [move_money(19, 6, 7, 1), move_money(21, 8, 9, 1)];
     cluster[0].committed(&of(20, &legs.map(Operation::Transfer)));
@@ -237,7 +237,7 @@ fn b21_no_cursor_falls_between_a_transaction_and_the_outcomes_of_its_transfers()
 }
 
 #[test]
-fn b26_filters_and_rights_select_rows_with_the_commits_that_name_them() {
+fn filters_and_rights_select_rows_with_the_commits_that_name_them() {
     let mut cluster = story();
     let kinds = |rows: Vec<Change>| rows.iter().map(|row| row.what.kind()).collect::<Vec<_>>();
     let of_4 = ChangeFilter { account: Some(AccountId(4)), ..ChangeFilter::LEDGER };
@@ -263,7 +263,7 @@ fn b26_filters_and_rights_select_rows_with_the_commits_that_name_them() {
 }
 
 #[test]
-fn b27_a_reader_stops_at_a_newer_format_and_at_a_side_without_its_partner() {
+fn a_reader_stops_at_a_newer_format_and_at_a_side_without_its_partner() {
     let mut read = {
         let mut cluster = story();
         move |alter: fn(&mut ChangesAnswer)| {
@@ -285,7 +285,7 @@ fn b27_a_reader_stops_at_a_newer_format_and_at_a_side_without_its_partner() {
 }
 
 #[test]
-fn b30_a_cursor_rests_on_the_last_transaction_whatever_the_filter_and_wherever_it_has_moved() {
+fn a_cursor_rests_on_the_last_transaction_whatever_the_filter_and_wherever_it_has_moved() {
     let mut cluster = story();
     let last = all_rows(&mut cluster).pop().unwrap();
     // This rejection is in no stream and no backup, so no cursor may rest on it.
@@ -312,7 +312,7 @@ fn b30_a_cursor_rests_on_the_last_transaction_whatever_the_filter_and_wherever_i
 }
 
 #[test]
-fn b32_a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_that() {
+fn a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_that() {
     let row = |timestamp, id, sides| {
         let transfer = move_money(id, 1, 2, 1);
         let at = Moment { timestamp: Timestamp(timestamp), ..Moment::default() };
@@ -372,7 +372,7 @@ fn b32_a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_th
 }
 
 #[test]
-fn b10_a_filter_that_selects_nothing_does_not_make_one_window_of_the_whole_history() {
+fn a_filter_that_selects_nothing_does_not_make_one_window_of_the_whole_history() {
     let mut cluster = story();
     (100..400).for_each(|id| _ = cluster[0].transfer(move_money(id, 1 + id % 2, 2 - id % 2, 1)));
     let nothing = ChangeFilter { code: Some(999), ..ChangeFilter::LEDGER };
@@ -381,7 +381,7 @@ fn b10_a_filter_that_selects_nothing_does_not_make_one_window_of_the_whole_histo
 }
 
 #[test]
-fn b10_the_windows_of_the_opening_accounts_are_bounded_too() {
+fn the_windows_of_the_opening_accounts_are_bounded_too() {
     let whole = Opening::new(&origin(&story()), &ChangeCursor::start(ClusterId(1)));
     let rows = |opening: Opening| opening.flat_map(|window| window.rows).into_iter().collect::<Vec<_>>();
     for bytes in [0, 3_000] {
@@ -395,7 +395,7 @@ fn b10_the_windows_of_the_opening_accounts_are_bounded_too() {
 }
 
 #[test]
-fn b9_a_window_reports_the_changes_of_keys_that_are_dropped() {
+fn a_window_reports_the_changes_of_keys_that_are_dropped() {
     let mut cluster = story();
     cluster[0].lead_with(2, Capacity { key_change_bytes: 0, ..Capacity::default() });
     let mut trimmed = |filter| {
@@ -406,7 +406,7 @@ fn b9_a_window_reports_the_changes_of_keys_that_are_dropped() {
 }
 
 #[test]
-fn b28_postings_with_one_id_find_their_own_sides_wherever_the_accounts_are() {
+fn postings_with_one_id_find_their_own_sides_wherever_the_accounts_are() {
     let (mut g1, mut g2) = lenient_pair();
     for (id, other) in [(1, (2, 1)), (2, (2, 2)), (3, (3, 1))] {
         g1.committed(&twins(id, 2, other));
@@ -442,7 +442,7 @@ fn story_of_terms(manager: &Grant) -> Cluster {
 }
 
 #[test]
-fn r16_r19_a_replay_follows_the_terms_and_matches_the_check_at_every_cut() {
+fn a_replay_follows_the_terms_and_matches_the_check_at_every_cut() {
     let manager = names::user(&[UserRole::Manager], Some(1), None);
     let mut cluster = story_of_terms(&manager);
     let origin = origin(&cluster);

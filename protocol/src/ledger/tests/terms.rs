@@ -149,7 +149,7 @@ fn each_freeze_stops_what_it_says_and_force_lifts_it_for_debits() {
 }
 
 #[test]
-fn r14_a_freeze_waits_for_a_bundle_and_force_waits_for_a_debit_in_doubt() {
+fn a_freeze_waits_for_a_bundle_and_force_waits_for_a_debit_in_doubt() {
     let mut g1 = World::new(G1);
     let all = [move_money(1, 1, 11, 4)];
     g1.one(bundle(id(1, 1), &all));
@@ -168,7 +168,7 @@ fn r14_a_freeze_waits_for_a_bundle_and_force_waits_for_a_debit_in_doubt() {
 }
 
 #[test]
-fn r15_nothing_is_rejected_by_terms_that_an_update_in_doubt_may_replace() {
+fn nothing_is_rejected_by_terms_that_an_update_in_doubt_may_replace() {
     let cases = [
         (limit(1, 0), limit(1, 5), Reason::ExceedsCredits),
         (
@@ -193,7 +193,7 @@ fn r15_nothing_is_rejected_by_terms_that_an_update_in_doubt_may_replace() {
 }
 
 #[test]
-fn r16_an_account_below_its_floor_may_rise_or_stay_but_not_sink() {
+fn an_account_below_its_floor_may_rise_or_stay_but_not_sink() {
     let mut world = World::new(G1);
     world.committed(&pend(1, 1, 2, 3, None));
     world.committed(&pend(2, 1, 2, 3, None));
@@ -210,7 +210,7 @@ fn r16_an_account_below_its_floor_may_rise_or_stay_but_not_sink() {
 }
 
 #[test]
-fn r25_a_release_hides_no_payment_from_a_freeze() {
+fn a_release_hides_no_payment_from_a_freeze() {
     let mut world = World::new(G1);
     world.committed(&pend(1, 1, 2, 10, None));
     assert_eq!(run(&mut world, &[freeze(1, Freeze::Debits)]), COMMITTED);
@@ -219,7 +219,7 @@ fn r25_a_release_hides_no_payment_from_a_freeze() {
 }
 
 #[test]
-fn r30_terms_that_change_during_a_move_arrive() {
+fn terms_that_change_during_a_move_arrive() {
     let (mut g1, mut g2) = pair();
     assert_eq!(run(&mut g1, &[limit(1, 5), freeze(2, Freeze::All)]), COMMITTED);
     let mut moving = Moving::start(S0, &mut g1, &mut g2);
@@ -310,6 +310,6 @@ fn a_closing_date_only_rises_and_never_passes_the_fence() {
 }
 
 #[test]
-fn r19_an_account_without_terms_keeps_the_fields_that_old_backups_have() {
+fn an_account_without_terms_keeps_the_fields_that_old_backups_have() {
     assert_eq!(to_vec(&World::new(G1).account(1))[0], 0x90 + 11);
 }

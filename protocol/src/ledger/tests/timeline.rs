@@ -29,7 +29,7 @@ fn voted_at(outputs: &[Output]) -> Moment {
 }
 
 #[test]
-fn c1_a_transaction_has_one_timestamp_above_all_earlier_ones() {
+fn a_transaction_has_one_timestamp_above_all_earlier_ones() {
     let mut world = World::new(G1);
     world.time = 5;
     let mut last = Timestamp(0);
@@ -46,7 +46,7 @@ fn c1_a_transaction_has_one_timestamp_above_all_earlier_ones() {
 }
 
 #[test]
-fn c2_to_c4_a_vote_holds_the_mark_back_until_all_rows_get_its_moment() {
+fn a_vote_holds_the_mark_back_until_all_rows_get_its_moment() {
     let (mut g1, mut g2) = pair();
     g1.time = 20;
     g2.time = 50;
@@ -76,7 +76,7 @@ fn c2_to_c4_a_vote_holds_the_mark_back_until_all_rows_get_its_moment() {
 }
 
 #[test]
-fn c5_the_target_of_a_move_continues_above_the_sources_mark_and_rows_keep_their_moments() {
+fn the_target_of_a_move_continues_above_the_sources_mark_and_rows_keep_their_moments() {
     for is_shard in [true, false] {
         let (mut g1, mut g2) = pair();
         let transfer = move_money(1, 1, 2, 1);
@@ -96,7 +96,7 @@ fn c5_the_target_of_a_move_continues_above_the_sources_mark_and_rows_keep_their_
 }
 
 #[test]
-fn b9_the_oldest_changes_of_keys_are_dropped_and_reported_also_after_a_snapshot_and_a_move() {
+fn the_oldest_changes_of_keys_are_dropped_and_reported_also_after_a_snapshot_and_a_move() {
     let (mut g1, mut g2) = pair();
     g1.lead_with(2, Capacity { key_change_bytes: 500, ..Capacity::default() });
     let key = key_of(G1, 0);

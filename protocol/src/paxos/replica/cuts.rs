@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn b5_a_leaders_clock_is_no_mark() {
+    fn a_leaders_clock_is_no_mark() {
         let mut ledger = Ledger::new(1, &genesis());
         let mark = ledger.timeline().mark();
         let bookmark = ledger.timeline().now().bookmark;

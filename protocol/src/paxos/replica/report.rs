@@ -125,7 +125,7 @@ mod tests {
     use crate::wire::codec::to_vec;
 
     #[test]
-    fn d19_a_log_cannot_give_its_node_the_access_list_of_another_group() {
+    fn a_log_cannot_give_its_node_the_access_list_of_another_group() {
         let own = genesis().group;
         for (group, expected) in [(own, 1), (GroupId(0), 0)] {
             let list = AccessList { version: AccessVersion { group, number: 1 }, text: String::new() };

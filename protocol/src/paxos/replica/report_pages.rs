@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn r34_names_give_way_when_memory_is_low_or_they_are_not_used() {
+    fn names_give_way_when_memory_is_low_or_they_are_not_used() {
         let mut served = Served::new();
         assert_eq!(served.ask(&[1], Time(0)), [LOADED]);
         served.on_memory(true, Time(0));

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn g37_a_replacement_is_one_order_and_a_repeated_command_waits_for_it() {
+    fn a_replacement_is_one_order_and_a_repeated_command_waits_for_it() {
         let mut members = members(3);
         let roles = [(3, None), (4, VOTER)];
         let call = order(&members, &roles).unwrap().unwrap();

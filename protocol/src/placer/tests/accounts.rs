@@ -61,7 +61,7 @@ fn a_move_of_accounts_is_ordered_once_and_follows_its_event() {
 }
 
 #[test]
-fn p16_a_reshard_names_the_accounts_that_stay_and_moves_the_others() {
+fn a_reshard_names_the_accounts_that_stay_and_moves_the_others() {
     let mut world = World::new();
     world.submit(EventKind::Reshard, (0..=MOVES_LIMIT as u128).map(account).collect());
     world.accounts.first_entry().unwrap().get_mut().skipped.push((AccountId(7), Skip::Missing));

@@ -55,7 +55,7 @@ fn hold_and_release() -> [Transaction; 2] {
 }
 
 #[test]
-fn d18_a_participant_without_memory_logs_only_releases_and_decisions() {
+fn a_participant_without_memory_logs_only_releases_and_decisions() {
     let mut role = Serving::new("participant");
     role.fill();
     let prepare = |role: &mut Serving, id: usize, transaction: Transaction| {
@@ -77,7 +77,7 @@ fn d18_a_participant_without_memory_logs_only_releases_and_decisions() {
 }
 
 #[test]
-fn d18_a_coordinator_without_memory_begins_only_the_releases_of_a_batch() {
+fn a_coordinator_without_memory_begins_only_the_releases_of_a_batch() {
     let mut role = Serving::new("coordinator");
     role.fill();
     let mut send = |batch: &[Transaction]| {

@@ -203,7 +203,7 @@ fn a_transaction_that_waits_at_home_or_at_a_target_delays_no_other() {
 }
 
 #[test]
-fn l16_a_lost_group_holds_up_only_its_own_transactions_of_a_bundle() {
+fn a_lost_group_holds_up_only_its_own_transactions_of_a_bundle() {
     let mut cluster = Cluster::new();
     cluster.lost = Some(GroupId(3));
     cluster.pay(1, &[&[(1, 101, 1)]]);
@@ -221,7 +221,7 @@ fn l16_a_lost_group_holds_up_only_its_own_transactions_of_a_bundle() {
 
 /// A client that does not know of a moved account combines transactions of different groups.
 #[test]
-fn l16_a_lost_group_withholds_no_other_result_of_the_same_command() {
+fn a_lost_group_withholds_no_other_result_of_the_same_command() {
     let mut cluster = Cluster::new();
     cluster.pay(1, &[&[(3, 203, 1)]]);
     cluster.run(10);

@@ -331,7 +331,7 @@ fn every_debit_side_has_its_credit_side_in_another_group() {
 }
 
 #[test]
-fn g27_one_group_may_have_both_sides_as_two_rows_but_no_side_twice() {
+fn one_group_may_have_both_sides_as_two_rows_but_no_side_twice() {
     let [debit, credit, both] = [Sides::Debit, Sides::Credit, Sides::Both].map(|sides| posted(1, 1, 5, 2, sides));
     assert_eq!(matched(&[(3, debit), (3, credit)]), AuditReport::default());
     assert_eq!(matched(&[(1, both), (3, credit)]).doubled, 1);
@@ -339,7 +339,7 @@ fn g27_one_group_may_have_both_sides_as_two_rows_but_no_side_twice() {
 }
 
 #[test]
-fn g27_a_round_counts_only_if_each_shard_is_in_exactly_one_group() {
+fn a_round_counts_only_if_each_shard_is_in_exactly_one_group() {
     let judged = |first: &[u16], second: &[u16], at_one_moment| {
         let map = ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]);
         let own =
@@ -356,7 +356,7 @@ fn g27_a_round_counts_only_if_each_shard_is_in_exactly_one_group() {
 }
 
 #[test]
-fn p7_an_audit_counts_only_if_it_has_seen_both_ends_of_an_account_move() {
+fn an_audit_counts_only_if_it_has_seen_both_ends_of_an_account_move() {
     let map = ShardMap::new(Layout::hash(2), vec![GroupId(1), GroupId(2)]);
     let account = (1..).map(AccountId).find(|it| map.shard_of(*it) == Some(ShardId(0))).unwrap();
     let judged = |has_left: bool, has_arrived: bool| {
@@ -457,7 +457,7 @@ fn the_report_has_the_fields_of_the_summary() {
 }
 
 #[test]
-fn b28_a_client_may_use_a_derived_id_once() {
+fn a_client_may_use_a_derived_id_once() {
     let txn = drachma_protocol::ids::TxnId { id: TransferId(7), first: AccountId(1) };
     let alone = |amount, sides| posted(txn.posting(0).0, 1, 5, amount, sides);
     let within = |amount, sides| Posted { transaction: Some(txn), ..alone(amount, sides) };

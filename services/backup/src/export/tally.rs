@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn b3_dates_decide_what_counts_even_if_an_effect_is_dated_before_its_cause() {
+    fn dates_decide_what_counts_even_if_an_effect_is_dated_before_its_cause() {
         let created =
             |id| Changed::Transition(Box::new(Transition::Created((NewAccount::new(AccountId(id), 1), None))));
         let paid = |debit, credit, amount| {
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn r13_a_closing_that_a_posting_has_passed_makes_nothing_final_until_the_next_one() {
+    fn a_closing_that_a_posting_has_passed_makes_nothing_final_until_the_next_one() {
         let closed = |before| {
             let update = Update { closed_before: Some(Date(before)), ..Update::of(AccountId::of_ledger(1), 1) };
             Changed::Transition(Box::new(Transition::Updated(update.applied_to(Terms::default()))))

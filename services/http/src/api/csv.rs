@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn h15_a_cell_is_never_a_formula() {
+    fn a_cell_is_never_a_formula() {
         for (text, written) in [
             ("inv-88", r#""inv-88""#),
             ("a\",=1", r#""a"",=1""#),

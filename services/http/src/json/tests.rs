@@ -27,7 +27,7 @@ fn with_amount(amount: &str) -> String {
 }
 
 #[test]
-fn h12_an_amount_is_a_decimal_string() {
+fn an_amount_is_a_decimal_string() {
     assert_eq!(
         payment(&with_amount("\"20.00\"")).ok().unwrap().transfers[0].amount,
         "20.00".parse::<Amount>().unwrap().into()

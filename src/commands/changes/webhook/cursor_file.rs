@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn r22_a_cursor_file_has_one_user_and_is_never_guessed() {
+    fn a_cursor_file_has_one_user_and_is_never_guessed() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("hook.cursor");
         let long = ChangeCursor::through(ClusterId(7), Timestamp(9));

@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn r14_a_debit_during_a_freeze_or_a_rejection_outside_it_is_found() {
+    fn a_debit_during_a_freeze_or_a_rejection_outside_it_is_found() {
         let origin = Instant::now();
         let passes = |span, outcome: &str| {
             let freezes = vec![[during(origin, [10, 20]), during(origin, [30, 40])]];
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn r9_a_booking_after_its_closing_or_missing_from_the_report_is_found() {
+    fn a_booking_after_its_closing_or_missing_from_the_report_is_found() {
         let origin = Instant::now();
         let passes = |span, effective, outcome: &str, (complete, credits): (bool, &str)| {
             let report = json!({ "complete": complete, "lines": [{ "credits": credits }] });

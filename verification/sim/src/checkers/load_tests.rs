@@ -176,7 +176,7 @@ fn other_content_under_a_finished_id_is_a_conflict() {
 }
 
 #[test]
-fn s17_nothing_is_executed_under_a_session_that_is_unknown() {
+fn nothing_is_executed_under_a_session_that_is_unknown() {
     let mut story = Story::new();
     let session = Session { id: SessionId(7), registered: Slot(3) };
     let answers = vec![(9, unknown_session())];

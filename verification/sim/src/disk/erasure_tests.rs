@@ -34,7 +34,7 @@ fn step(log: &mut Log, hours: u64, willing: GroupId) -> Vec<GroupId> {
 }
 
 #[test]
-fn r23_an_idle_log_loses_its_last_entry_within_a_day_however_often_it_restarts() {
+fn an_idle_log_loses_its_last_entry_within_a_day_however_often_it_restarts() {
     let mut log = Log::new(OWNER, true);
     log.commit(G1, &[accept(0, entry(EPOCH))]);
     let segment = log.0.position().segment;

@@ -256,7 +256,7 @@ fn a_read_has_at_least_one_entry() {
 /// A group that left and entered again is another replica. Whatever a crash restores of the old one, its promise does not
 /// count for the new one (hazard G35).
 #[test]
-fn g35_a_replica_that_comes_back_has_nothing_of_the_one_before() {
+fn a_replica_that_comes_back_has_nothing_of_the_one_before() {
     let owner = Owner { cluster: ClusterId(1), node: NodeId(1), directory: DirectoryId(7) };
     let open = |device: Device| {
         let store = Store::open(device, owner, SEGMENT, u8::MAX).unwrap().0;

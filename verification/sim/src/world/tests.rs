@@ -394,7 +394,7 @@ fn faults_come_and_go_and_the_end_finds_every_node_up_whose_disk_can_be_used() {
 }
 
 #[test]
-fn l15_only_replicas_that_may_vote_make_a_healed_quorum() {
+fn only_replicas_that_may_vote_make_a_healed_quorum() {
     let mut swarm = calm();
     swarm.quorum_only = true;
     let (group, nodes) = swarm.shape.groups[0].clone();

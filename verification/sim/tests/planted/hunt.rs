@@ -105,7 +105,7 @@ fn the_bugs_of_updates_and_closings_are_found() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
-fn b17_b18_b25_the_bugs_of_a_recovery_are_found() {
+fn the_bugs_of_a_recovery_are_found() {
     for bug in [Bug::RecoverPresumesAbort, Bug::RecoverAbortsBundles, Bug::RecoverSkipsEntry, Bug::RecoverKeepsHalf] {
         assert!(look(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
     }
@@ -143,7 +143,7 @@ fn what_never_resolves_is_found_as_liveness() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
-fn d30_an_entry_heals_from_a_copy_that_is_only_accepted() {
+fn an_entry_heals_from_a_copy_that_is_only_accepted() {
     let found = hunt(&REAL, Bug::AcceptedCopyRefused, seeds(0, FEW)).found;
     assert!(found.as_ref().is_some_and(|(_, it)| it.text.contains("as lost, but there is a good copy")), "{found:?}");
 }

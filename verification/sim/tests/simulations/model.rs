@@ -82,7 +82,7 @@ fn members_are_exchanged_and_a_leader_can_be_elected_at_every_step() {
 }
 
 #[test]
-fn d12_no_leader_lacks_a_chosen_entry_however_many_logs_lose_their_ends() {
+fn no_leader_lacks_a_chosen_entry_however_many_logs_lose_their_ends() {
     let invariants = vec!["lost-tails".to_owned()];
     assert_good(&check(Name::Members, &Options { timers: 0, invariants, ..Options::of(Name::Members) }));
 }

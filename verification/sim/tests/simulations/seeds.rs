@@ -115,7 +115,7 @@ fn the_access_list_changes_with_and_without_users() {
 }
 
 #[test]
-fn b17_recoveries_keep_their_promises_and_do_not_disturb_the_run() {
+fn recoveries_keep_their_promises_and_do_not_disturb_the_run() {
     let run = |seed, disasters: u64| {
         let with = format!("disasters={disasters},restore=0,safety=4s").parse().expect("it is allowed");
         REAL.run_plan(&Plan { seed, with }, Keep::NOTHING, u64::MAX)

@@ -132,7 +132,7 @@ fn vote(number: u64, vote: VoteKind, at: Moment) -> Vote {
 }
 
 #[test]
-fn s38_votes_that_travel_together_have_their_latest_date_and_greatest_timestamp() {
+fn votes_that_travel_together_have_their_latest_date_and_greatest_timestamp() {
     let moments = [Moment::with_lead(Date(1), 0), Moment::with_lead(Date(3), 0), Moment::with_lead(Date(2), 9_000)];
     let mut reply = TxnBundleReply::default();
     for (number, at) in (0..).zip(moments) {

@@ -90,7 +90,7 @@ impl Node {
 }
 
 #[test]
-fn d19_only_a_full_voter_of_the_placement_group_is_believed_about_the_list() {
+fn only_a_full_voter_of_the_placement_group_is_believed_about_the_list() {
     let mut node = Node::start(None, None);
     let forged = list(G0, 99);
     assert!((4..=7).all(|from| !node.takes(from, &forged)));
@@ -107,7 +107,7 @@ fn d19_only_a_full_voter_of_the_placement_group_is_believed_about_the_list() {
 }
 
 #[test]
-fn d19_hearsay_proves_no_list() {
+fn hearsay_proves_no_list() {
     let mut node = Node::start(None, None);
     let forged = list(G0, 99);
     for (from, is_known) in [(4, false), (6, false), (2, true)] {
@@ -128,7 +128,7 @@ fn a_node_asks_until_it_has_the_list_that_a_voter_has_named() {
 }
 
 #[test]
-fn d20_a_node_that_has_lost_its_list_takes_no_older_one() {
+fn a_node_that_has_lost_its_list_takes_no_older_one() {
     for stored in [None, Some(list(G0, 4))] {
         let mut node = Node::start(Some(list(G0, 5)), stored);
         assert_eq!((node.0.access().held(), node.lag()), (None, Some(AccessLag::Missing)));
@@ -139,7 +139,7 @@ fn d20_a_node_that_has_lost_its_list_takes_no_older_one() {
 }
 
 #[test]
-fn d21_the_list_of_a_new_placement_group_replaces_any_older_one() {
+fn the_list_of_a_new_placement_group_replaces_any_older_one() {
     let mut node = Node::start(None, Some(list(G0, 5)));
     assert!(!node.takes(1, &list(SUCCESSOR, 1)));
     assert_eq!(node.hear_of(6, &list(SUCCESSOR, 1)), [], "it has missed the reset, so it can only report this");
@@ -155,7 +155,7 @@ fn d21_the_list_of_a_new_placement_group_replaces_any_older_one() {
 }
 
 #[test]
-fn d21_a_node_knows_that_it_has_missed_a_list_of_the_replaced_group() {
+fn a_node_knows_that_it_has_missed_a_list_of_the_replaced_group() {
     for stored in [None, Some(list(G0, 6))] {
         let mut node = Node::start(None, stored);
         let missed = |node: &Node| node.0.access().missed(node.0.draft());

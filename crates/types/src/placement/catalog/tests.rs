@@ -78,7 +78,7 @@ fn the_placer_submits_nothing_that_the_settings_or_a_rest_forbid_by_now() {
 }
 
 #[test]
-fn p8_balancing_does_not_repeat_a_move_that_was_cancelled_or_has_failed() {
+fn balancing_does_not_repeat_a_move_that_was_cancelled_or_has_failed() {
     let mut log = Log::default();
     log.order(CatalogOrder::Set(vec![(Setting::Balance, 2)]));
     let balance = |log: &mut Log, at: u16| {

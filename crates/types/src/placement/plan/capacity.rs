@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn g46_with_random_partners_more_groups_can_carry_less() {
+    fn with_random_partners_more_groups_can_carry_less() {
         let all_pairs = sampled((0..144).map(|pair| (pair / 12, pair % 12)));
         for (groups, expected) in [(1, 1.0), (2, 0.64), (3, 0.79), (4, 0.96), (6, 1.33), (12, 2.47)] {
             for load in [Traffic::Random.load(&owners(groups)), all_pairs.load(&owners(groups))] {
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn g46_local_transfers_scale_with_the_groups_and_a_hot_shard_does_not() {
+    fn local_transfers_scale_with_the_groups_and_a_hot_shard_does_not() {
         let capacity = |traffic: Traffic| traffic.load(&owners(4)).capacity(COST_OF_SINGLES);
         assert!((capacity(sampled((0..12).map(|shard| (shard, shard)))) - 4.0).abs() < 1e-9);
         assert!(capacity(sampled((0..12).map(|shard| (0, shard)))) < 1.1);

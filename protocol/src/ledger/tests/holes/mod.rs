@@ -92,7 +92,7 @@ fn report(ledger: &Ledger) -> Call {
 }
 
 #[test]
-fn d1_d6_three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
+fn three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
     let world = world();
     let mut group = paid(&world);
     for (node, page) in [0, 1, 0].into_iter().enumerate() {
@@ -116,7 +116,7 @@ fn d1_d6_three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
 }
 
 #[test]
-fn d1_every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair() {
+fn every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair() {
     let world = world();
     let mut group = paid(&world);
     let page = PageCall { from: 0, limit: 100 };
@@ -180,7 +180,7 @@ fn listed(group: &mut Group, node: usize) -> Result<Vec<TxnId>, Why> {
 }
 
 #[test]
-fn d1_a_list_of_transactions_never_skips_a_hole() {
+fn a_list_of_transactions_never_skips_a_hole() {
     let mut world = world();
     let payment = |number| {
         let name = format!("n{number}@~1").parse().unwrap();
@@ -205,7 +205,7 @@ fn d1_a_list_of_transactions_never_skips_a_hole() {
 }
 
 #[test]
-fn d2_an_operation_never_meets_a_hole_whenever_the_disk_fails() {
+fn an_operation_never_meets_a_hole_whenever_the_disk_fails() {
     let mut world = World::found(FORMAT, Ledger::with_parts(7, &genesis(G1, Limits::default()), 1));
     world.one(transfers(&(0..200).map(payment).collect::<Vec<_>>()));
     // It waits for the decision, and then checks the id of its operation again, which is by then in a file.
@@ -252,7 +252,7 @@ fn moved() -> World {
 }
 
 #[test]
-fn d3_a_replica_that_needs_swept_rows_installs_a_snapshot_and_repairs_then() {
+fn a_replica_that_needs_swept_rows_installs_a_snapshot_and_repairs_then() {
     let world = moved();
     let mut group = paid(&world);
     group.choose(1..3, world.log.len());
@@ -267,7 +267,7 @@ fn d3_a_replica_that_needs_swept_rows_installs_a_snapshot_and_repairs_then() {
 }
 
 #[test]
-fn d4_a_repair_leaves_the_file_of_the_last_snapshot_as_it_is() {
+fn a_repair_leaves_the_file_of_the_last_snapshot_as_it_is() {
     let world = moved();
     let mut group = paid(&world);
     group.nodes[0].holds = &["sweep"];
@@ -288,7 +288,7 @@ fn d4_a_repair_leaves_the_file_of_the_last_snapshot_as_it_is() {
 }
 
 #[test]
-fn d7_rows_without_their_attribute_file_stay_in_the_stream_until_it_is_rebuilt() {
+fn rows_without_their_attribute_file_stay_in_the_stream_until_it_is_rebuilt() {
     let world = world();
     let mut group = paid(&world);
     let number = group.file(0, |part| part == Part::Attributes(0)).number;
@@ -308,7 +308,7 @@ fn d7_rows_without_their_attribute_file_stay_in_the_stream_until_it_is_rebuilt()
 }
 
 #[test]
-fn d25_runs_are_rebuilt_from_all_rows_or_not_yet() {
+fn runs_are_rebuilt_from_all_rows_or_not_yet() {
     let world = world();
     for is_missing in [false, true] {
         let mut group = paid(&world);
@@ -388,7 +388,7 @@ fn a_merge_that_meets_a_hole_ends_and_a_readable_run_is_only_copied() {
 }
 
 #[test]
-fn d26_lost_rows_are_named_and_stop_only_what_needs_them() {
+fn lost_rows_are_named_and_stop_only_what_needs_them() {
     let mut world = world();
     world.log.truncate(PAID);
     world.one(transfers(&[move_money(5_000, 3, 4, 1)]));

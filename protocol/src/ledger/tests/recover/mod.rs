@@ -229,7 +229,7 @@ fn finish(home: &mut World, other: &mut World, transaction: Transaction) {
 }
 
 #[test]
-fn b17_what_a_healthy_group_has_applied_commits_although_its_home_has_lost_the_decision() {
+fn what_a_healthy_group_has_applied_commits_although_its_home_has_lost_the_decision() {
     let (mut g1, mut g2) = pair();
     let own = key_of(G1, 0);
     let other = key_of(G2, 0);
@@ -253,7 +253,7 @@ fn b17_what_a_healthy_group_has_applied_commits_although_its_home_has_lost_the_d
 }
 
 #[test]
-fn b25_bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
+fn bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
     let (mut g1, mut g2) = pair();
     let all = [move_money(1, 1, 11, 4), move_money(2, 2, 12, 11)];
     g1.one(bundle(id(1, 1), &all));
@@ -320,7 +320,7 @@ fn the_copy_of_a_survivor_may_be_older_than_the_one_that_was_committed() {
 }
 
 #[test]
-fn b18_an_entry_that_panics_counts_up_to_the_step_before_and_nothing_after_it_does() {
+fn an_entry_that_panics_counts_up_to_the_step_before_and_nothing_after_it_does() {
     let (mut g1, g2) = pair();
     g1.run([1, 2, 3].map(|number| transfers(&[move_money(number, number, 9, 1)])));
     g1.transfer(move_money(4, 4, 9, 1));
@@ -458,7 +458,7 @@ fn a_vote_on_an_id_that_has_committed_before_writes_nothing() {
 }
 
 #[test]
-fn b15_the_cursors_of_all_ancestors_end_where_something_may_be_lost() {
+fn the_cursors_of_all_ancestors_end_where_something_may_be_lost() {
     let (mut salvages, _): (Vec<_>, Vec<_>) = healthy(&pair().1).into_iter().unzip();
     for it in salvages.iter_mut() {
         it.origin.ancestors = vec![(ClusterId(6), Timestamp(500))];
@@ -491,7 +491,7 @@ fn no_forged_byte_panics_a_merge() {
 }
 
 #[test]
-fn b28_postings_with_one_id_are_told_from_copies() {
+fn postings_with_one_id_are_told_from_copies() {
     let (mut g1, mut g2) = lenient_pair();
     commit_both(&mut g1, &mut g2, twins(1, 11, (11, 1)));
     commit_both(&mut g1, &mut g2, twins(2, 12, (12, 2)));
@@ -514,7 +514,7 @@ fn b28_postings_with_one_id_are_told_from_copies() {
 }
 
 #[test]
-fn b28_an_accepted_payment_is_adopted_although_a_client_has_used_its_derived_id() {
+fn an_accepted_payment_is_adopted_although_a_client_has_used_its_derived_id() {
     let (mut g1, mut g2) = pair();
     g1.committed(&of(1, &[pay(1, 2, 1)]));
     g1.transfer(move_money(derived(1), 1, 3, 2));
@@ -524,7 +524,7 @@ fn b28_an_accepted_payment_is_adopted_although_a_client_has_used_its_derived_id(
 }
 
 #[test]
-fn b28_an_expiry_does_not_commit_a_transaction_under_its_id() {
+fn an_expiry_does_not_commit_a_transaction_under_its_id() {
     let (mut g1, mut g2) = pair();
     g1.committed(&pend(1, 1, 2, 1, Span(10)));
     let id = TxnId { id: TransferId(1), first: AccountId(1) }.expiry(Date(10));
@@ -549,7 +549,7 @@ fn a_transaction_that_finds_no_room_beside_a_hold_whose_end_is_lost_is_left_out(
 }
 
 #[test]
-fn r16_a_recovery_completes_updates_and_keeps_accounts_below_their_floors() {
+fn a_recovery_completes_updates_and_keeps_accounts_below_their_floors() {
     let (mut g1, mut g2) = pair();
     g2.committed(&of(1, &[limit(12, 5)]));
     // g2 has only prepared it.
@@ -581,7 +581,7 @@ fn define_ledger(g2: &mut World) -> u32 {
 }
 
 #[test]
-fn r12_no_change_is_adopted_into_a_period_that_stays_closed() {
+fn no_change_is_adopted_into_a_period_that_stays_closed() {
     for (date, expected) in [(49, vec!["rule"]), (50, vec![])] {
         let (mut g1, mut g2) = pair();
         let fence = Fence { ledger: define_ledger(&mut g2), before: Date(50) };
@@ -604,7 +604,7 @@ fn r12_no_change_is_adopted_into_a_period_that_stays_closed() {
 }
 
 #[test]
-fn r12_a_closing_after_the_first_loss_is_dropped_with_its_totals() {
+fn a_closing_after_the_first_loss_is_dropped_with_its_totals() {
     let (mut g1, mut g2) = pair();
     let ledger = define_ledger(&mut g2);
     // The survivor of g1 has seen the time between the two closings.

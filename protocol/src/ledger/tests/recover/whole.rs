@@ -49,7 +49,7 @@ fn a_chain_is_whole_with_one_side_of_each_transfer_and_without_rows_for_what_was
 }
 
 #[test]
-fn r31_nothing_is_invented_for_a_payment_whose_funds_account_or_terms_are_lost() {
+fn nothing_is_invented_for_a_payment_whose_funds_account_or_terms_are_lost() {
     let nothing = pay(9, 10, 1);
     for (kept, lost, payment) in [
         (nothing.clone(), pay(2, 1, 5), pay(1, 11, 15)),

@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn g29_a_write_that_may_meet_a_closed_shard_is_not_acknowledged_early() {
+    fn a_write_that_may_meet_a_closed_shard_is_not_acknowledged_early() {
         let range = |id| AccountRange { first: AccountId(id), last: AccountId(id) };
         let map = ShardMap::new(Layout::Range(vec![range(1), range(2)]), vec![GroupId(1); 2]);
         let mut commands = Commands { open: OpenShards::new(&map, GroupId(1)), ..Commands::default() };

@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn g38_an_order_for_earlier_members_is_refused_even_after_a_mere_removal() {
+    fn an_order_for_earlier_members_is_refused_even_after_a_mere_removal() {
         let ordered = judge(&members(), &MembersCall { even: true, ..call(&[], &[3]) }).unwrap();
         let late = MembersCall { after: ordered.last, even: true, ..call(&[6], &[]) };
         assert_eq!(judge(&ordered.retire(NodeId(3)), &late), Err(MembersResult::Outdated));

@@ -96,7 +96,7 @@ mod tests {
     use crate::wire::codec::to_vec;
 
     #[test]
-    fn d18_captures_and_deletions_pass_even_in_a_batch_with_new_holds() {
+    fn captures_and_deletions_pass_even_in_a_batch_with_new_holds() {
         let key = Key::new("a").unwrap();
         let debit = AccountId(1);
         let credit = AccountId(2);

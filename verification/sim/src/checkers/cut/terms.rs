@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn r16_only_an_unforced_transaction_that_takes_is_bound_by_the_floor() {
+    fn only_an_unforced_transaction_that_takes_is_bound_by_the_floor() {
         let full = wallet(0, 100, 50, Freeze::No);
         let overdrawn = wallet(200, 100, 50, Freeze::No);
         assert!(passes(full, [150, 0], false) && !passes(full, [151, 0], false) && passes(full, [151, 0], true));
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn r25_a_freeze_is_judged_by_gross_amounts() {
+    fn a_freeze_is_judged_by_gross_amounts() {
         let [debits, all] = [Freeze::Debits, Freeze::All].map(|frozen| wallet(0, 100, 0, frozen));
         assert!(passes(debits, [0, 10], false) && !passes(debits, [10, 10], false) && passes(debits, [10, 10], true));
         assert!(passes(all, [10, 0], true) && !passes(all, [10, 0], false) && !passes(all, [0, 10], true));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn r15_a_rejection_by_terms_that_were_known_to_be_replaced_is_found() {
+    fn a_rejection_by_terms_that_were_known_to_be_replaced_is_found() {
         let history = History::default();
         let mut lives = Lives::new(&history);
         let update = Some((TxnId::default(), Span { invoked: 10, known: 20 }));
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn r10_a_late_booking_after_its_closing_or_a_rejection_before_it_is_found() {
+    fn a_late_booking_after_its_closing_or_a_rejection_before_it_is_found() {
         let closings = vec![ClosingRecord { before: Date(100), invoked: 10, closed: Some(20) }];
         let history = History { closings, ..History::default() };
         let is_true = |effective, outcome, invoked| {

@@ -68,7 +68,7 @@ fn debits_that_were_asked_for_later_justify_nothing() {
 
 /// A credit from another group that is acknowledged but not posted counts, because `high` includes it (hazard S3).
 #[test]
-fn s3_a_debit_rejected_though_a_decided_credit_covers_it_is_found() {
+fn a_debit_rejected_though_a_decided_credit_covers_it_is_found() {
     let judged = |credit_answered| {
         let credit = transfer(1, 6, 1, 9);
         let other = transfer(2, 1, 2, 1);

@@ -258,7 +258,7 @@ fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
 }
 
 #[test]
-fn s22_a_ballot_that_is_continued_after_a_restart_or_by_another_is_found() {
+fn a_ballot_that_is_continued_after_a_restart_or_by_another_is_found() {
     let commits = |node: u16, round: u64| {
         let mut disks = Disks::new();
         let commit = |round| PaxosMessage::Commit(Commit { ballot: ballot(round, 1), chosen: Slot(0) });
@@ -547,7 +547,7 @@ fn a_leader_whom_too_few_have_elected_is_found() {
 }
 
 #[test]
-fn s24_a_leader_that_the_old_members_have_elected_is_found() {
+fn a_leader_that_the_old_members_have_elected_is_found() {
     let old = [(1, 1, false), (3, 3, false)];
     assert_eq!(elected_after(Some(false), &old, 1), ["elections"], "of the new members only one has promised");
     let most = [(1, 1, false), (2, 2, false), (3, 3, false)];
@@ -556,7 +556,7 @@ fn s24_a_leader_that_the_old_members_have_elected_is_found() {
 }
 
 #[test]
-fn s19_a_leader_that_counts_what_was_accepted_under_another_ballot_is_found() {
+fn a_leader_that_counts_what_was_accepted_under_another_ballot_is_found() {
     let told = |chosen: u64| {
         let mut disks = Disks::new();
         for node in 1..=2 {
@@ -618,7 +618,7 @@ fn replacing() -> (Disks, [Entry; 2]) {
 }
 
 #[test]
-fn s24_a_change_that_no_majority_of_the_new_voters_has_is_not_chosen() {
+fn a_change_that_no_majority_of_the_new_voters_has_is_not_chosen() {
     let judged = |other: u128| {
         let (mut disks, log) = replacing();
         disks.has(Incarnation(other), &log, 0);
@@ -651,7 +651,7 @@ fn what_a_voter_accepted_as_a_learner_of_a_deposed_leader_is_not_chosen() {
 }
 
 #[test]
-fn g36_a_replica_that_is_deleted_too_soon_is_found() {
+fn a_replica_that_is_deleted_too_soon_is_found() {
     let judged = |deleted: u128, informed: &[u16], is_closed: bool| {
         let (mut disks, log) = replacing();
         disks.has(Incarnation(4), &log, 0);

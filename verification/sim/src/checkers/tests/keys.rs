@@ -130,7 +130,7 @@ fn write_skew_is_a_cycle() {
 }
 
 #[test]
-fn s2_a_condition_that_held_is_a_read() {
+fn a_condition_that_held_is_a_read() {
     let mut story = Story::new();
     let absent = |place| vec![Condition::Is(KeyIs { key: list(place), value: None })];
     for (id, place, token) in [(1, 0, "aaaaaa"), (2, 1, "bbbbbb")] {
@@ -141,7 +141,7 @@ fn s2_a_condition_that_held_is_a_read() {
 }
 
 #[test]
-fn s6_a_phantom_is_a_cycle() {
+fn a_phantom_is_a_cycle() {
     let mut story = Story::new();
     let (from, to) = key_ranges().range(0, KeyRange::List);
     let scan = || Operation::Scan(Scan { from: from.clone(), to: Some(to.clone()), limit: 9 });

@@ -29,7 +29,7 @@ fn s1b(read_of_x: (u128, u128)) -> Story {
 }
 
 #[test]
-fn s1b_a_read_that_adds_later_outcomes_to_an_earlier_value_is_found() {
+fn a_read_that_adds_later_outcomes_to_an_earlier_value_is_found() {
     let story = s1b((3, 10));
     assert_eq!(story.found(), ["serializable"]);
     let cycle = story.cycle().unwrap();
@@ -55,7 +55,7 @@ fn s1c(read_of_x: (u128, u128)) -> Story {
 }
 
 #[test]
-fn s1c_a_read_that_leaves_out_what_was_prepared_later_is_found() {
+fn a_read_that_leaves_out_what_was_prepared_later_is_found() {
     let story = s1c((0, 11));
     assert_eq!(story.found(), ["serializable"]);
     let cycle = story.cycle().unwrap();
@@ -71,7 +71,7 @@ fn s1c_a_read_that_leaves_out_what_was_prepared_later_is_found() {
 /// Hazard S2: two operations, each of which checks one account (its condition) and debits the other. Neither saw the
 /// other.
 #[test]
-fn s2_write_skew_is_found() {
+fn write_skew_is_found() {
     let ta = transfer(1, 6, 7, 5);
     let tb = transfer(2, 1, 2, 5);
     let skew = |seen_by_b: (u128, u128)| {
@@ -94,7 +94,7 @@ fn s2_write_skew_is_found() {
 
 /// Hazard S2: a read of A (1) and X (6) sees T3, but not T2, which was acknowledged before T3 was requested.
 #[test]
-fn s2_a_fractured_read_is_found() {
+fn a_fractured_read_is_found() {
     let t2 = transfer(1, 1, 2, 4);
     let t3 = transfer(2, 7, 6, 4);
     let fractured = |a: (u128, u128), x: (u128, u128)| {

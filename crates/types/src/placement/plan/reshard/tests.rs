@@ -66,7 +66,7 @@ fn a_few_communities_stay_whole_although_each_is_a_third_of_a_group() {
 }
 
 #[test]
-fn p6_a_plan_that_only_fits_the_noise_of_its_sample_is_not_proposed() {
+fn a_plan_that_only_fits_the_noise_of_its_sample_is_not_proposed() {
     let present = cluster();
     let sample = traffic(1, 6000, (1000, 1000), 0);
     let fitted = for_workload(&sample, &present, usize::MAX);
@@ -81,7 +81,7 @@ fn p6_a_plan_that_only_fits_the_noise_of_its_sample_is_not_proposed() {
 }
 
 #[test]
-fn p6_a_plan_that_is_cut_short_overloads_no_group() {
+fn a_plan_that_is_cut_short_overloads_no_group() {
     let present = cluster();
     let sample = traffic(1, 6000, (900, 10), 30);
     let busiest_now = Effect::of(&[], &sample, &present).busiest;
