@@ -28,23 +28,23 @@ fn unseal<T: Decode>(object: &Bytes) -> Result<T, Flaw> {
 }
 
 impl Backup {
-    /// Whether it is not even founded.
+    /// Whether it has no objects, not even its header.
     pub fn is_empty(&self) -> bool {
         self.objects.is_empty()
     }
 
-    /// Where a writer continues. Founds the backup if it is empty.
-    pub(crate) fn resume(&mut self, founding: &BackupFounding) -> Result<Tip, Flaw> {
+    /// Where a writer continues. Writes the header if the backup is empty.
+    pub(crate) fn resume(&mut self, header: &BackupFounding) -> Result<Tip, Flaw> {
         if self.is_empty() {
-            self.objects.push(seal(founding));
+            self.objects.push(seal(header));
         }
         self.objects[1..].last().map_or(Ok(Tip::EMPTY), |object| Ok(unseal::<Link>(object)?.tip))
     }
 
-    /// Stores the next object of a founded backup.
+    /// Stores the next object of a backup that has its header.
     pub(crate) fn append(&mut self, backup: u128, parts: Packed, tip: &Tip) -> Result<(), Flaw> {
         let number = self.objects.len() as u64;
-        let previous = self.objects.last().map(|it| hash_of(it));
+        let previous = self.objects.last().map(|object| hash_of(object));
         let previous = previous.ok_or(Flaw::Unlinked)?;
         self.objects.push(seal(&Link {
             backup,
@@ -59,32 +59,32 @@ impl Backup {
         Ok(())
     }
 
-    /// Its founding and all its parts.
+    /// Its header and all its parts.
     ///
     /// # Errors
     /// If the chain is broken.
     pub fn read(&self) -> Result<(BackupFounding, Vec<Part>), Flaw> {
-        let founding: BackupFounding = unseal(self.objects.first().ok_or(Flaw::Unlinked)?)?;
+        let header: BackupFounding = unseal(self.objects.first().ok_or(Flaw::Unlinked)?)?;
         let mut tip = Tip::EMPTY;
         let mut parts = Vec::new();
         for (previous, object) in self.objects.iter().zip(&self.objects[1..]) {
             let link: Link = unseal(object)?;
             for packed in &link.parts {
                 let part = unpack(packed, PART_LIMIT)?;
-                tip.pass(&part, founding.origin.layout.shards())?;
+                tip.pass(&part, header.origin.layout.shards())?;
                 parts.push(part);
             }
             if link.previous != hash_of(previous) || link.tip != tip {
                 return Err(Flaw::Unlinked);
             }
         }
-        Ok((founding, parts))
+        Ok((header, parts))
     }
 }
 
 /// The rows of all parts.
 pub fn rows(parts: &[Part]) -> impl Iterator<Item = &Change> {
-    parts.iter().flat_map(|part| if let Part::Changes(stretch) = part { stretch.rows.as_slice() } else { &[] })
+    parts.iter().flat_map(|part| if let Part::Changes(batch) = part { batch.rows.as_slice() } else { &[] })
 }
 
 /// The state after each part.
@@ -93,13 +93,16 @@ pub fn rows(parts: &[Part]) -> impl Iterator<Item = &Change> {
 /// If the parts are out of order.
 pub fn tips(origin: &StreamOrigin, parts: &[Part]) -> Result<Vec<Tip>, String> {
     let mut tip = Tip::EMPTY;
-    let after =
-        |part| tip.pass(part, origin.layout.shards()).map(|()| tip.clone()).map_err(|flaw| format!("a part {flaw}"));
+    let after = |part| {
+        tip.pass(part, origin.layout.shards())
+            .map(|()| tip.clone())
+            .map_err(|corruption| format!("a part {corruption}"))
+    };
     parts.iter().map(after).collect()
 }
 
-/// Replays all changes below a cut; `each` sees every transaction with the books after it. Returns the books, and whether the keys
-/// are known there. If not, the books have none, as with `--without-keys`.
+/// Replays all changes below a cut; `each` sees every transaction with the books after it. Returns the books, and
+/// whether the keys are known there. If not, the books have none, as with `--without-keys`.
 ///
 /// # Errors
 /// If the backup breaks a rule.

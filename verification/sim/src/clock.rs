@@ -14,8 +14,8 @@ pub const HOUR: u64 = 3_600_000_000;
 /// Wall-clock time at the start of a run, in microseconds since 1970.
 pub const EPOCH: u64 = 1_800_000_000_000_000;
 
-/// How long a reading of a wall clock may count, in microseconds. A replica reads its clock every 100 ms, a response may take a
-/// second, and a leader keeps it for two; all by monotonic clocks that may run at half speed.
+/// How long a reading of a wall clock may count, in microseconds. A replica reads its clock every 100 ms, a response
+/// may take a second, and a leader keeps it for two; all by monotonic clocks that may run at half speed.
 const READING_COUNTS: u64 = 6_200_000;
 
 /// The clocks of a node. The monotonic clock starts at zero with each start of the process and never goes back.

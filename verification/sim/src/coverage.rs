@@ -41,15 +41,17 @@ names! {
     VOTES, vote of VoteKind: { Yes, No(_), Die, Expired, AlreadyCommitted, Moved, Denied }
     LEADER_TRANSFERS, leader_transfer of LeaderTransferEnd: { Moved, Already, NotMember, Down, Lagging, NotTaken, Busy }
     ADMISSIONS, admission of ReplaceDiskEnd: { Admitted, Already, NotMember, Down, NoQuorum, Busy }
-    ORDERS, order of OrderResult: { Accepted, Outdated, SameGroup, NoSuchGroup, OtherTarget, TooMany, NotMoving, Invalid, TargetDown, TooManyGuests }
+    ORDERS, order of OrderResult: {
+        Accepted, Outdated, SameGroup, NoSuchGroup, OtherTarget, TooMany, NotMoving, Invalid, TargetDown, TooManyGuests,
+    }
     MEMBER_ORDERS, member_order of MembersResult: {
         Ordered, Outdated, Busy, AlreadyMember, NotMember, Invalid, TooMany, Even, NoState, NoQuorum, HasHole,
     }
     CLOSES, close of CloseResult: { Closed, HasShards, Busy }
     COPIES, copy of CopyState: { Partial, Complete, DatesDiffer, Differs, NoRoom, DiskFull, LevelsDiffer }
     COMMANDS, command of CommandKind: {
-        Register, Transfers, TransfersAcross, CreateAccounts, Transaction, TransactionAcross, TransfersAtOnce, TransactionsAtOnce,
-        TransfersAcrossAtOnce, TransactionsAcrossAtOnce,
+        Register, Transfers, TransfersAcross, CreateAccounts, Transaction, TransactionAcross, TransfersAtOnce,
+        TransactionsAtOnce, TransfersAcrossAtOnce, TransactionsAcrossAtOnce,
     }
     WIRES, wire of Wire: {
         Lost, Doubled, Straggled, Truncated, Corrupted, Swallowed, Reset, Misdirected, Mangled, Echoed,
@@ -115,7 +117,7 @@ const DAMAGES: &[&str] = &[
     "machine lost",
 ];
 
-/// When disks are wounded, and what follows. Each place and manner has a count, too.
+/// When bit rot strikes, and what follows. Each location and type of damage has a count, too.
 const DECAY: &[&str] = &[
     "while it runs",
     "while it is stopped",
@@ -375,7 +377,7 @@ impl Kind {
             Kind::Point => Point::all().into_iter().map(Point::name).collect(),
             Kind::Wire => WIRES.to_vec(),
             Kind::Damage => DAMAGES.to_vec(),
-            Kind::Decay => [&Place::ALL.map(|it| it.1)[..], &Manner::ALL.map(|it| it.1), DECAY].concat(),
+            Kind::Decay => [&Place::ALL.map(|(_, name)| name)[..], &Manner::ALL.map(|(_, name)| name), DECAY].concat(),
             Kind::Row => Row::ALL.iter().map(|row| row.name()).collect(),
             Kind::Recovery => RECOVERY_ROWS.to_vec(),
             Kind::Paxos => first(PaxosMessage::KINDS),

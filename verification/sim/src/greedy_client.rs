@@ -1,6 +1,6 @@
-//! A client that pushes every limit at once: frames, operations, keys, values, replies and deadlines of the maximum size,
-//! and small requests that cost much. It has keys of its own, and never waits for a response. The test is that all frames
-//! and all work stay within their bounds, and that the other clients notice nothing.
+//! A client that pushes every limit at once: frames, operations, keys, values, replies and deadlines of the maximum
+//! size, and small requests that cost much. It has keys of its own, and never waits for a response. The test is that
+//! all frames and all work stay within their bounds, and that the other clients notice nothing.
 
 use drachma_protocol::ids::{Epoch, GroupId, TransferId};
 use drachma_protocol::message::client::{Call, QueryCall, Request};
@@ -21,7 +21,7 @@ const TURNS: u64 = 10;
 /// The deadline of its requests.
 const NEVER: Span = Span(u64::MAX);
 
-/// See the module.
+/// A client whose requests are as large and as costly as the limits allow.
 pub struct GreedyClient {
     rng: Rng,
     turns: u64,
@@ -44,7 +44,8 @@ fn put(part: usize, bytes: usize) -> Put {
     Put { key: key(part), value: Value::new(vec![b'v'; bytes]).expect("it has at most the maximum length") }
 }
 
-/// The most scans that a transaction may have beside one other operation. Each returns only the key at which to continue.
+/// The most scans that a transaction may have beside one other operation. Each returns only the key at which to
+/// continue.
 fn scans() -> Vec<Operation> {
     vec![Operation::Scan(Scan { from: short(), to: None, limit: 0 }); OPERATIONS_LIMIT - 1]
 }

@@ -312,7 +312,7 @@ pub struct WindowRecord {
     pub window: Window,
 }
 
-/// A place in the change stream.
+/// A position in the change stream.
 pub type Place = (Timestamp, TxnId);
 
 /// A question about the books, with its answer.
@@ -472,7 +472,8 @@ pub struct History {
     pub raw_outcomes: BTreeMap<TxnId, Outcome>,
     /// In the order in which they began.
     pub closings: Vec<ClosingRecord>,
-    /// The reads of outcomes by users who could read only one ledger: when each arrived, the id's first account, and that ledger.
+    /// The reads of outcomes by users who could read only one ledger: when each arrived, the id's first account, and
+    /// that ledger.
     pub bounded_reads: Vec<(u64, AccountId, u32)>,
     /// In the order in which they ended.
     pub queries: Vec<QueryRecord>,
@@ -519,7 +520,7 @@ impl History {
     pub fn invoke(&mut self, now: u64, transfer: Transfer) {
         let new = || TransferRecord { transfer, invoked: now, answers: Vec::new() };
         let record = self.transfers.entry(TxnId::from(&transfer)).or_insert_with(new);
-        assert_eq!(record.transfer, transfer, "different content under a known id is a contest");
+        assert_eq!(record.transfer, transfer, "different content under a known id must be recorded as a rival");
     }
 
     /// Records a final response; returns what is known of the transfer.
@@ -529,7 +530,8 @@ impl History {
         Some(record)
     }
 
-    /// Records a response to transfers: for each with an outcome, whether it claims to be the first.
+    /// Records, for each transfer that a response gives an outcome, whether the response claims to be the first (not a
+    /// replay).
     pub fn tell_transfers(&mut self, request: (u64, u64), transfers: &[Transfer], done: &TransfersDone) {
         for (index, transfer) in (0..).zip(transfers) {
             let listed = done.items.iter().find(|item| item.index == index);
@@ -566,8 +568,9 @@ impl History {
         assert!(self.pending_accounts.insert(txn, record).is_none(), "every transaction has its own id");
     }
 
-    /// A transaction is sent in the other way, because a move has parted or joined its data. One that only reads has then been sent
-    /// without a coordinator, before or now, and such a request leaves no record.
+    /// Records that a transaction is resent by the other route (with or without a coordinator), because a move has
+    /// separated or joined its data. A read-only transaction has then been sent without a coordinator at least once,
+    /// and such a request leaves no record.
     pub fn send_otherwise(&mut self, txn: TxnId) {
         if let Some(record) = self.transaction(txn) {
             record.coordinated = record.transaction.writes();
@@ -633,7 +636,7 @@ impl History {
         }
     }
 
-    /// Whether exactly this content was sent outside a contest, so that the outcome of the id is its own.
+    /// Whether exactly this content was sent with no rival for its id, so that the outcome of the id is its own.
     pub fn is_sole(&self, transfer: &Transfer) -> bool {
         self.transfers.get(&TxnId::from(transfer)).is_some_and(|record| record.transfer == *transfer)
     }
@@ -645,7 +648,7 @@ impl History {
             || contest.is_some_and(|contest| contest.rivals.iter().any(|rival| rival.transfer == *transfer))
     }
 
-    /// Records a final response to one content of a contest.
+    /// Records a final response to one of several contents that share an id.
     pub fn answer_rival(&mut self, now: u64, transfer: &Transfer, outcome: Outcome) {
         let Some(contest) = self.contests.get_mut(&TxnId::from(transfer)) else { return };
         if let Some(rival) = contest.rivals.iter_mut().find(|rival| rival.transfer == *transfer) {

@@ -12,7 +12,7 @@ use drachma_protocol::rng::Rng;
 use crate::draw::{exponential, pick};
 use crate::shape::Shape;
 
-/// See the module.
+/// An operator who transfers leaderships at random.
 pub struct LeaderMover {
     rng: Rng,
     asked: u64,

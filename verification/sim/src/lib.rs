@@ -16,7 +16,9 @@
 //! | [`failover`] | how long a group is unavailable after losing its leader |
 //! | `bootstrap` | `cluster init` under faults, which creates the cluster of a run |
 //! | [`world`] | the event queue; running the roles and carrying out their effects and the faults |
-//! | [`node`], [`disk`], [`network`], [`clock`], [`client`], [`shop`], [`malformed_client`], [`greedy_client`], [`leader_mover`], [`shard_mover`], [`member_changer`], [`users`] | the parts of a world |
+//! | [`node`], [`disk`], [`network`], [`clock`] | the simulated machines |
+//! | [`client`], [`shop`], [`malformed_client`], [`greedy_client`], [`users`] | the clients and their rights |
+//! | [`leader_mover`], [`shard_mover`], [`member_changer`] | the orders that operators draw |
 //! | [`faults`], [`shape`] | what a seed draws |
 //! | [`script`] | fault scripts, for a simulated or a real cluster |
 //! | [`history`], [`checkers`] | what clients saw, and what must hold |

@@ -20,7 +20,7 @@ use crate::shape::Shape;
 /// The mean time between two requests, in microseconds.
 const MEAN_PAUSE: u64 = 200_000;
 
-/// See the module.
+/// A client whose requests make no sense.
 pub struct MalformedClient {
     rng: Rng,
     session: Option<Session>,

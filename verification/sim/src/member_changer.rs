@@ -1,6 +1,6 @@
-//! Simulates an operator who keeps changing the members of groups: it replaces voters, whether they run, are down or lead,
-//! makes groups larger and smaller, relocates them, and adds and removes read-only members. It also cancels changes, and gives
-//! orders that are out of date or make no sense.
+//! Simulates an operator who keeps changing the members of groups: it replaces voters, whether they run, are down or
+//! lead, makes groups larger and smaller, relocates them, and adds and removes read-only members. It also cancels
+//! changes, and gives orders that are out of date or make no sense.
 
 use drachma_protocol::ids::{NodeId, ReplicaId};
 use drachma_protocol::message::members::MembersCall;
@@ -27,7 +27,7 @@ pub struct View<'a> {
     pub troubled: &'a [NodeId],
 }
 
-/// See the module.
+/// An operator who changes the members of groups at random.
 pub struct MemberChanger {
     rng: Rng,
     uses_witnesses: bool,
@@ -94,8 +94,8 @@ impl MemberChanger {
         let staying = voters.split_off(remove.saturating_sub(lacking).min(voters.len()));
         let size = staying.len() + added.len();
         let witnesses = staying.iter().filter(|member| member.incarnation.is_witness()).count();
-        let room = (size.saturating_sub(1) / 2).min(1).saturating_sub(witnesses).min(added.len());
-        let new_witnesses = if self.uses_witnesses && self.rng.chance(60) { room } else { 0 };
+        let witness_seats = (size.saturating_sub(1) / 2).min(1).saturating_sub(witnesses).min(added.len());
+        let new_witnesses = if self.uses_witnesses && self.rng.chance(60) { witness_seats } else { 0 };
         MembersCall {
             after: view.members.last,
             add: added.split_off(new_witnesses),
@@ -112,7 +112,7 @@ impl MemberChanger {
         nodes.retain(|node| view.members.voter(*node).is_none());
         shuffle(&mut self.rng, &mut nodes);
         if self.rng.chance(40) {
-            // A founder that returns must neither vote as its old replica nor found the group again (hazard G35).
+            // A founder that returns must neither vote as its old replica nor bootstrap the group again.
             nodes.sort_by_key(|node| !view.founders.contains(node));
         }
         if self.rng.chance(85) {

@@ -244,8 +244,8 @@ impl Network {
     }
 
     /// Whether the connection that a frame was sent on still exists.
-    pub fn holds(&self, link: Link, life: u32) -> bool {
-        self.links.get(&link).is_some_and(|state| state.life == life)
+    pub fn holds(&self, link: Link, connection: u32) -> bool {
+        self.links.get(&link).is_some_and(|state| state.life == connection)
     }
 
     /// The incomplete frame received on a link, and the number of its connection.
@@ -295,18 +295,18 @@ impl Network {
     }
 
     /// Adds temporary faults to these links.
-    pub fn add_weather(&mut self, links: &BTreeSet<Link>, weather: Weather) {
+    pub fn add_weather(&mut self, links: &BTreeSet<Link>, faults: Weather) {
         for link in links {
-            self.links.entry(*link).or_default().weather.push(weather);
+            self.links.entry(*link).or_default().weather.push(faults);
         }
     }
 
     /// Undoes one [`Network::add_weather`].
-    pub fn end_weather(&mut self, links: &BTreeSet<Link>, weather: Weather) {
+    pub fn end_weather(&mut self, links: &BTreeSet<Link>, faults: Weather) {
         for link in links {
             let Some(state) = self.links.get_mut(link) else { continue };
-            if let Some(place) = state.weather.iter().position(|other| *other == weather) {
-                state.weather.remove(place);
+            if let Some(index) = state.weather.iter().position(|other| *other == faults) {
+                state.weather.remove(index);
             }
         }
     }
@@ -322,7 +322,7 @@ impl Network {
     pub fn heal(&mut self, now: u64, cut: &BTreeSet<Link>) {
         for state in self.links.values_mut() {
             if state.clogged > now {
-                state.life = state.life + 1;
+                state.life += 1;
                 state.last = now;
                 state.stream = Stream::default();
             }

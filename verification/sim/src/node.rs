@@ -106,7 +106,7 @@ pub struct RoleInit {
     pub recovered: Recovered,
     /// The state at which its log begins, if it begins with a snapshot.
     pub ledger: Option<Box<Ledger>>,
-    /// The highest format level that the node knows.
+    /// The highest format version that the node knows.
     pub known_level: u8,
     /// A new seed for each start.
     pub seed: u64,
@@ -141,7 +141,7 @@ pub struct RoleSlot {
     pub effects: Effects,
     /// It needs another step.
     pub turn: bool,
-    /// When it is next told the node's wall clock, if it is a replica.
+    /// When it next gets readings of the node's wall clock, disk space and memory.
     pub clock_at: Time,
     /// When the simulator will check its deadline, in simulated time.
     pub armed: Option<u64>,
@@ -159,7 +159,7 @@ pub struct Node {
     pub id: NodeId,
     /// The number of its starts. Events of an earlier one are ignored.
     pub boot: u32,
-    /// The highest format level that its program knows. Changes only while it is down.
+    /// The highest format version that its program knows. Changes only while it is down.
     pub known_level: u8,
     /// Its clocks.
     pub clocks: Clock,
@@ -175,7 +175,7 @@ pub struct Node {
     up: bool,
     /// Its cluster map in memory. It acts only on the one on its disk.
     pub keeper: Keeper,
-    /// The duty that the current sync completes.
+    /// The creation or deletion of a replica that the current sync completes.
     pub duty: Option<Duty>,
     /// It is paused.
     pub paused: bool,
@@ -183,13 +183,14 @@ pub struct Node {
     pub damaged: bool,
     /// Its disk has wrong bytes that nothing may have detected yet.
     pub rotten: bool,
-    /// Wounds may have taken what it has acknowledged. Unlike a damaged node, it must notice, and needs no operator.
+    /// Disk faults may have destroyed records that it has acknowledged. Unlike a damaged node, it must notice, and
+    /// needs no operator.
     pub is_at_risk: bool,
     /// Its data is unusable, so it cannot start again in this run.
     pub lost: bool,
     /// The id of its data directory.
     pub directory: DirectoryId,
-    /// That of its first one: for a founder, the number of the disk that `init` has bound.
+    /// The id of its first data directory: for a founder, the number of the disk that `init` has bound.
     pub first_directory: DirectoryId,
     /// It has no data, and waits for its cluster or for `init`.
     pub is_waiting: bool,
@@ -284,39 +285,40 @@ impl Node {
         self.up
     }
 
-    /// Whether its votes may not be what it has acknowledged.
+    /// Whether it may have lost promises or entries that it has acknowledged.
     pub fn is_unsure(&self) -> bool {
         self.damaged || self.is_at_risk
     }
 
     /// The states of its running full replicas.
     pub fn ledgers(&self) -> impl Iterator<Item = (GroupId, &Ledger)> {
-        self.role_slots.iter().filter_map(|it| Some((it.address.group, it.role.ledger()?)))
+        self.role_slots.iter().filter_map(|hosted| Some((hosted.address.group, hosted.role.ledger()?)))
     }
 
     /// What its replica of a group reports as damaged; nothing while it is down.
     pub fn damage(&self, group: GroupId) -> DamageStatus {
         let replica = self.role_slot_of(Address { node: self.id, group, role: RoleKind::Replica });
-        replica.map(|it| self.role_slots[it].role.holes()).unwrap_or_default()
+        replica.map(|index| self.role_slots[index].role.holes()).unwrap_or_default()
     }
 
     /// The history files of a group that its ledger uses or a snapshot links, by their numbers.
     pub fn history_files(&self, group: GroupId) -> BTreeMap<u64, rows::File> {
         let files = self.disk.history();
         let ledgers = self.ledgers().filter(|(of, _)| *of == group);
-        let used = ledgers.flat_map(|(_, ledger)| ledger.files().layout()).filter_map(|(_, it)| files.get(it.number));
-        let start = self.disk.acknowledged(group).map_or(Slot(0), |it| it.start);
+        let used =
+            ledgers.flat_map(|(_, ledger)| ledger.files().layout()).filter_map(|(_, file)| files.get(file.number));
+        let start = self.disk.acknowledged(group).map_or(Slot(0), |state| state.start);
         let links = self.disk.device().links(group).filter(|(slot, _)| *slot >= start);
         let all = used.chain(links.map(|(_, file)| file.clone()));
         all.map(|file| (file.number(), file)).collect()
     }
 
-    /// The wounds that are not repaired, or not durably.
+    /// The disk faults that have not been durably repaired.
     pub fn wounds(&self) -> Vec<(Spot, Wound)> {
         let mut wounds = self.disk.wounds();
         let mut used = None;
         let numbers =
-            || self.disk.hosted().keys().flat_map(|it| self.history_files(*it).into_keys()).collect::<Vec<_>>();
+            || self.disk.hosted().keys().flat_map(|group| self.history_files(*group).into_keys()).collect::<Vec<_>>();
         wounds.retain(|(spot, _)| match spot {
             Spot::History(number) => used.get_or_insert_with(numbers).contains(number),
             Spot::File(_) => true,
@@ -325,7 +327,7 @@ impl Node {
     }
 
     fn has_lost_state(&self, group: GroupId) -> bool {
-        self.wounds().iter().any(|(_, wound)| matches!(wound.loss, Loss::State(of, _) if of == group))
+        self.wounds().iter().any(|(_, fault)| matches!(fault.loss, Loss::State(of, _) if of == group))
     }
 
     /// Its own clock.
@@ -512,21 +514,21 @@ impl Node {
         let Node { id, role_slots, rng, .. } = self;
         let whole = rng.chance(50);
         for role_slot in role_slots {
-            let mut ways: BTreeMap<(u64, NodeId), VecDeque<Input>> = BTreeMap::new();
+            let mut sockets: BTreeMap<(u64, NodeId), VecDeque<Input>> = BTreeMap::new();
             for input in role_slot.mailbox.drain(..) {
-                let way = match &input {
+                let socket = match &input {
                     Input::Message { from, .. } => (0, from.node),
                     Input::Request { origin, .. } => (origin.connection + 1, *id),
                     _ => (0, *id),
                 };
-                ways.entry(way).or_default().push_back(input);
+                sockets.entry(socket).or_default().push_back(input);
             }
-            let mut ways: Vec<VecDeque<Input>> = ways.into_values().collect();
-            while !ways.is_empty() {
-                let way = rng.below(ways.len() as u64) as usize;
-                let count = if whole { ways[way].len() } else { 1 };
-                role_slot.mailbox.extend(ways[way].drain(..count));
-                ways.retain(|way| !way.is_empty());
+            let mut sockets: Vec<VecDeque<Input>> = sockets.into_values().collect();
+            while !sockets.is_empty() {
+                let socket = rng.below(sockets.len() as u64) as usize;
+                let count = if whole { sockets[socket].len() } else { 1 };
+                role_slot.mailbox.extend(sockets[socket].drain(..count));
+                sockets.retain(|socket| !socket.is_empty());
             }
         }
     }

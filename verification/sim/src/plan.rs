@@ -38,24 +38,25 @@ impl Plan {
         let mut rng = Rng::new(self.seed);
         let mut swarm = Swarm::draw(&mut rng);
         // From its own stream, so that the other runs stay as they are. A run without faults has no restarts either.
-        let mut own = Rng::new(self.seed ^ 0x0075_7067_7261_6465);
-        let upgrade = pick(&mut own, &[None, None, None, Some(1_000_000), Some(300_000)]);
+        let mut side_rng = Rng::new(self.seed ^ 0x0075_7067_7261_6465);
+        let upgrade = pick(&mut side_rng, &[None, None, None, Some(1_000_000), Some(300_000)]);
         swarm.upgrade = upgrade.filter(|_| !swarm.kinds.is_empty());
-        let mut own = Rng::new(self.seed ^ 0x7061_796d_656e_7473);
-        swarm.payments = own.chance(88).then(|| pick(&mut own, &[2_000_000, 2_000_000, 1_000_000]));
-        swarm.clients.hostile = pick(&mut own, &[0, 0, 0, 0, 5, 15]);
-        swarm.books = own.chance(90).then(|| pick(&mut own, &[40_000, 100_000]));
-        swarm.controls = own.chance(95).then(|| pick(&mut own, &[4_000_000, 2_000_000]));
-        let mut own = Rng::new(self.seed ^ 0x6d65_6d6f_7279);
-        swarm.shape.holds = pick(&mut own, &[0, 0, 0, 0, 0, 0, 2, 8]);
-        swarm.shape.lacks_memory = if swarm.kinds.is_empty() { 0 } else { pick(&mut own, &[0, 0, 0, 0, 0, 0, 10, 30]) };
-        let mut own = Rng::new(self.seed ^ 0x0064_6563_6179);
-        swarm.decay = DecayOptions::draw(&mut own);
-        swarm.decay.gap = swarm.decay.gap.filter(|_| !swarm.kinds.is_empty() || own.chance(50));
-        swarm.shape.parts = pick(&mut own, &[1, 1, 1, 2, 4]);
+        let mut side_rng = Rng::new(self.seed ^ 0x7061_796d_656e_7473);
+        swarm.payments = side_rng.chance(88).then(|| pick(&mut side_rng, &[2_000_000, 2_000_000, 1_000_000]));
+        swarm.clients.hostile = pick(&mut side_rng, &[0, 0, 0, 0, 5, 15]);
+        swarm.books = side_rng.chance(90).then(|| pick(&mut side_rng, &[40_000, 100_000]));
+        swarm.controls = side_rng.chance(95).then(|| pick(&mut side_rng, &[4_000_000, 2_000_000]));
+        let mut side_rng = Rng::new(self.seed ^ 0x6d65_6d6f_7279);
+        swarm.shape.holds = pick(&mut side_rng, &[0, 0, 0, 0, 0, 0, 2, 8]);
+        swarm.shape.lacks_memory =
+            if swarm.kinds.is_empty() { 0 } else { pick(&mut side_rng, &[0, 0, 0, 0, 0, 0, 10, 30]) };
+        let mut side_rng = Rng::new(self.seed ^ 0x0064_6563_6179);
+        swarm.decay = DecayOptions::draw(&mut side_rng);
+        swarm.decay.gap = swarm.decay.gap.filter(|_| !swarm.kinds.is_empty() || side_rng.chance(50));
+        swarm.shape.parts = pick(&mut side_rng, &[1, 1, 1, 2, 4]);
         swarm.shape.erasure = pick(&mut Rng::new(self.seed ^ 0x0065_7261_7375_7265), &[0, 0, 0, 0, 0, 0, 1, 2]);
-        let mut own = Rng::new(self.seed ^ 0x696e_6974);
-        swarm.late_founders = own.chance(30).then(|| pick(&mut own, &[3_000, 20_000, 100_000]));
+        let mut side_rng = Rng::new(self.seed ^ 0x696e_6974);
+        swarm.late_founders = side_rng.chance(30).then(|| pick(&mut side_rng, &[3_000, 20_000, 100_000]));
         self.size().apply(&mut swarm);
         self.with.apply(&mut swarm);
         if let Some(variation) = self.with.number("vary").filter(|variation| *variation > 0) {
@@ -301,7 +302,7 @@ vary=N (other draws within the same run)";
     /// Sets a number.
     ///
     /// # Errors
-    /// The allowed values.
+    /// If the name is unknown or the value out of range. The message lists what is allowed.
     pub fn set(mut self, name: &str, value: u64) -> Result<Overrides, String> {
         let Some(knob) = KNOBS.iter().find(|knob| knob.name == name) else {
             return Err(format!("there is no `{name}`; there are: {}", Overrides::HELP));
@@ -415,21 +416,18 @@ impl FromStr for Overrides {
                 "kinds" if value == "none" => with.only(BTreeSet::new()),
                 "kinds" => with.only(parse_list(value, "kind of fault", &FaultKind::ALL)?),
                 "damage-in" => {
-                    Overrides { places: Some(parse_list(value, "place", &Place::ALL.map(|it| it.0))?), ..with }
+                    Overrides { places: Some(parse_list(value, "place", &Place::ALL.map(|(site, _)| site))?), ..with }
                 }
-                "damage-by" => {
-                    Overrides { manners: Some(parse_list(value, "manner", &Manner::ALL.map(|it| it.0))?), ..with }
-                }
+                "damage-by" => Overrides {
+                    manners: Some(parse_list(value, "manner", &Manner::ALL.map(|(kind, _)| kind))?),
+                    ..with
+                },
                 "skip" => value.split('+').try_fold(with, |with, one| Ok::<_, String>(with.without(number(one)?)))?,
                 "safety" => with.safety(duration(value)?),
                 "liveness" => with.liveness(Some(duration(value)?)),
-                _ => {
-                    if KNOBS.iter().any(|knob| knob.name == name) {
-                        with.set(name, number(value)?)?
-                    } else {
-                        with.set(name, 0)?
-                    }
-                }
+                _ if KNOBS.iter().any(|knob| knob.name == name) => with.set(name, number(value)?)?,
+                // This fails, and reports the unknown name instead of its value.
+                _ => with.set(name, 0)?,
             };
         }
         Ok(with)
@@ -482,10 +480,10 @@ mod tests {
             "kinds=one-way+client-cut+power-loss,skip=0+3+12,safety=0.000015s,liveness=100s",
         ] {
             let with: Overrides = text.parse().expect("it is allowed");
-            let said = with.to_string();
-            assert_eq!(said.parse::<Overrides>(), Ok(with), "{said}");
+            let printed = with.to_string();
+            assert_eq!(printed.parse::<Overrides>(), Ok(with), "{printed}");
             let sorted = |text: &str| text.split(',').map(str::to_owned).collect::<BTreeSet<String>>();
-            assert!(sorted(text).len() == sorted(&said).len(), "{text} became {said}");
+            assert!(sorted(text).len() == sorted(&printed).len(), "{text} became {printed}");
         }
         assert_eq!("safety=300ms".parse::<Overrides>().map(|with| with.to_string()), Ok("safety=0.3s".to_owned()));
     }
@@ -507,8 +505,8 @@ mod tests {
             ("safety=1.2us", "not a duration"),
             ("safety=3601s", "at most an hour"),
         ] {
-            let said = text.parse::<Overrides>().expect_err("it is not allowed");
-            assert!(said.contains(part), "{text}: {said}");
+            let error = text.parse::<Overrides>().expect_err("it is not allowed");
+            assert!(error.contains(part), "{text}: {error}");
         }
     }
 

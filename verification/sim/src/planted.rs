@@ -54,10 +54,10 @@ pub struct Planting {
 impl Planting {
     /// Waits until no other thread has a bug planted.
     pub fn new(bug: Option<Bug>) -> Planting {
-        let field = FIELD.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = FIELD.lock().unwrap_or_else(PoisonError::into_inner);
         panic::set_hook(Box::new(|_| {}));
         plant(bug);
-        Planting { _field: field }
+        Planting { _field: lock }
     }
 }
 
@@ -87,7 +87,8 @@ fn modelled(bug: Bug) -> Option<(Name, Options)> {
             (Name::Commit, Options { invariants: vec!["ends-are-known".to_owned()], timers: 0, ..bundles })
         }
         Bug::BundleEndsTogether => (Name::Bundles, Options::of(Name::Bundles)),
-        // These only matter if a node is lost for good in the midst of a change, and the end of a run heals all of its voters.
+        // These only matter if a node is lost for good in the midst of a change, and the end of a run heals all of its
+        // voters.
         Bug::NewMembersNotAsked | Bug::StrangersIgnored => (Name::Members, members),
         Bug::AdmissionNotSought => (Name::Members, Options { exchanged: 2, ..members }),
         // The simulator's budget never lets a majority lose its tail.
@@ -98,7 +99,8 @@ fn modelled(bug: Bug) -> Option<(Name, Options)> {
     })
 }
 
-/// Some bugs need damage beyond the simulator's budget, or a client that knows the log's layout. A scripted trial finds them.
+/// Some bugs need damage beyond the simulator's budget, or a client that knows the log's layout. A scripted trial finds
+/// them.
 fn scripted(bug: Bug) -> Option<fn()> {
     trials::of(bug).filter(|_| damage_for(bug).is_none())
 }
@@ -113,8 +115,8 @@ pub fn by_trial(bug: Bug, trial: fn()) -> Option<Violation> {
     Some(Violation { checker: "trial", class: Class::Safety, text })
 }
 
-/// Plants a bug and looks for it. Seeds that do not pass without the bug are ignored. A bug that only a model or a trial
-/// finds has seed 0, after 0 seeds.
+/// Plants a bug and looks for it. Seeds that do not pass without the bug are ignored. A bug that only a model or a
+/// trial finds has seed 0, after 0 seeds.
 #[expect(clippy::disallowed_methods, reason = "the duration of a hunt does not affect any run")]
 pub fn hunt(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Finding {
     let begun = Instant::now();
@@ -218,7 +220,7 @@ fn damage_for(bug: Bug) -> Option<String> {
         Bug::ScrubSkipsLast => {
             "kinds=none,groups=1,operations=30,damage=1000000,damage-in=snapshots,scrub=300000".to_owned()
         }
-        // Other wounds would only be in its way.
+        // Other disk faults would only be in its way.
         Bug::AcceptedCopyRefused => format!("{BUSY},groups=1,placement=0,moves=0,damage=3600000000,last-copy=1"),
         Bug::FloorIgnored => "damage=200000,damage-in=log,moves=200000,safety=20s".to_owned(),
         // The last record must be hit, just before a restart.
@@ -325,7 +327,7 @@ fn options_for(bug: Bug) -> &'static str {
         Bug::RowsBeyondMark | Bug::TrimNotPassedOn | Bug::BookmarkSkips => "stream=10000",
         Bug::NewerLevelRead | Bug::ScanKeepsOldKeys | Bug::CutInGap | Bug::OutcomesUnchecked => "stream=40000",
         Bug::DerivedIdTaken | Bug::DateUnbounded => "hostile=50,upgrade=0,safety=5s",
-        // Only the test level lets twins in.
+        // Only the test format version lets duplicate postings in.
         Bug::TwinRowsUnpaired => "hostile=50,upgrade=30000,kinds=none,members=0,stream=40000,safety=8s",
         Bug::ListByPosition => "books=10000,names=50,account-moves=50,shard-moves=400000",
         Bug::ReportBeyondCut | Bug::RunsByPostingDate => "books=10000,payments=200000",
@@ -353,10 +355,11 @@ fn options_for(bug: Bug) -> &'static str {
             "placement=1,policies=200000,shard-moves=1000000,account-moves=0,members=0,moves=0,kinds=none,loss=0"
         }
         Bug::LeaderWritesOwnLevel | Bug::ApplyFollowsBuild | Bug::RaisedByMajority => "upgrade=1000000",
-        // A raised group must be full of holds while another one is not raised yet.
+        // An upgraded group must be full of holds while another one has not finalized the upgrade yet.
         Bug::MessageOfOwnLevel => "upgrade=1000000,holds=1",
         Bug::MoveAcrossLevels => "upgrade=1000000,shard-moves=400000",
-        // The placement group must be replaced, which needs all nodes up, and so late that its successor logs fewer lists.
+        // The placement group must be replaced, which needs all nodes up, and so late that its successor logs fewer
+        // lists.
         Bug::AccessNumbersCompared => {
             "placement=1,upgrade=0,members=10000000,shard-moves=0,policies=0,kinds=none,loss=0,operations=5,\
              payments=0,stream=0,audits=0,books=0,disasters=0,safety=30s"

@@ -1,4 +1,5 @@
-//! Reads histories recorded by real clients (`docs/reference/histories.md`) into the form that the checkers use.
+//! Reads histories recorded by real clients (`docs/reference/file-formats.md#histories`) into the form that the
+//! checkers use.
 //!
 //! Times stay in nanoseconds; the checkers only compare them. An operation without an end, or with an unknown outcome,
 //! may or may not have taken effect. Reads at the levels `session` and `any` promise less than the checkers require and
@@ -77,7 +78,7 @@ pub(crate) fn each_line<T>(
             }
             Ok(())
         };
-        one().map_err(|what| BadLine { line: number, what })?;
+        one().map_err(|message| BadLine { line: number, what: message })?;
     }
     Ok(())
 }

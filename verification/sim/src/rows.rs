@@ -15,7 +15,7 @@ const WORLD: &str = "faults";
 impl TraceEvent<'_> {
     /// Its row. Arrivals are shown with the row of their sending.
     pub fn row(&self, at: u64) -> Row {
-        let row = |sort, place: &dyn ToString, name: &str| Row::new(at, sort, place.to_string(), name);
+        let row = |sort, column: &dyn ToString, name: &str| Row::new(at, sort, column.to_string(), name);
         match self {
             TraceEvent::Sent(passing, _) => passing.row(at, Sort::Sent),
             TraceEvent::Lost(passing) => passing.row(at, Sort::Lost),
@@ -27,24 +27,24 @@ impl TraceEvent<'_> {
                 let detail = format!("{records:?}");
                 Row { words: Words::of_records(records), detail, ..row(Sort::Happened, &Party::from(*who), "persists") }
             }
-            TraceEvent::Role(who, told) => {
-                Row { words: Words::new(told.detail()), ..row(Sort::Happened, &Party::from(*who), told.name()) }
+            TraceEvent::Role(who, event) => {
+                Row { words: Words::new(event.detail()), ..row(Sort::Happened, &Party::from(*who), event.name()) }
             }
             TraceEvent::Timer(who) => row(Sort::Happened, &Party::from(*who), "timer"),
-            TraceEvent::Broken(number, _, to, what) => {
+            TraceEvent::Broken(number, _, to, label) => {
                 let row = row(Sort::Lost, &Party::from(*to), "lost");
-                Row { number: (*number).into(), words: Words::new(what), ..row }
+                Row { number: (*number).into(), words: Words::new(label), ..row }
             }
-            TraceEvent::Node(node, what, detail) => {
-                let sort = match *what {
+            TraceEvent::Node(node, label, detail) => {
+                let sort = match *label {
                     "is down" => Sort::Down,
                     "starts" => Sort::Up,
                     "synced" | "writes a snapshot" | "reaches" | "has lost" => Sort::Happened,
                     _ => Sort::Fault,
                 };
-                Row { words: Words::new(detail), ..row(sort, node, what) }
+                Row { words: Words::new(detail), ..row(sort, node, label) }
             }
-            TraceEvent::World(what, detail) => Row { words: Words::new(detail), ..row(Sort::Fault, &WORLD, what) },
+            TraceEvent::World(label, detail) => Row { words: Words::new(detail), ..row(Sort::Fault, &WORLD, label) },
         }
     }
 }

@@ -140,12 +140,12 @@ impl Simulation<'_> {
         self.run_plan(&Plan::of(seed), Keep::lines(lines), u64::MAX)
     }
 
-    /// Runs a plan and keeps this part of its trace. Stops without a result after `most_events`.
-    pub fn run_plan(&self, plan: &Plan, keep: Keep, most_events: u64) -> Outcome {
+    /// Runs a plan and keeps this part of its trace. Stops without a result after `max_events`.
+    pub fn run_plan(&self, plan: &Plan, keep: Keep, max_events: u64) -> Outcome {
         let (swarm, mut rng) = plan.draw();
         let assembly = (self.assembly)(&swarm);
         let world = World::new(&swarm, assembly.as_ref(), (self.checkers)(), &mut rng, 0);
-        world.keep(keep).until_bored(most_events).run()
+        world.keep(keep).with_event_limit(max_events).run()
     }
 
     /// Prepares the report of a failed run: shrinks it if requested, then runs it again with its trace.
@@ -189,7 +189,7 @@ impl Simulation<'_> {
     /// traces.
     pub fn hunt_for(&self, hunt: &Hunt<'_>, report: &(dyn Fn(&Failure) + Sync)) -> Summary {
         let next = AtomicU64::new(0);
-        let told = Mutex::new(BTreeSet::new());
+        let reported = Mutex::new(BTreeSet::new());
         // Each thread has its own summary; nothing is shared while a seed runs.
         let work = || {
             let mut summary = Summary::default();
@@ -204,7 +204,7 @@ impl Simulation<'_> {
                 summary.add(plan.seed, &outcome);
                 let Some(violation) = outcome.ending.violation() else { continue };
                 let key = (violation.checker, violation.class as u8);
-                let is_first = told.lock().unwrap_or_else(PoisonError::into_inner).insert(key);
+                let is_first = reported.lock().unwrap_or_else(PoisonError::into_inner).insert(key);
                 report(&self.explain_one(hunt, &plan, &outcome, violation, is_first));
             }
             summary
@@ -347,7 +347,7 @@ impl fmt::Display for Summary {
             writeln!(f, "{} {}", kind.title(), seeds.into_iter().collect::<Vec<_>>().join(", "))?;
         }
         let [majority, destroyed] = ["seeds with a damaged majority", "seeds with a destroyed unit"]
-            .map(|it| self.coverage.count(Kind::Decay, it));
+            .map(|name| self.coverage.count(Kind::Decay, name));
         writeln!(f, "{majority} seeds damaged a majority of a group's replicas at once, {destroyed} destroyed a unit")?;
         let (rest, seed) = self.longest_rest;
         write!(f, "longest time to come to rest: {:.3} s (seed {seed}), ", rest as f64 / 1e6)?;

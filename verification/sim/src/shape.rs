@@ -20,7 +20,7 @@ const STRIDE: u64 = 256;
 pub struct Shape {
     /// Every data group with its nodes.
     pub groups: Vec<(GroupId, Vec<NodeId>)>,
-    /// Whether it is founded with a placement group.
+    /// Whether it is bootstrapped with a placement group.
     pub has_placement: bool,
     /// The number of zones, over which the first nodes are spread in turn; 0 for none.
     pub zones: u16,
@@ -54,8 +54,8 @@ pub struct Shape {
     pub lacks_memory: u64,
     /// The age at which old values of keys are erased, in seconds; 0 for never.
     pub erasure: u64,
-    /// The number of parts of a ledger's tables, which is also that of the pages in a file of rows. A run has few rows, and a thousand
-    /// empty parts would cost more at each start of a replica than they save.
+    /// The number of parts of a ledger's tables, which is also that of the pages in a file of rows. A run has few rows,
+    /// and a thousand empty parts would cost more at each start of a replica than they save.
     pub parts: usize,
 }
 

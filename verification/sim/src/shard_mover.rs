@@ -1,6 +1,6 @@
-//! Simulates an operator who keeps moving shards during the run: away and back, towards each other, all out of a group, at
-//! any pace. It also pauses, resumes and cancels, and gives orders that contradict each other or are out of date. It moves
-//! accounts, too ([`accounts`]).
+//! Simulates an operator who keeps moving shards during the run: away and back, towards each other, all out of a group,
+//! at any pace. It also pauses, resumes and cancels, and gives orders that contradict each other or are out of date. It
+//! moves accounts, too ([`accounts`]).
 
 pub mod accounts;
 
@@ -30,7 +30,7 @@ pub struct Order {
     pub call: OperatorCall,
 }
 
-/// See the module.
+/// An operator who moves shards and accounts at random.
 pub struct ShardMover {
     rng: Rng,
     groups: Vec<GroupId>,
@@ -113,12 +113,12 @@ impl ShardMover {
                     .chain([1, 2, 4].map(|times| Order { after: times * soon, ..back.clone() }))
                     .collect()
             }
-            // In opposite directions (hazard G8).
+            // Two shards in opposite directions, which must not keep each other from draining.
             55..65 => {
                 let opposite = (0..8).map(|_| self.shard(map)).find(|other| other.owner == target);
                 [start].into_iter().chain(opposite.map(|other| order(other, self.start(first)))).collect()
             }
-            // Perhaps to two targets (hazard G12).
+            // Perhaps to two targets, of which only one may get the shard.
             65..72 => vec![start, self.away(shard)],
             72..82 => vec![start, Order { after: soon, ..order(shard, self.stop()) }],
             // Stopped and started again, while messages of the first try are on their way.
@@ -155,7 +155,7 @@ impl ShardMover {
         map.ownership(shard).expect("all maps have the same shards")
     }
 
-    /// Another group, if there is one; now and then one that closes (hazard G31).
+    /// Another group, if there is one; now and then one that closes.
     fn other(&mut self, group: GroupId) -> GroupId {
         let groups = if !self.former.is_empty() && self.rng.chance(5) { &self.former } else { &self.groups };
         let others: Vec<GroupId> = groups.iter().copied().filter(|other| *other != group).collect();
@@ -182,16 +182,20 @@ impl ShardMover {
 }
 
 /// An order for a shard.
-pub fn order(Ownership { shard, term, owner, .. }: Ownership, action: MoveAction) -> Order {
-    Order { after: 0, group: owner, call: OperatorCall::Move(MoveCall { order: MoveOrder { shard, term, action } }) }
+pub fn order(Ownership { shard, term: generation, owner, .. }: Ownership, action: MoveAction) -> Order {
+    Order {
+        after: 0,
+        group: owner,
+        call: OperatorCall::Move(MoveCall { order: MoveOrder { shard, term: generation, action } }),
+    }
 }
 
 /// An order for a move in progress.
 pub fn about(record: &Departure, action: MoveAction) -> Order {
-    let MoveId { shard, term, source: owner, order: number, .. } = record.id;
+    let MoveId { shard, term: generation, source: owner, order: number, .. } = record.id;
     if record.id.is_of_accounts() {
         accounts::order(owner, AccountOrder { number, action, accounts: Vec::new() })
     } else {
-        order(Ownership { shard, term, owner, guests: Default::default() }, action)
+        order(Ownership { shard, term: generation, owner, guests: Default::default() }, action)
     }
 }

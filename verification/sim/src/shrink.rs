@@ -55,6 +55,7 @@ const FEW_FAULTS: u64 = 60;
 /// Variations of the draws to try per step. Each round without success takes the next number.
 const PATIENCE: [u64; 4] = [1, 4, 12, 30];
 
+/// One way to make a run smaller.
 #[derive(Clone, Debug)]
 enum Step {
     Number(&'static str, u64),
@@ -210,7 +211,7 @@ impl Search<'_> {
         less("batch", &[1]);
         steps.extend(self.shorter(&swarm).map(Step::Safety));
         steps.extend(self.calmer(&swarm));
-        for trouble in [
+        for option in [
             "destroy",
             "damage",
             "members",
@@ -232,8 +233,8 @@ impl Search<'_> {
             "slow",
             "torn",
         ] {
-            if has(trouble) > 0 {
-                steps.push(Step::Number(trouble, 0));
+            if has(option) > 0 {
+                steps.push(Step::Number(option, 0));
             }
         }
         steps

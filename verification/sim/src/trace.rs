@@ -84,21 +84,21 @@ impl Trace {
         Trace { hash: 0, events: 0, keep, lines: VecDeque::new(), bytes: 0, left_out: 0, states, before }
     }
 
-    /// Records an event at `now` microseconds. `what` contains everything that must be equal in two runs of a seed.
-    pub fn event<'a>(&mut self, now: u64, what: &[u8], tell: impl FnOnce() -> TraceEvent<'a>) {
+    /// Records an event at `now` microseconds. `hashed` contains everything that must be equal in two runs of a seed.
+    pub fn event<'a>(&mut self, now: u64, hashed: &[u8], describe: impl FnOnce() -> TraceEvent<'a>) {
         self.events += 1;
-        self.hash = xxh3_64_with_seed(what, self.hash.rotate_left(23) ^ now.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        self.note(now, tell);
+        self.hash = xxh3_64_with_seed(hashed, self.hash.rotate_left(23) ^ now.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        self.note(now, describe);
     }
 
     /// Adds a line for the reader that repeats other events; it does not change the hash.
-    pub fn note<'a>(&mut self, now: u64, tell: impl FnOnce() -> TraceEvent<'a>) {
+    pub fn note<'a>(&mut self, now: u64, describe: impl FnOnce() -> TraceEvent<'a>) {
         if self.keep.lines == 0 {
             return;
         }
         let text = match self.keep.form {
-            Form::Text => format!("{:>4}.{:06} {}", now / 1_000_000, now % 1_000_000, tell()),
-            Form::Rows => tell().row(now).to_line(),
+            Form::Text => format!("{:>4}.{:06} {}", now / 1_000_000, now % 1_000_000, describe()),
+            Form::Rows => describe().row(now).to_line(),
         };
         self.push(Line { text, state_of: None });
     }
@@ -109,11 +109,11 @@ impl Trace {
     }
 
     /// Records the state of a role after a step.
-    pub fn state(&mut self, now: u64, who: Address, shown: Summary) {
-        if self.states.get(&who) != Some(&shown) {
-            let text = rows::state(now, who.into(), &shown).to_line();
-            self.states.insert(who, shown);
-            self.push(Line { text, state_of: Some(who) });
+    pub fn state(&mut self, now: u64, role: Address, summary: Summary) {
+        if self.states.get(&role) != Some(&summary) {
+            let text = rows::state(now, role.into(), &summary).to_line();
+            self.states.insert(role, summary);
+            self.push(Line { text, state_of: Some(role) });
         }
     }
 

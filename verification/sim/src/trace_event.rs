@@ -12,7 +12,7 @@ use drachma_protocol::wal::record::Record;
 
 use crate::network::Endpoint;
 
-/// The source or destination of something.
+/// The sender or receiver of a message.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Party {
     /// A role of a group on a node.
@@ -78,7 +78,7 @@ impl fmt::Display for Content<'_> {
     }
 }
 
-/// Something in transit.
+/// A message in transit, with its sender and receiver.
 #[derive(Clone, Copy, Debug)]
 pub struct Passing<'a> {
     /// The sender.
@@ -125,11 +125,11 @@ impl fmt::Display for TraceEvent<'_> {
             TraceEvent::Lost(Passing { from, to, content, .. }) => write!(f, "{from} -> {to} lost {content}"),
             TraceEvent::Arrived(Passing { from, to, content, .. }) => write!(f, "{to} <- {from} {content}"),
             TraceEvent::Handed(Passing { from, to, content, .. }) => write!(f, "{from} -> {to} {content}"),
-            TraceEvent::Persists(who, token, records) => {
-                write!(f, "{} persists {} {records:?}", Party::from(*who), token.0)
+            TraceEvent::Persists(role, token, records) => {
+                write!(f, "{} persists {} {records:?}", Party::from(*role), token.0)
             }
-            TraceEvent::Role(who, told) => write!(f, "{}: {} {}", Party::from(*who), told.name(), told.detail()),
-            TraceEvent::Timer(who) => write!(f, "{} timer", Party::from(*who)),
+            TraceEvent::Role(role, trace) => write!(f, "{}: {} {}", Party::from(*role), trace.name(), trace.detail()),
+            TraceEvent::Timer(role) => write!(f, "{} timer", Party::from(*role)),
             TraceEvent::Broken(_, from, to, what) => write!(f, "{} -> {} {what}", Party::from(*from), Party::from(*to)),
             TraceEvent::Node(node, what, detail) if detail.is_empty() => write!(f, "{node} {what}"),
             TraceEvent::Node(node, what, detail) => write!(f, "{node} {what}: {detail}"),

@@ -1,5 +1,5 @@
-//! Users, and rights that change. Each client is a user. Each node gets a new access list at its own time, so rights differ
-//! between a request and its retry, and between one leader and the next.
+//! Users, and rights that change. Each client is a user. Each node gets a new access list at its own time, so rights
+//! differ between a request and its retry, and between one leader and the next.
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::{DEFAULT_MAX_AMOUNT, Grant, UserName, UserRole};

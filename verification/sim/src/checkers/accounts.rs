@@ -11,7 +11,7 @@ use crate::faults::Swarm;
 use crate::history::CreationRecord;
 use crate::shape::Shape;
 
-/// See the module.
+/// Checks the creation of accounts.
 #[derive(Default)]
 pub struct Accounts {
     owners: Option<Owners>,
@@ -27,7 +27,7 @@ impl Checker for Accounts {
     }
 
     fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
-        for owners in self.owners.iter_mut() {
+        if let Some(owners) = &mut self.owners {
             owners.see(shards);
         }
         Ok(())

@@ -1,10 +1,10 @@
 //! Property 1: one value per slot. All logs accepted under one ballot are prefixes of one sequence. What a majority has
 //! on disk under a ballot is chosen, and the logs of all later ballots contain it. No replica considers anything else
 //! chosen, acknowledges what is not on its disk, or applies what is not chosen. Beyond the prefix with which it was
-//! elected, a leader only reports entries as chosen that a majority has under its own ballot (hazard S19).
+//! elected, a leader only reports entries as chosen that a majority has under its own ballot.
 //!
-//! A majority is one of the voters that the chosen entries before a slot name, each counted by its incarnation. An entry that
-//! changes the voters also needs a majority of the new ones (hazard S24).
+//! A majority is one of the voters that the chosen entries before a slot name, each counted by its incarnation. An
+//! entry that changes the voters also needs a majority of the new ones.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use drachma_protocol::placement::cluster::GroupFact;
 use super::logs::Logs;
 use super::{Applied, Checker, Persisted, Restarted, Sent, Verdict};
 
-/// See the module.
+/// Checks that replicas agree on every slot, against a model of all logs.
 #[derive(Default)]
 pub struct Agreement {
     groups: BTreeMap<GroupId, Logs>,
@@ -88,8 +88,8 @@ impl Checker for Agreement {
             return Ok(());
         }
         let ballot = accepted.ballot;
-        let told = accepted.length;
-        Err(format!("{group} on {node} tells of {told} entries accepted under {ballot}; on its disk are {length}"))
+        let reported = accepted.length;
+        Err(format!("{group} on {node} tells of {reported} entries accepted under {ballot}; on its disk are {length}"))
     }
 
     fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {

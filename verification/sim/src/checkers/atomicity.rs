@@ -1,10 +1,16 @@
-//! Property 9: no group commits what another one has aborted. Checked during the run, using the chosen entries and the
-//! postings: a participant commits only what its coordinator's group has decided to commit and has posted itself. No
-//! participant releases a committed attempt before it has posted its part (afterwards an abort may be presumed, without
-//! consequences). A commit is decided only when every participant has logged its prepare, is posted by every group that
-//! logs it, and is forgotten only when every participant has logged it. All logs end a bundle in the same way. At the end of the run, a transfer between
-//! groups is in both or in neither, and in a majority of every group no transaction is in doubt, waiting, or still
-//! coordinated.
+//! Property 9: no group commits what another one has aborted.
+//!
+//! Checked during the run, from the chosen entries and the postings:
+//!
+//! - A participant commits only what its coordinator's group has decided to commit and has posted itself.
+//! - No participant releases a committed attempt before it has posted its part. (Afterwards an abort may be presumed,
+//!   without consequences.)
+//! - A commit is decided only when every participant has logged its prepare. It is posted by every group that logs it,
+//!   and is forgotten only when every participant has logged it.
+//! - All logs end a bundle in the same way.
+//!
+//! At the end of the run, a transfer between groups is in both or in neither, and in a majority of every group no
+//! transaction is in doubt, waiting, or still coordinated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +27,7 @@ use super::pending::is_pending_account;
 use super::{Applied, Checker, Chosen, End, Verdict};
 use crate::faults::Swarm;
 
-/// See the module.
+/// Checks that transactions across groups commit everywhere or nowhere.
 pub struct Atomicity {
     // Whether all transfers are parts of transactions.
     parts: bool,
@@ -85,9 +91,9 @@ impl Atomicity {
     fn log(&mut self, group: GroupId, slot: Slot, command: &Command) -> Verdict {
         match command {
             Command::Begin(begin) => {
-                let tried = self.tried(begin.txn, begin.attempt);
-                tried.participants.clone_from(&begin.participants);
-                tried.posts = matches!(begin.action.decode(), Some(Action::Transfer(_)));
+                let logged = self.tried(begin.txn, begin.attempt);
+                logged.participants.clone_from(&begin.participants);
+                logged.posts = matches!(begin.action.decode(), Some(Action::Transfer(_)));
             }
             Command::Prepare(prepare) => {
                 self.tried(prepare.txn, prepare.attempt).prepared.insert(group);
@@ -96,9 +102,9 @@ impl Atomicity {
             Command::Resolve(resolve) => {
                 self.resolve(group, resolve)?;
                 let is_home = resolve.attempt.home == group;
-                let tried = self.tried(resolve.txn, resolve.attempt);
-                let is_told = !is_home && tried.posts && !tried.is_astray(group);
-                if is_told && resolve.verdict == Ending::Commit && self.paid.get(&(group, resolve.txn)).is_none() {
+                let logged = self.tried(resolve.txn, resolve.attempt);
+                let must_post = !is_home && logged.posts && !logged.is_astray(group);
+                if must_post && resolve.verdict == Ending::Commit && self.paid.get(&(group, resolve.txn)).is_none() {
                     self.owed.entry(group).or_default().insert(resolve.txn, slot);
                 }
             }

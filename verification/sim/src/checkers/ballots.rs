@@ -1,6 +1,6 @@
 //! Property 1: a replica's promise and accepted ballot on disk never decrease, not even over restarts. It accepts
 //! nothing below its promise. What it tells others is on its disk at that time. A ballot has one leader, in one life of
-//! its process (hazard S22), and a replica id always stands for the same incarnation (hazard S25).
+//! its process, and a replica id always stands for the same incarnation.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +14,7 @@ use drachma_protocol::wal::record::Record;
 
 use super::{Checker, Chosen, Persisted, Restarted, Sent, Verdict};
 
-/// See the module.
+/// Checks the ballots that replicas write and send.
 #[derive(Default)]
 pub struct Ballots {
     // The owner of each replica id. Of the founders only the nodes are known before the first entry lists them.
@@ -154,8 +154,8 @@ impl Checker for Ballots {
             }
             (RoleKind::Leader, PaxosMessage::Prepare(prepare)) => {
                 let ballot = prepare.ballot;
-                // An old copy of a disk has forgotten its ballots, too, and may stand under one that it has led. The others
-                // must see that. If they do not, it leads, which is checked below.
+                // An old copy of a disk has forgotten its ballots, too, and may campaign under one that it has led. The
+                // other replicas must detect that. If they do not, it leads, which is checked below.
                 if self.disks.get(&(node, group)).is_none_or(|disk| Some(ballot) > disk.forgotten) {
                     self.leads(node, group, ballot)?;
                 }
@@ -206,7 +206,7 @@ impl Ballots {
         &self,
         node: NodeId,
         group: GroupId,
-        what: &str,
+        claim: &str,
         ballot: Ballot,
         holds: impl Fn(&OnDisk) -> bool,
     ) -> Verdict {
@@ -215,6 +215,6 @@ impl Ballots {
             return Ok(());
         }
         let OnDisk { written, durable, .. } = disk;
-        Err(format!("{group} on {node} {what} {ballot}; written is {written:?}, durable {durable:?}"))
+        Err(format!("{group} on {node} {claim} {ballot}; written is {written:?}, durable {durable:?}"))
     }
 }

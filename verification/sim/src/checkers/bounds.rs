@@ -1,8 +1,8 @@
 //! Property 16: memory, log and messages are bounded per operation, as far as this is visible from outside: messages
 //! and bytes of log per requested operation, entries in flight, transactions in doubt, waiting operations, and the size
 //! of a message. Periodic messages (heartbeats, elections, repeated requests) are allowed in proportion to the elapsed
-//! time. Runs without faults have strict bounds; with faults, resent messages are allowed, too. What a move sends to its
-//! target counts as requested there, and is bounded by the size and duration of the move.
+//! time. Runs without faults have strict bounds; with faults, resent messages are allowed, too. What a move sends to
+//! its target counts as requested there, and is bounded by the size and duration of the move.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ const MOVE_AGAIN: u64 = 1_000;
 /// Entries of the placement group for each step of an event.
 const STAGES: u64 = 4;
 
-/// See the module.
+/// Checks that the cost of a run is proportional to the requested work.
 #[derive(Default)]
 pub struct Bounds {
     calm: bool,
@@ -98,7 +98,7 @@ impl Counted {
 }
 
 impl Bounds {
-    /// Counts a message of a move. Each of the source leads to an entry at the target, and to a response.
+    /// Counts a message of a move. Each message from the source leads to an entry at the target, and to a response.
     fn see_move(&mut self, message: &MoveMessage) -> Verdict {
         let (id, bytes) = match message {
             MoveMessage::Offer(offer) => (offer.stream.id, 0),
@@ -126,14 +126,14 @@ impl Bounds {
         let volume = seen.volume + base;
         let members = self.groups * n;
         let beats = self.now / self.heartbeat.max(1) + BASE;
-        let again = if self.calm { 0 } else { self.now / AGAIN + BASE };
+        let resends = if self.calm { 0 } else { self.now / AGAIN + BASE };
         let logs = n + self.created;
         let kinds = [
-            ("messages", seen.messages, MESSAGES * n * work + WINDOW * members * again),
+            ("messages", seen.messages, MESSAGES * n * work + WINDOW * members * resends),
             // A round of heartbeats for each read and each interval; in an election every node asks every other.
-            ("messages that time brings", seen.by_time, 4 * n * work + 4 * members * (beats + n * again)),
+            ("messages that time brings", seen.by_time, 4 * n * work + 4 * members * (beats + n * resends)),
             ("bytes of log", seen.bytes, logs * (BYTES * volume + COPIES * seen.asked) * if self.calm { 1 } else { 3 }),
-            ("records of log", seen.records, RECORDS * logs * volume + members * again),
+            ("records of log", seen.records, RECORDS * logs * volume + members * resends),
         ];
         match kinds.into_iter().find(|(_, count, most)| count > most) {
             Some((kind, count, most)) => Err(format!("{count} {kind}, more than {most}: {seen:?}, {n} replicas")),
@@ -227,8 +227,8 @@ impl Checker for Bounds {
         }
         if let (RoleKind::Placer, Message::Local(LocalMessage::Propose(commands))) = (sent.from.role, message) {
             for command in commands {
-                if let Command::Catalog(it) = command
-                    && let CatalogCommand::Order((CatalogOrder::Submit(event), Author::Placer(_))) = &it.1
+                if let Command::Catalog(catalog) = command
+                    && let CatalogCommand::Order((CatalogOrder::Submit(event), Author::Placer(_))) = &catalog.1
                 {
                     self.seen.add_request(STAGES * event.goals.len() as u64, true, 0);
                 }

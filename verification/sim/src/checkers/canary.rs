@@ -2,7 +2,7 @@
 
 use super::{Checker, End, Verdict};
 
-/// See the module.
+/// A checker that fails at the end of every run.
 pub struct Canary;
 
 impl Checker for Canary {

@@ -1,8 +1,8 @@
 //! Property 6: no money is created or lost. In each group and ledger, after every entry, debits less credits equal the
 //! amount sent to other groups less the amount received. At the end, each account has its opening balance plus its
 //! postings, the amounts sent and received match the postings with one account elsewhere, and the sum over all groups
-//! is zero if transfers posted by only one group are counted in both (hazard A1). A shard that moves takes the difference of its
-//! debits and credits along (hazard G26), so after a move only the difference of sent and received matches the postings. An
+//! is zero if transfers posted by only one group are counted in both. A shard that moves takes the difference of its
+//! debits and credits along, so after a move only the difference of sent and received matches the postings. An
 //! account that moves alone also takes its opening balance away from the reserved account that has paid it.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use super::hostile::identity;
 use super::{Applied, Checker, End, ReplicaView, Verdict};
 use crate::shape::Shape;
 
-/// See the module.
+/// Checks that no money is created or lost.
 pub struct Conservation;
 
 /// The amounts sent and received, by ledger.
@@ -73,8 +73,8 @@ fn balanced(totals: &Totals) -> Verdict {
     Ok(())
 }
 
-/// The opening balances that accounts have brought to a group, less those that they have taken from its shards. It follows from
-/// the moves alone: taken from the group's own rows, it would explain any row that is lost or wrong.
+/// The opening balances that accounts have brought to a group, less those that they have taken from its shards. It
+/// follows from the moves alone: taken from the group's own rows, it would explain any row that is lost or wrong.
 fn foreign_openings(end: &End<'_>, group: GroupId) -> u128 {
     let opening = |owner: Option<GroupId>| if owner == Some(group) { end.shape.initial_balance } else { 0 };
     let opened = end.hosts.keys().filter(|account| (1..=u128::from(end.shape.accounts)).contains(&account.0));

@@ -9,7 +9,7 @@ use crate::history::{ContestRecord, TransferRecord};
 const CONFLICT: Outcome = Outcome::Rejected(Reason::IdConflict);
 const CANCELLED: Outcome = Outcome::Rejected(Reason::Cancelled);
 
-/// See the module.
+/// Checks the outcomes of ids that were sent with several contents.
 pub struct Contests;
 
 impl Checker for Contests {

@@ -1,9 +1,17 @@
-//! Property 13: the cut. Sorted by timestamp, the changes of all groups are a serial history, and a mark is a promise that is kept.
+//! Property 13: the cut. Sorted by timestamp, the changes of all groups form a serial history, and no change ever
+//! appears below a group's watermark.
 //!
-//! The checker applies each group's log to a ledger of its own, so that it sees every mark and every change of a key, however soon
-//! that is dropped. [`replay`] judges the order at the end, `windows` what the change stream has delivered of it,
-//! `backups` what its follower has stored, `books` the reports, lists and events, `terms` the floors, freezes and closings, and
-//! [`recovery`] what is left after a disaster. The rules are in `docs/internals/cut.md`.
+//! The checker applies each group's log to a ledger of its own, so that it sees every watermark and every change of a
+//! key, however soon the replicas drop them. The submodules check:
+//!
+//! - [`replay`]: the serial order, at the end of the run;
+//! - `windows`: what the change stream has delivered;
+//! - `backups`: what the stream's follower has stored;
+//! - `books`: reports, lists and events;
+//! - `controls`: floors, freezes and closings;
+//! - [`recovery`]: what is left after a disaster.
+//!
+//! The rules are in `docs/internals/change-stream.md`.
 
 mod backups;
 mod books;
@@ -34,7 +42,7 @@ use crate::shape::Shape;
 use recovery::{Disaster, Recoveries};
 use replay::{Order, State};
 
-/// See the module.
+/// Checks timestamps and watermarks, and everything that is read at a cut.
 #[derive(Default)]
 pub struct Cut {
     shape: Option<Shape>,
@@ -44,7 +52,7 @@ pub struct Cut {
     order: Order,
     /// Every change in each queue of each shard's keys, by its number.
     key_changes: BTreeMap<(ShardId, Option<UserName>), Vec<Change>>,
-    /// The source's last mark before each committed move.
+    /// The source's last watermark before each committed move.
     handed_over: BTreeMap<MoveId, Moment>,
     /// The latest moment of the yes votes on each attempt.
     votes: BTreeMap<(TxnId, Attempt), Moment>,
@@ -58,8 +66,8 @@ pub struct Cut {
     recoveries: Option<Recoveries>,
 }
 
-fn is_before(at: Moment, mark: Moment) -> bool {
-    at.timestamp < mark.timestamp || at.date < mark.date
+fn is_before(at: Moment, watermark: Moment) -> bool {
+    at.timestamp < watermark.timestamp || at.date < watermark.date
 }
 
 fn accounts(ledger: &Ledger) -> Vec<(AccountId, Account)> {
@@ -85,7 +93,7 @@ fn keys(ledger: &Ledger) -> Vec<(Key, Value)> {
     }
 }
 
-/// A group with shards has a fence for every closing, even if it had no shard at the time (hazard R10).
+/// A group with shards has a fence for every closing, even if it had no shard at the time.
 fn has_fences(group: GroupId, ledger: &Ledger, closed: &BTreeMap<u32, Date>) -> Verdict {
     let open = closed.iter().find(|(number, before)| ledger.timeline().fence(**number) < **before);
     match open.filter(|_| !ledger.view().map().shards_of(group).is_empty()) {
@@ -129,7 +137,8 @@ impl Cut {
         Ok(())
     }
 
-    /// Each queue keeps its newest changes of keys, and tells how far it has dropped them, and of which keys (hazards B9 and B11).
+    /// Checks that each queue keeps its newest key changes, and reports up to which timestamp and for which keys it has
+    /// dropped older ones. Otherwise a consumer could resume beyond a gap without noticing.
     fn check_key_changes(&self, group: GroupId, ledger: &Ledger) -> Verdict {
         for ((shard, user), seen) in &self.key_changes {
             let Some(mut queues) = ledger.timeline().key_queues(*shard) else { continue };
@@ -139,8 +148,8 @@ impl Cut {
             let (dropped, lost) = queue.dropped();
             let (gone, kept) = seen.split_at((numbers.start as usize).min(seen.len()));
             let greatest = gone.iter().map(|change| change.at.timestamp).max().unwrap_or_default();
-            let is_told = gone.iter().all(|change| matches!(&change.what, Changed::Key((key, _)) if lost.has(key)));
-            if dropped != greatest || !is_told || !queue.changes(numbers.start).eq(kept.iter().cloned()) {
+            let is_reported = gone.iter().all(|change| matches!(&change.what, Changed::Key((key, _)) if lost.has(key)));
+            if dropped != greatest || !is_reported || !queue.changes(numbers.start).eq(kept.iter().cloned()) {
                 let count = seen.len();
                 return Err(format!(
                     "{shard} in {group} has {numbers:?} of {count} changes of keys of {user:?}, above {dropped:?} of {lost}"
@@ -150,10 +159,11 @@ impl Cut {
         Ok(())
     }
 
-    /// A new row is not below what was promised before its entry.
-    fn check_change(&self, change: &Change, mark: Moment) -> Verdict {
-        if is_before(change.at, mark) {
-            return Err(format!("after its mark was {mark:?}, it gets {change:?}"));
+    /// Checks that a new row is not below the watermark from before its entry, nor in a period that was declared
+    /// complete.
+    fn check_change(&self, change: &Change, watermark: Moment) -> Verdict {
+        if is_before(change.at, watermark) {
+            return Err(format!("after its mark was {watermark:?}, it gets {change:?}"));
         }
         let Changed::Posted(Posting { transfer, sides, .. }) = change.what else { return Ok(()) };
         let accounts = [(transfer.debit, Sides::Credit), (transfer.credit, Sides::Debit)];
@@ -164,14 +174,14 @@ impl Cut {
         }
     }
 
-    /// The target of a move keeps the promise of the source (rule C5).
-    fn check_move(&mut self, output: &Output, mark: Moment, next: Moment) -> Verdict {
+    /// Checks that the target of a move never writes below the source's last watermark.
+    fn check_move(&mut self, output: &Output, watermark: Moment, next: Moment) -> Verdict {
         match output {
             Output::Txn(TxnOutput::Move(MoveOutput::Changed(Departure {
                 id,
                 phase: DeparturePhase::Committed(_),
                 ..
-            }))) => _ = self.handed_over.entry(*id).or_insert(mark),
+            }))) => _ = self.handed_over.entry(*id).or_insert(watermark),
             Output::Txn(TxnOutput::Move(MoveOutput::Ended(id))) => {
                 if let Some(promised) = self.handed_over.get(id).filter(|promised| is_before(next, **promised)) {
                     return Err(format!(
@@ -184,7 +194,7 @@ impl Cut {
         Ok(())
     }
 
-    /// A commit is not earlier than any of its votes, however they have travelled (rule C3).
+    /// A commit is not earlier than any of its votes, however they have travelled.
     fn check_commit(&mut self, output: &Output) -> Verdict {
         match *output {
             Output::Txn(TxnOutput::Voted { txn, attempt, vote: VoteKind::Yes, at, .. }) => {
@@ -203,26 +213,26 @@ impl Cut {
     }
 
     fn follow(&mut self, ledger: &mut Ledger, chosen: &Chosen<'_>) -> Verdict {
-        let mark = ledger.timeline().mark();
+        let watermark = ledger.timeline().mark();
         let epoch = ledger.view().map().epoch;
         let (changes, outputs) = self.apply(ledger, chosen)?;
-        if is_before(ledger.timeline().mark(), mark) {
-            return Err(format!("its mark goes back from {mark:?} to {:?}", ledger.timeline().mark()));
+        if is_before(ledger.timeline().mark(), watermark) {
+            return Err(format!("its mark goes back from {watermark:?} to {:?}", ledger.timeline().mark()));
         }
         if let Some(recoveries) = &mut self.recoveries {
             let has_moved = ledger.view().map().epoch != epoch || !ledger.view().departures().is_empty();
             recoveries.note(chosen, &changes, has_moved);
         }
         for change in changes {
-            self.check_change(&change, mark)?;
-            if let Some(closing) = change.what.updated().filter(|it| it.account.is_definition()) {
+            self.check_change(&change, watermark)?;
+            if let Some(closing) = change.what.updated().filter(|update| update.account.is_definition()) {
                 let closed = self.closed.entry(closing.ledger).or_default();
                 *closed = closing.after.closed_before.max(*closed);
             }
             self.order.add(change)?;
         }
         outputs.iter().try_for_each(|output| self.check_commit(output))?;
-        outputs.iter().try_for_each(|output| self.check_move(output, mark, ledger.timeline().next()))?;
+        outputs.iter().try_for_each(|output| self.check_move(output, watermark, ledger.timeline().next()))?;
         if ledger.view().map().epoch == epoch {
             return Ok(());
         }
@@ -269,8 +279,8 @@ impl Checker for Cut {
         let group = reply.from.group;
         let question = self.questions.get(&reply.to.correlation);
         match (question, answer, self.ledgers.get(&group).map(|ledger| ledger.timeline().mark())) {
-            (_, CutAnswer::Sums(sums), Some(mark)) if mark.timestamp < sums.cut => {
-                return Err(format!("{group} has sums at {:?}, but only the mark {mark:?}", sums.cut));
+            (_, CutAnswer::Sums(sums), Some(watermark)) if watermark.timestamp < sums.cut => {
+                return Err(format!("{group} has sums at {:?}, but only the mark {watermark:?}", sums.cut));
             }
             (Some(CutQuestion::Complete(question)), CutAnswer::Complete(true), _) => {
                 let until = self.complete.entry(question.account).or_default();

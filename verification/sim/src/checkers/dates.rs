@@ -1,6 +1,6 @@
 //! Property 14: dates. As long as a majority of each group's wall clocks is right, no entry is dated later than the
-//! actual time, and a serving leader knows the date in periods without faults. A leader compares readings of different ages,
-//! so a clock that was corrected counts as wrong for [a few more seconds](crate::clock::Clock::was_wrong).
+//! actual time, and a serving leader knows the date in periods without faults. A leader compares readings of different
+//! ages, so a clock that was corrected counts as wrong for [a few more seconds](crate::clock::Clock::was_wrong).
 //!
 //! A transfer has one date in both groups, that of the decision. [`digests`](super::digests) checks that dates never go
 //! back, together with log time.
@@ -25,7 +25,7 @@ const AHEAD: Span = Span(5_000_000);
 /// How far a leader's date may be behind in periods without faults.
 const BEHIND: Span = Span(2_500_000);
 
-/// See the module.
+/// Checks the dates of entries and postings against the true time.
 #[derive(Default)]
 pub struct Dates {
     /// Whether a majority of the wall clocks may be wrong at the same time.

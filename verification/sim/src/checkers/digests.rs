@@ -1,5 +1,5 @@
 //! Property 3: replicas have the same state at the same position: digest, totals and log time. Log time and date are
-//! the greatest values of all entries so far (hazard S26), so they never go back. A shard that arrives brings a date, too.
+//! the greatest values of all entries so far, so they never go back. A shard that arrives brings a date, too.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use drachma_protocol::time::{Date, LogTime};
 
 use super::{Applied, Checker, Chosen, End, Verdict};
 
-/// See the module.
+/// Compares the states of replicas at equal log positions.
 #[derive(Default)]
 pub struct Digests {
     groups: BTreeMap<GroupId, Group>,

@@ -1,6 +1,6 @@
 //! Property 1: leaders are elected. Before a leader sends its first message, a majority of the voters has promised with
-//! intact logs, or every voter has promised (hazard S28). A promise only counts with the incarnation that the group admitted
-//! last (hazards S24, S25). A leader synchronises only replicas that have promised, whether they vote or not.
+//! intact logs, or every voter has promised. A promise only counts with the incarnation that the group admitted
+//! last. A leader synchronises only replicas that have promised, whether they vote or not.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use drachma_protocol::placement::cluster::GroupFact;
 
 use super::{Checker, Chosen, Sent, Verdict};
 
-/// See the module.
+/// Checks that every leader has a quorum of promises.
 #[derive(Default)]
 pub struct Elections {
     founders: BTreeMap<GroupId, Vec<NodeId>>,
@@ -92,20 +92,20 @@ impl Elections {
             return Ok(());
         }
         let admitted = self.admitted.get(&group).map_or(&[][..], Vec::as_slice);
-        let elects = |of: &Admitted| {
-            let counts = |promised: &&Promised| of.incarnations.get(&promised.node) == Some(&promised.incarnation);
-            is_enough(&promised.iter().filter(counts).copied().collect::<Vec<_>>(), of.incarnations.len())
+        let elects = |voters: &Admitted| {
+            let counts = |promised: &&Promised| voters.incarnations.get(&promised.node) == Some(&promised.incarnation);
+            is_enough(&promised.iter().filter(counts).copied().collect::<Vec<_>>(), voters.incarnations.len())
         };
         // A new group accepts all replicas of its founders.
-        let founds = admitted.is_empty() && is_enough(&promised, self.founders.get(&group).map_or(0, Vec::len));
-        // A change chosen under a later ballot need not be known to this leader (hazard S24).
-        let known = admitted.iter().rfind(|of| of.ballot <= ballot).or(admitted.first());
-        if founds || admitted.last().into_iter().chain(known).any(elects) {
+        let is_bootstrap = admitted.is_empty() && is_enough(&promised, self.founders.get(&group).map_or(0, Vec::len));
+        // A change chosen under a later ballot need not be known to this leader.
+        let known = admitted.iter().rfind(|voters| voters.ballot <= ballot).or(admitted.first());
+        if is_bootstrap || admitted.last().into_iter().chain(known).any(elects) {
             return Ok(());
         }
         Err(format!(
             "only these have promised: {promised:?}; the voters are {:?}",
-            admitted.last().map(|of| &of.incarnations)
+            admitted.last().map(|voters| &voters.incarnations)
         ))
     }
 }
@@ -113,8 +113,10 @@ impl Elections {
 /// Whether these promises suffice to lead a group of `size` replicas.
 fn is_enough(promises: &[Promised], size: usize) -> bool {
     let heard: BTreeSet<NodeId> = promises.iter().map(|promised| promised.node).collect();
-    let sure: BTreeSet<NodeId> = promises.iter().filter(|p| !p.maybe_truncated).map(|p| p.node).collect();
+    let intact: BTreeSet<NodeId> =
+        promises.iter().filter(|promise| !promise.maybe_truncated).map(|promise| promise.node).collect();
     // A later process of a replica may have promised again, with its log restored.
-    let kept: BTreeSet<NodeId> = promises.iter().filter(|p| !p.lost_tail).map(|p| p.node).collect();
-    sure.len() * 2 > size || heard.len() >= size && (heard.len() - kept.len()) * 2 <= size
+    let with_tail: BTreeSet<NodeId> =
+        promises.iter().filter(|promise| !promise.lost_tail).map(|promise| promise.node).collect();
+    intact.len() * 2 > size || heard.len() >= size && (heard.len() - with_tail.len()) * 2 <= size
 }

@@ -12,7 +12,7 @@ use super::pending::is_pending_account;
 use super::{Answered, Applied, Checker, End, PostedById, Verdict, sides_of};
 use crate::history::TransferRecord;
 
-/// See the module.
+/// Checks that every id takes effect at most once, as its answers say.
 #[derive(Default)]
 pub struct ExactlyOnce {
     groups: BTreeMap<GroupId, BTreeSet<TxnId>>,
@@ -96,8 +96,8 @@ fn answered_as_posted(end: &End<'_>, posted: &PostedById, txn: &TxnId, record: &
     let Some(group) = end.owner_of(record.transfer.debit) else { return Ok(()) };
     let is_posted = posted.get(&group).is_some_and(|rows| rows.contains_key(txn));
     if is_posted != (outcome == Outcome::Committed) {
-        let what = if is_posted { "posted" } else { "did not post" };
-        return Err(format!("{:?} was answered {outcome:?}, but {group} {what} it", record.transfer));
+        let verb = if is_posted { "posted" } else { "did not post" };
+        return Err(format!("{:?} was answered {outcome:?}, but {group} {verb} it", record.transfer));
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use super::owners::Owners;
 use super::{Checker, Chosen, End, Shards, Verdict};
 use crate::faults::Swarm;
 
-/// See the module.
+/// Checks that no expired hold is captured or released.
 #[derive(Default)]
 pub struct Expiry {
     owners: Option<Owners>,
@@ -30,8 +30,8 @@ impl Expiry {
         let time = self.times[&group];
         for operation in &transaction.operations {
             let pending = match operation {
-                Operation::Post(post) => TxnId { id: post.pending, first: post.debit },
-                Operation::Void(void) => TxnId { id: void.pending, first: void.debit },
+                Operation::Post(capture) => TxnId { id: capture.pending, first: capture.debit },
+                Operation::Void(release) => TxnId { id: release.pending, first: release.debit },
                 _ => continue,
             };
             if self.owners.as_ref().is_some_and(|owners| owners.has(group, pending.first)) {
@@ -42,13 +42,13 @@ impl Expiry {
 
     /// Whether an attempt that may have ended it was seen in time; `None` if none was seen at all.
     fn in_time(&self, row: &PendingTransfer, took_effect: impl Fn(TxnId) -> bool) -> Option<bool> {
-        let over = row.expires_at?;
+        let expires_at = row.expires_at?;
         let tries = self.tries.get(&TxnId::from(&row.transfer))?;
         let enders = tries.iter().filter(|((txn, attempt), _)| match attempt {
             Some(attempt) => self.commits.contains(&(*txn, *attempt)),
             None => took_effect(*txn),
         });
-        enders.map(|(_, time)| *time < over).reduce(|one, other| one || other)
+        enders.map(|(_, time)| *time < expires_at).reduce(|one, other| one || other)
     }
 }
 
@@ -62,7 +62,7 @@ impl Checker for Expiry {
     }
 
     fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
-        for owners in self.owners.iter_mut() {
+        if let Some(owners) = &mut self.owners {
             owners.see(shards);
         }
         Ok(())
@@ -113,8 +113,8 @@ impl Checker for Expiry {
         };
         let rows = end.furthest().flat_map(|(_, replica)| &replica.pending);
         let mut ended = rows.filter(|row| {
-            let by_somebody = matches!(row.state, PendingState::Posted | PendingState::Voided);
-            by_somebody && row.expires_at.is_some()
+            let is_ended_by_client = matches!(row.state, PendingState::Posted | PendingState::Voided);
+            is_ended_by_client && row.expires_at.is_some()
         });
         match ended.find(|row| self.in_time(row, took_effect) == Some(false)) {
             None => Ok(()),

@@ -1,6 +1,5 @@
 //! Property 4: a read sees everything that any replica had applied before it was sent. Clients can only detect some
-//! violations, because most reads of a deposed leader look right if the missing transfers affected other accounts
-//! (hazard S23).
+//! violations, because most reads of a deposed leader look right if the missing transfers affected other accounts.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +8,7 @@ use drachma_protocol::message::client::{Call, Request, Response};
 
 use super::{Checker, Chosen, Reply, Verdict};
 
-/// See the module.
+/// Checks the log position at which each read is served.
 #[derive(Default)]
 pub struct Freshness {
     // The greatest applied length of each group.

@@ -1,8 +1,8 @@
-//! Nothing takes effect, and nothing is shown, that its user may not do or see; the history names a user who did ask for it; and
-//! a user with every right is never denied.
+//! Access control. No request has an effect or shows data beyond its user's rights. Every row of the history names a
+//! user who requested it. A user with every right is never denied.
 //!
-//! Rights are those that the node had when the request arrived. The ledger of an account is known from samples, so an account
-//! that no sample has shown yet counts as allowed.
+//! Rights are those that the node had when the request arrived. The ledger of an account is known from samples, so an
+//! account that no sample has shown yet counts as allowed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,7 @@ use crate::users::Rights;
 
 const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 
-/// See the module.
+/// Checks every response and effect against the rights of its user.
 #[derive(Default)]
 pub struct Grants {
     /// `None` in a run without users.
@@ -43,8 +43,8 @@ struct Arrival {
     rights: Rights,
     /// For each transfer, transaction, new account or id of the request. Of a query, for its keys together.
     items: Vec<Allowed>,
-    /// The items with forbidden accounts that were in the group of their first one, with all their accounts. Once one of
-    /// these has moved, the accounts may be in another group.
+    /// The items with forbidden accounts that were in the group of their first one, with all their accounts. Once one
+    /// of these has moved, the accounts may be in another group.
     may_part: Vec<(usize, Vec<AccountId>)>,
 }
 
@@ -52,7 +52,8 @@ struct Arrival {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Allowed {
     Nothing,
-    /// All but accounts of other groups than the first one, which may answer without asking them.
+    /// Everything in the home group. Only accounts of other groups are forbidden, and the home group may answer without
+    /// asking those groups.
     AtHome,
     All,
 }
@@ -81,7 +82,11 @@ fn subject_of(call: &CancelCall) -> Subject<'_> {
 fn role_of(operation: &Operation) -> UserRole {
     match operation {
         Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) => Reader,
-        Operation::Update(it) if *it == Update { forced: true, ..Update::of(it.account, it.ledger) } => Forcer,
+        Operation::Update(update)
+            if *update == Update { forced: true, ..Update::of(update.account, update.ledger) } =>
+        {
+            Forcer
+        }
         Operation::Create(_) | Operation::Close(_) | Operation::Open(_) | Operation::Update(_) => Manager,
         Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) if transfer.effective_at.0 > 0 => {
             Importer
@@ -144,31 +149,35 @@ impl Grants {
         }
     }
 
-    /// `place` tells which accounts are together.
+    /// How much of a transaction the rights allow. Accounts for which `location_of` is equal count as being in one
+    /// group.
     fn allowed<P: Eq>(
         &self,
         rights: &Rights,
         (transaction, map): (&Transaction, &ShardMap),
-        place: fn(&ShardMap, AccountId) -> P,
+        location_of: fn(&ShardMap, AccountId) -> P,
     ) -> Allowed {
         let Transaction { conditions, operations, .. } = transaction;
         let defines = transaction.labels.iter().any(|label| matches!(label, Label::Ledger(_)));
         if !operations.iter().all(|operation| has_ledger(rights, role_of(operation), operation.ledger()))
             || !transaction.ledgers().all(|ledger| has_ledger(rights, Reader, Some(ledger)))
-            || transaction.updates().any(|it| it.forced && !has_ledger(rights, Forcer, Some(it.ledger)))
+            || transaction.updates().any(|update| update.forced && !has_ledger(rights, Forcer, Some(update.ledger)))
             || (defines && rights.ledger.is_some())
-            || rights.max_amount.is_some_and(|most| operations.iter().any(|it| moved(it) > most))
+            || rights.max_amount.is_some_and(|most| operations.iter().any(|operation| moved(operation) > most))
         {
             return Allowed::Nothing;
         }
-        let used =
-            operations.iter().flat_map(|it| it.subjects().into_iter().flatten().map(|subject| (role_of(it), subject)));
+        let used = operations.iter().flat_map(|operation| {
+            operation.subjects().into_iter().flatten().map(|subject| (role_of(operation), subject))
+        });
         let used = used.chain(conditions.iter().filter_map(|condition| Some((Reader, condition.subject()?))));
         let used = used.chain(transaction.name().map(|name| (Poster, Subject::Name(name))));
-        let home = place(map, transaction.txn(map).first);
+        let home = location_of(map, transaction.txn(map).first);
         let allowed = used.map(|(role, subject)| match subject {
             _ if self.may_use(rights, role, subject) => Allowed::All,
-            Subject::Account(account) if !account.is_name_home() && place(map, account) != home => Allowed::AtHome,
+            Subject::Account(account) if !account.is_name_home() && location_of(map, account) != home => {
+                Allowed::AtHome
+            }
             _ => Allowed::Nothing,
         });
         allowed.min().unwrap_or(Allowed::All)
@@ -210,7 +219,7 @@ impl Arrival {
 
     fn explains_transfers(&self, items: &[ItemResult]) -> bool {
         self.explains_batch(
-            items.iter().map(|it| (it.index, TransactionDone { replayed: it.replayed, ..it.result.into() })),
+            items.iter().map(|item| (item.index, TransactionDone { replayed: item.replayed, ..item.result.into() })),
         )
     }
 
@@ -227,7 +236,7 @@ impl Arrival {
             Response::Transfers(done) => self.explains_transfers(&done.items),
             Response::Transaction(done) => self.explains_done(0, done),
             Response::Transactions(done) => {
-                self.explains_batch(done.items.iter().map(|it| (it.index, it.done.clone())))
+                self.explains_batch(done.items.iter().map(|item| (item.index, item.done.clone())))
             }
             Response::Late(item) => self.explains_done(item.index as usize, &item.done),
             Response::Written(done) => match &done.result {
@@ -255,7 +264,7 @@ impl Checker for Grants {
     }
 
     fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
-        for owners in self.owners.iter_mut() {
+        if let Some(owners) = &mut self.owners {
             owners.see(shards);
         }
         Ok(())
@@ -272,8 +281,10 @@ impl Checker for Grants {
         let Some(map) = self.owners.as_ref().map(Owners::founding) else { return Ok(()) };
         let whole = |is_allowed| vec![if is_allowed { Allowed::All } else { Allowed::Nothing }];
         let keys = |operations: &[Operation]| {
-            let mut keys =
-                operations.iter().filter_map(|it| it.subjects()[0]).filter(|it| matches!(it, Subject::Key(_)));
+            let mut keys = operations
+                .iter()
+                .filter_map(|operation| operation.subjects()[0])
+                .filter(|subject| matches!(subject, Subject::Key(_)));
             whole(keys.all(|key| self.may_use(rights, Reader, key)))
         };
         let mut may_part = Vec::new();
@@ -318,7 +329,9 @@ impl Checker for Grants {
             }
         }
         // A session repeats its stored response, whatever the rights are by then. New accounts are checked at the end.
-        if matches!(reply.response, Response::Created(_)) || arrivals.iter().any(|it| it.explains(reply.response)) {
+        if matches!(reply.response, Response::Created(_))
+            || arrivals.iter().any(|arrival| arrival.explains(reply.response))
+        {
             return Ok(());
         }
         let Arrival { rights, items, .. } = &arrivals[0];
@@ -327,7 +340,8 @@ impl Checker for Grants {
 
     fn on_answer(&mut self, answered: &Answered<'_>) -> Verdict {
         let txn = TxnId::from(&answered.record.transfer);
-        let is_cancelled = answered.record.answers.iter().any(|(_, it)| *it == Outcome::Rejected(Reason::Cancelled));
+        let is_cancelled =
+            answered.record.answers.iter().any(|(_, outcome)| *outcome == Outcome::Rejected(Reason::Cancelled));
         if self.owners.is_some() && is_cancelled && !self.cancelled.contains(&txn) {
             return Err(format!("{txn} is cancelled, but by no user who may do that"));
         }
@@ -339,14 +353,16 @@ impl Checker for Grants {
             return Ok(());
         }
         for (group, replica) in end.furthest() {
-            for (place, row) in replica.posted.iter().enumerate() {
+            for (index, row) in replica.posted.iter().enumerate() {
                 let txn = row.transaction.unwrap_or(TxnId::from(&row.transfer));
-                let by = replica.posted_by.get(place).cloned().flatten();
+                let by = replica.posted_by.get(index).cloned().flatten();
                 if !by.clone().is_some_and(|user| self.asked.contains(&(txn, user))) {
                     return Err(format!("{group} posted {txn} for {by:?}, who did not ask for it with the right to"));
                 }
             }
-            if let Some(row) = replica.stored.iter().flat_map(|it| &it.updates).find(|it| !self.names_its_author(it)) {
+            if let Some(row) =
+                replica.stored.iter().flat_map(|stored| &stored.updates).find(|update| !self.names_its_author(update))
+            {
                 return Err(format!("{group} lists {row:?}, whose user did not ask for it with the right to"));
             }
         }

@@ -46,7 +46,7 @@ pub type Node = usize;
 /// When an operation began, and when its end was known.
 pub type Span = (u64, Option<u64>);
 
-/// See the module.
+/// A precedence graph: an edge means that one operation must come before another.
 #[derive(Default)]
 pub struct Graph {
     // `None` for a helper.
@@ -60,8 +60,8 @@ pub struct Cycle(pub Vec<(String, Why)>);
 
 impl fmt::Display for Cycle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (name, why) in &self.0 {
-            write!(f, "{name} {why} ")?;
+        for (name, reason) in &self.0 {
+            write!(f, "{name} {reason} ")?;
         }
         f.write_str(self.0.first().map_or("", |(name, _)| name))
     }
@@ -90,8 +90,8 @@ impl Graph {
 
     /// Adds an edge from `before` to `after`. If there are helpers between two operations, the reason of the first edge
     /// counts.
-    pub fn order(&mut self, before: Node, after: Node, why: Why) {
-        self.after[before].push((after, why));
+    pub fn order(&mut self, before: Node, after: Node, reason: Why) {
+        self.after[before].push((after, reason));
     }
 
     /// Adds the edges of real time.
@@ -224,8 +224,8 @@ impl Graph {
         for (index, node) in path.iter().enumerate() {
             let Some(name) = &self.names[*node] else { continue };
             let next = path[(index + 1) % path.len()];
-            let why = self.after[*node].iter().find(|(target, _)| *target == next);
-            cycle.push((name.clone(), why.map_or(Why::RealTime, |(_, why)| *why)));
+            let reason = self.after[*node].iter().find(|(target, _)| *target == next);
+            cycle.push((name.clone(), reason.map_or(Why::RealTime, |(_, reason)| *reason)));
         }
         Cycle(cycle)
     }

@@ -1,6 +1,10 @@
-//! Property 11 for accounts that move: an account is in one shard, or in one committed move (rule M1). It arrives at that move's
-//! target, at a term above all that it has had (M2). Among any states of the groups that have each shard once, crossings cancel only
-//! if each account is in exactly one of them (M8); at the end they do.
+//! Property 11 for accounts that move.
+//!
+//! - An account is either in exactly one shard, or in one committed move.
+//! - It arrives at that move's target, at a generation above all that it has had.
+//! - Take any states of the groups that together have each shard once. Their crossings (the shards' records of arrivals
+//!   and departures) cancel out only if each account is in exactly one of these states. At the end of the run they
+//!   cancel out.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +18,7 @@ use crate::faults::Swarm;
 /// The number of each group's last states that are combined.
 const STATES: usize = 4;
 
-/// See the module.
+/// Checks that an account that moves between shards always has one owner.
 #[derive(Default)]
 pub struct Guests {
     states: BTreeMap<GroupId, VecDeque<State>>,
@@ -22,7 +26,7 @@ pub struct Guests {
     frozen: BTreeMap<AccountId, MoveId>,
     /// The targets of the committed moves.
     committed: BTreeMap<MoveId, GroupId>,
-    /// The last term of each account.
+    /// The last generation of each account.
     terms: BTreeMap<AccountId, Term>,
 }
 
@@ -42,18 +46,19 @@ impl State {
 impl Guests {
     fn see_account(&mut self, shards: &Shards<'_>, account: AccountId, shard: Option<ShardId>) -> Verdict {
         let group = shards.group;
-        let has =
-            |(group, states): (&GroupId, &VecDeque<State>)| states.back().is_some_and(|it| it.has(*group, account));
-        let holders: Vec<GroupId> = self.states.iter().filter(|it| has(*it)).map(|(group, _)| *group).collect();
+        let has = |(group, states): (&GroupId, &VecDeque<State>)| {
+            states.back().is_some_and(|state| state.has(*group, account))
+        };
+        let holders: Vec<GroupId> = self.states.iter().filter(|entry| has(*entry)).map(|(group, _)| *group).collect();
         if shard.is_some() && holders.iter().any(|other| *other != group) {
             return Err(format!("account {account} is in {group}, and in {holders:?}"));
         }
-        let term = shard.map(|shard| shards.map.terms[usize::from(shard.0)]);
-        let before = term.and_then(|term| self.terms.insert(account, term));
+        let generation = shard.map(|shard| shards.map.terms[usize::from(shard.0)]);
+        let before = generation.and_then(|generation| self.terms.insert(account, generation));
         if holders.contains(&group) == shard.is_some() {
             return Ok(());
         }
-        // One that does not exist is never frozen. It is wherever its birth shard is.
+        // An account that does not exist is never frozen. It is wherever its birth shard is.
         let is_with_birth = shard == shards.map.shard_of(account).filter(|birth| shards.map.owner(*birth) == group);
         let is_moved = self.frozen.get(&account).map_or(is_with_birth, |id| {
             self.committed.get(id).is_some_and(|target| group == if shard.is_some() { *target } else { id.source })
@@ -61,14 +66,14 @@ impl Guests {
         if !is_moved {
             return Err(format!("{group} has account {account} in {shard:?} now, without a committed move"));
         }
-        if term.is_some() && term <= before {
-            Err(format!("account {account} arrives in {group} at {term:?}, and has had {before:?}"))
+        if generation.is_some() && generation <= before {
+            Err(format!("account {account} arrives in {group} at {generation:?}, and has had {before:?}"))
         } else {
             Ok(())
         }
     }
 
-    /// Judges the newest states, but with `old` for one group.
+    /// Checks the cut that consists of `old` for one group, and the newest states of the others.
     fn judge_cut(&self, (other, old): (GroupId, &State), accounts: impl Iterator<Item = AccountId>) -> Verdict {
         let newest = self.states.iter().filter_map(|(group, states)| Some((*group, states.back()?)));
         let cut: Vec<_> = newest.map(|(group, state)| (group, if group == other { old } else { state })).collect();
@@ -84,7 +89,7 @@ impl Guests {
             return Ok(());
         }
         let mut counts =
-            accounts.map(|account| (account, cut.iter().filter(|(group, it)| it.has(*group, account)).count()));
+            accounts.map(|account| (account, cut.iter().filter(|(group, state)| state.has(*group, account)).count()));
         match counts.find(|(account, count)| *count != 1 && map.shard_of(*account).is_some()) {
             Some((account, count)) => Err(format!("the crossings cancel, and {count} groups have account {account}")),
             None => Ok(()),
@@ -103,8 +108,9 @@ impl Checker for Guests {
     }
 
     fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
-        let committed = shards.departures.iter().filter(|it| matches!(it.phase, DeparturePhase::Committed(_)));
-        self.committed.extend(committed.map(|it| (it.id, it.to.target)));
+        let committed =
+            shards.departures.iter().filter(|departure| matches!(departure.phase, DeparturePhase::Committed(_)));
+        self.committed.extend(committed.map(|departure| (departure.id, departure.to.target)));
         shards.named.iter().try_for_each(|(account, shard)| self.see_account(shards, *account, *shard))?;
         self.frozen.extend(shards.frozen.iter().map(|(id, account)| (account.id, *id)));
         let states = self.states.entry(shards.group).or_default();

@@ -1,6 +1,6 @@
-//! Property 19: a [hostile client](drachma_workload::hostile) harms no payment. Even if a derived id is taken, each request posts exactly
-//! its own transfers, or none, as its answers say. An honest payment never gets a conflict. Below the test level, no request with an
-//! [excess](hostile::excess) commits.
+//! Property 19: a [hostile client](drachma_workload::hostile) harms no payment. Even if a derived id is taken, each
+//! request posts exactly its own transfers, or none, as its answers say. An honest payment never gets a conflict. Below
+//! the test format version, no request with an [excess](hostile::excess) commits.
 //!
 //! That the readers cope with these rows is part of [`cut`](super::cut) and [`rows`](super::rows).
 
@@ -15,10 +15,10 @@ use drachma_workload::hostile;
 use super::{Checker, Chosen, End, Verdict, sides_of};
 use crate::history::HostileRecord;
 
-/// See the module.
+/// Checks the requests of hostile clients against the postings.
 #[derive(Default)]
 pub struct Hostile {
-    /// Whether any group has applied an entry at the test level.
+    /// Whether any group has applied an entry in the test format version.
     has_test_level: bool,
 }
 
@@ -56,7 +56,7 @@ fn postings(txn: TxnId, record: &HostileRecord, holds: &BTreeMap<TxnId, Transfer
 }
 
 impl Hostile {
-    /// Judges the contents under one id by what was posted under it.
+    /// Checks the answers to all contents of one id against what was posted under it.
     fn judge(
         &self,
         (txn, contents): (TxnId, &[HostileRecord]),
@@ -109,8 +109,8 @@ impl Checker for Hostile {
         }
         for (txn, contents) in &end.history.hostile {
             let posted = sorted(posted.remove(txn).unwrap_or_default());
-            let judged = self.judge((*txn, contents), &posted, &holds);
-            judged.map_err(|text| format!("{txn}: {text}; it has posted {posted:?}, and was sent as {contents:?}"))?;
+            let verdict = self.judge((*txn, contents), &posted, &holds);
+            verdict.map_err(|text| format!("{txn}: {text}; it has posted {posted:?}, and was sent as {contents:?}"))?;
         }
         posted.values().next().map_or(Ok(()), |sides| Err(format!("no client has asked for {sides:?}")))
     }
@@ -127,17 +127,17 @@ mod tests {
         let txn = TxnId { id: TransferId(7), first: AccountId(1) };
         let holds = BTreeMap::new();
         let leg = Transfer { debit: AccountId(1), credit: AccountId(2), amount: 3, ..Transfer::default() };
-        let twin = Transfer { id: txn.posting(0), ..leg };
+        let duplicate = Transfer { id: txn.posting(0), ..leg };
         let passes = |has_test_level, legs: &[Transfer], answer, postings: usize| {
             let operations = legs.iter().copied().map(Operation::Transfer).collect();
             let record = HostileRecord { operations, is_honest: legs.len() == 1, answers: vec![answer] };
-            let posted = sorted([(twin, true), (twin, false)].repeat(postings));
+            let posted = sorted([(duplicate, true), (duplicate, false)].repeat(postings));
             Hostile { has_test_level }.judge((txn, &[record]), &posted, &holds).is_ok()
         };
         let committed = Outcome::Committed;
         let conflict = Outcome::Rejected(Reason::IdConflict);
-        assert!(passes(true, &[leg, twin], committed, 2) && passes(false, &[leg, twin], conflict, 0));
-        assert!(!passes(true, &[leg, twin], committed, 1) && !passes(false, &[leg, twin], committed, 2));
+        assert!(passes(true, &[leg, duplicate], committed, 2) && passes(false, &[leg, duplicate], conflict, 0));
+        assert!(!passes(true, &[leg, duplicate], committed, 1) && !passes(false, &[leg, duplicate], committed, 2));
         assert!(passes(false, &[leg], committed, 1) && !passes(false, &[leg], committed, 2));
         assert!(!passes(false, &[leg], conflict, 0) && !passes(false, &[leg], Outcome::Rejected(Reason::Closed), 1));
     }

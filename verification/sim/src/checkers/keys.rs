@@ -25,7 +25,7 @@ const ROOM: usize = 12 * 1024 * 1024;
 /// Additional memory per stored reply.
 const BESIDE: usize = 200;
 
-/// See the module.
+/// Checks that transactions and queries over keys are strictly serializable.
 pub struct Keys;
 
 impl Checker for Keys {
@@ -41,12 +41,16 @@ impl Checker for Keys {
         if end.history.opened {
             return Ok(()); // The keys of a workload have their own checker.
         }
+
+        // Derive the order of the writes from the final values, then place every read among them.
         let mut state = State::of(end);
         state.lists()?;
         state.chain()?;
         state.observe()?;
         state.ends()?;
         state.rejections()?;
+
+        // A serial order exists if these dependencies and real time form no cycle.
         state.demand()?;
         state.graph.real_time(&state.spans);
         match state.graph.cycle() {
@@ -83,17 +87,17 @@ fn answers(txn: TxnId, record: &TransactionRecord) -> Verdict {
     }
 }
 
-/// Checks that the replies of a transaction are repeated to every client, as long as there is room to store all of
-/// them.
+/// Checks that the replies of a transaction are repeated to every client, as long as a group has the capacity to store
+/// all of them.
 fn kept(history: &History) -> Verdict {
-    let said = |replies: &Vec<Reply>| replies.iter().any(|reply| !matches!(reply, Reply::Done(_)));
-    let told = || history.transactions.values().filter(|record| record.is_recorded());
+    let has_data = |replies: &Vec<Reply>| replies.iter().any(|reply| !matches!(reply, Reply::Done(_)));
+    let recorded = || history.transactions.values().filter(|record| record.is_recorded());
     let bytes: usize =
-        told().filter_map(|record| record.replies()).map(|replies| BESIDE + 2 * to_vec(replies).len()).sum();
+        recorded().filter_map(|record| record.replies()).map(|replies| BESIDE + 2 * to_vec(replies).len()).sum();
     if bytes > ROOM {
         return Ok(());
     }
-    for record in told().filter(|record| record.replies().is_some_and(said)) {
+    for record in recorded().filter(|record| record.replies().is_some_and(has_data)) {
         if let Some(without) = record.answers.iter().find(|answer| answer.replies.is_none()) {
             return Err(format!("what this had yielded was forgotten, {without:?}: {record:?}"));
         }
@@ -130,6 +134,7 @@ struct Versions {
     seen: Vec<(u64, Node)>,
 }
 
+/// The precedence graph under construction, and the known versions of each key.
 struct State<'a> {
     end: &'a End<'a>,
     key_ranges: KeyRanges,
@@ -190,19 +195,19 @@ impl<'a> State<'a> {
             if KeyRange::of(key) != Some(KeyRange::List) {
                 continue;
             }
-            for (place, token) in value.as_bytes().chunks(TOKEN).enumerate() {
+            for (index, token) in value.as_bytes().chunks(TOKEN).enumerate() {
                 let Some(txn) = asked.get(&(key, token)).copied() else {
-                    return Err(format!("{key:?} has at {place} what was never to be appended to it: {token:02x?}"));
+                    return Err(format!("{key:?} has at {index} what was never to be appended to it: {token:02x?}"));
                 };
                 let record = &self.end.history.transactions[&txn];
                 if let Some((_, Outcome::Rejected(reason))) = record.outcome() {
-                    return Err(format!("{key:?} has at {place} what was rejected ({reason:?}): {record:?}"));
+                    return Err(format!("{key:?} has at {index} what was rejected ({reason:?}): {record:?}"));
                 }
                 if !found.insert((key, token)) {
                     return Err(format!("{key:?} has twice what was appended once: {record:?}"));
                 }
                 let node = self.node(txn, record);
-                self.versions.entry(key.clone()).or_default().made.insert(place as u64 + 1, node);
+                self.versions.entry(key.clone()).or_default().made.insert(index as u64 + 1, node);
             }
         }
         for (txn, record) in self.records() {
@@ -428,11 +433,11 @@ impl<'a> State<'a> {
                 return Err(format!("the ring is broken: {ring:?}"));
             }
         }
-        if let Some(mut role_slots) = numbers(&self.key_ranges.spread(KeyRange::RoleSlot, SEATS)) {
-            let found = role_slots.clone();
-            role_slots.sort_unstable();
+        if let Some(mut swapped) = numbers(&self.key_ranges.spread(KeyRange::RoleSlot, SEATS)) {
+            let found = swapped.clone();
+            swapped.sort_unstable();
             let all: Vec<Option<i64>> = (0..SEATS as i64).map(Some).collect();
-            if role_slots != all && role_slots.iter().any(Option::is_some) {
+            if swapped != all && swapped.iter().any(Option::is_some) {
                 return Err(format!("numbers were lost or doubled: {found:?}"));
             }
         }

@@ -14,13 +14,14 @@ use drachma_protocol::message::level::Level;
 use super::{Answered, Checker, End, Verdict};
 use crate::history::{ReadRecord, SessionRead};
 
-/// See the module.
+/// Checks monotonic reads and read-your-writes, for clients and for sessions.
 #[derive(Default)]
 pub struct Levels {
     known: BTreeMap<(u32, AccountId), Knowledge>,
 }
 
-/// A lower limit for the totals of an account, known to a client from a time on.
+/// Lower bounds for the totals of an account, as (time, debits, credits): from a client's reads, and from its own
+/// transfers.
 #[derive(Default)]
 struct Knowledge {
     read: Vec<(u64, u128, u128)>,
@@ -109,12 +110,12 @@ impl Checker for Levels {
 /// Checks a read of a session against what the session knows. Reads at level `any` may go back.
 fn of_session(read: &SessionRead, known: &Knowledge) -> Verdict {
     let Some(found) = read.found.filter(|_| read.level == Level::Session) else { return Ok(()) };
-    for (least, what) in [
+    for (least, verb) in [
         (Knowledge::before(&known.read, read.invoked), "read"),
         (Knowledge::before(&known.own, read.invoked), "written"),
     ] {
         if found.debits_posted < least.0 || found.credits_posted < least.1 {
-            return Err(format!("a session had {what} {least:?} before, and now {read:?}"));
+            return Err(format!("a session had {verb} {least:?} before, and now {read:?}"));
         }
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! Property 7: no account ever violates its balance rules, neither after a posting nor in any observed state. The shop's accounts
-//! may be below their floors, so [`cut`](super::cut) judges each of their transactions instead.
+//! Property 7: no account ever violates its balance rules, neither after a posting nor in any observed state. The
+//! shop's accounts may be below their floors, so [`cut`](super::cut) checks each of their transactions instead.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::{Applied, Checker, Sample, Verdict};
 use crate::faults::Swarm;
 use crate::shop;
 
-/// See the module.
+/// Checks the balance rules of accounts.
 #[derive(Default)]
 pub struct Limits {
     // Computed from the postings.
@@ -66,7 +66,7 @@ impl Checker for Limits {
     }
 
     fn on_sample(&mut self, sample: &Sample<'_>) -> Verdict {
-        for account in sample.accounts.iter().filter(|it| !(it.id.is_named() && it.code == shop::CODE)) {
+        for account in sample.accounts.iter().filter(|account| !(account.id.is_named() && account.code == shop::CODE)) {
             within(account).map_err(|text| format!("{} on {}: {text}", sample.group, sample.node))?;
             if !(1..=u128::from(self.genesis)).contains(&account.id.0) {
                 let opening = Account { debits_posted: 0, credits_posted: 0, ..*account };
@@ -77,7 +77,7 @@ impl Checker for Limits {
     }
 }
 
-/// Whether an account keeps to its own limits.
+/// Checks that an account satisfies its balance rules.
 pub(crate) fn within(account: &Account) -> Verdict {
     let debits = account.debits_posted.saturating_add(account.debits_pending);
     let credits = account.credits_posted.saturating_add(account.credits_pending);

@@ -1,11 +1,11 @@
-//! Property 11: the pages of an account's list are its postings in order, without gaps or repetitions, even if its shard moves
-//! between two pages (hazard G28). A list includes everything that was acknowledged before its newest end was read.
+//! Property 11: the pages of an account's list are its postings in order, without gaps or repetitions, even if its
+//! shard moves between two pages. A list includes everything that was acknowledged before its newest end was read.
 
 use super::versions::Versions;
 use super::{Checker, End, Verdict};
 use crate::history::ListRecord;
 
-/// See the module.
+/// Checks the paged lists of postings that clients have read.
 pub struct Lists;
 
 impl Checker for Lists {
@@ -22,23 +22,24 @@ impl Checker for Lists {
 
 fn judge(list: &ListRecord, versions: &Versions) -> Verdict {
     let (Some(first), Some(last)) = (list.pages.first(), list.pages.last()) else { return Ok(()) };
-    let mut places = Vec::new();
+    let mut positions = Vec::new();
     for txn in list.pages.iter().flat_map(|page| &page.rows) {
-        let place = versions.steps.iter().position(|step| step.txn == *txn);
-        places.push(place.ok_or_else(|| format!("a list has {txn}, which was not posted to its account: {list:?}"))?);
+        let position = versions.steps.iter().position(|step| step.txn == *txn);
+        positions
+            .push(position.ok_or_else(|| format!("a list has {txn}, which was not posted to its account: {list:?}"))?);
     }
     let is_complete = last.next.is_none();
     // The rows that it must have, and the time at which it read the newest of them, if it did.
     let (range, newest) = if list.newest {
-        places.reverse();
-        let end = places.last().map_or(0, |newest| newest + 1);
-        let start = if is_complete { 0 } else { end.saturating_sub(places.len()) };
+        positions.reverse();
+        let end = positions.last().map_or(0, |newest| newest + 1);
+        let start = if is_complete { 0 } else { end.saturating_sub(positions.len()) };
         (start..end, (is_complete || end > 0).then_some(first.invoked))
     } else {
-        (0..places.len(), is_complete.then_some(last.invoked))
+        (0..positions.len(), is_complete.then_some(last.invoked))
     };
-    if !places.iter().copied().eq(range.clone()) {
-        return Err(format!("a list has the postings {places:?} of its account, not {range:?}: {list:?}"));
+    if !positions.iter().copied().eq(range.clone()) {
+        return Err(format!("a list has the postings {positions:?} of its account, not {range:?}: {list:?}"));
     }
     match newest.map(|invoked| versions.least(invoked)).filter(|least| range.end < *least) {
         Some(least) => Err(format!("a list ends after {} postings, and {least} were known: {list:?}", range.end)),

@@ -1,10 +1,10 @@
 //! Property 15: once all faults are healed, everything completes within the time limit of the run: every request has a
-//! final answer, no transaction is in doubt or waiting, every move has ended and left no record or copy, and the replicas of a
-//! group have applied the same entries.
+//! final answer, no transaction is in doubt or waiting, every move has ended and left no record or copy, and the
+//! replicas of a group have applied the same entries.
 
 use super::{Checker, Class, End, Verdict};
 
-/// See the module.
+/// Checks that nothing is still unfinished at the end of a run.
 pub struct Liveness;
 
 impl Checker for Liveness {

@@ -94,37 +94,37 @@ fn unknown_session() -> Response {
 
 #[test]
 fn an_account_stands_as_it_was_answered() {
-    let mut story = Story::new();
-    story.creation(Flags::NONE, CreateResult::Created, true);
-    assert_eq!(story.ask(accounts::Accounts::default()), Ok(()));
-    story.creation(Flags::HISTORY, CreateResult::ExistsDifferent, false);
-    assert_eq!(story.ask(accounts::Accounts::default()), Ok(()));
-    story.creation(Flags::HISTORY, CreateResult::Exists, false);
-    assert!(story.ask(accounts::Accounts::default()).is_err(), "it exists with other rules");
+    let mut builder = Story::new();
+    builder.creation(Flags::NONE, CreateResult::Created, true);
+    assert_eq!(builder.ask(accounts::Accounts::default()), Ok(()));
+    builder.creation(Flags::HISTORY, CreateResult::ExistsDifferent, false);
+    assert_eq!(builder.ask(accounts::Accounts::default()), Ok(()));
+    builder.creation(Flags::HISTORY, CreateResult::Exists, false);
+    assert!(builder.ask(accounts::Accounts::default()).is_err(), "it exists with other rules");
 }
 
 #[test]
 fn a_created_account_that_is_missing_or_created_twice_is_found() {
-    let mut story = Story::new();
-    story.creation(Flags::NONE, CreateResult::Created, false);
-    assert!(story.ask(accounts::Accounts::default()).is_err());
-    let mut story = Story::new();
-    story.creation(Flags::NONE, CreateResult::Created, true);
-    story.creation(Flags::NONE, CreateResult::Created, true);
-    assert!(story.ask(accounts::Accounts::default()).unwrap_err().contains("twice"));
+    let mut builder = Story::new();
+    builder.creation(Flags::NONE, CreateResult::Created, false);
+    assert!(builder.ask(accounts::Accounts::default()).is_err());
+    let mut builder = Story::new();
+    builder.creation(Flags::NONE, CreateResult::Created, true);
+    builder.creation(Flags::NONE, CreateResult::Created, true);
+    assert!(builder.ask(accounts::Accounts::default()).unwrap_err().contains("twice"));
 }
 
 #[test]
 fn an_account_that_nobody_asked_for_or_a_read_that_misses_one_is_found() {
-    let mut story = Story::new();
-    let new = story.creation(Flags::NONE, CreateResult::Created, true);
+    let mut builder = Story::new();
+    let new = builder.creation(Flags::NONE, CreateResult::Created, true);
     let read = ReadRecord { account: new.id, invoked: 9, completed: 10, found: None };
-    story.history.reads.push(read.clone());
-    assert!(story.ask(accounts::Accounts::default()).unwrap_err().contains("missed"));
-    story.history.reads = vec![ReadRecord { invoked: 2, ..read }];
-    assert_eq!(story.ask(accounts::Accounts::default()), Ok(()), "it began before that was known");
-    story.history.creations.clear();
-    assert!(story.ask(accounts::Accounts::default()).unwrap_err().contains("nobody asked"));
+    builder.history.reads.push(read.clone());
+    assert!(builder.ask(accounts::Accounts::default()).unwrap_err().contains("missed"));
+    builder.history.reads = vec![ReadRecord { invoked: 2, ..read }];
+    assert_eq!(builder.ask(accounts::Accounts::default()), Ok(()), "it began before that was known");
+    builder.history.creations.clear();
+    assert!(builder.ask(accounts::Accounts::default()).unwrap_err().contains("nobody asked"));
 }
 
 #[test]
@@ -134,90 +134,90 @@ fn lookups_agree_with_each_other_and_with_answers() {
         LookupRecord { txn, invoked: 1, completed: 2, outcome }
     };
     let rejected = Some(Outcome::Rejected(Reason::ExceedsCredits));
-    let mut story = Story::new();
-    story.history.lookups = vec![look(None), look(Some(DONE)), look(None)];
-    assert_eq!(story.ask(lookups::Lookups), Ok(()), "a replica may lag");
-    story.history.lookups.push(look(rejected));
-    assert!(story.ask(lookups::Lookups).is_err());
-    story.history.lookups = vec![look(rejected)];
-    story.history.invoke(0, transfer(1, 5));
-    story.history.answer(9, TxnId::from(&transfer(1, 5)), DONE);
-    assert!(story.ask(lookups::Lookups).is_err());
+    let mut builder = Story::new();
+    builder.history.lookups = vec![look(None), look(Some(DONE)), look(None)];
+    assert_eq!(builder.ask(lookups::Lookups), Ok(()), "a replica may lag");
+    builder.history.lookups.push(look(rejected));
+    assert!(builder.ask(lookups::Lookups).is_err());
+    builder.history.lookups = vec![look(rejected)];
+    builder.history.invoke(0, transfer(1, 5));
+    builder.history.answer(9, TxnId::from(&transfer(1, 5)), DONE);
+    assert!(builder.ask(lookups::Lookups).is_err());
 }
 
 #[test]
 fn of_two_contents_one_has_the_id() {
-    let story = |answers: [Outcome; 2], posted: u128| {
-        let mut story = Story::new();
+    let builder = |answers: [Outcome; 2], posted: u128| {
+        let mut builder = Story::new();
         for (amount, outcome) in [5, 6].into_iter().zip(answers) {
-            story.history.contest(0, transfer(1, amount));
-            story.history.answer_rival(3, &transfer(1, amount), outcome);
+            builder.history.contest(0, transfer(1, amount));
+            builder.history.answer_rival(3, &transfer(1, amount), outcome);
         }
-        story.post(transfer(1, posted));
-        story.ask(contests::Contests)
+        builder.post(transfer(1, posted));
+        builder.ask(contests::Contests)
     };
-    assert_eq!(story([DONE, CONFLICT], 5), Ok(()));
-    assert!(story([DONE, DONE], 5).is_err(), "both committed");
-    assert!(story([DONE, CONFLICT], 6).is_err(), "the other one is in the books");
-    assert!(story([Outcome::Rejected(Reason::Cancelled), DONE], 6).is_err(), "cancelled and committed");
+    assert_eq!(builder([DONE, CONFLICT], 5), Ok(()));
+    assert!(builder([DONE, DONE], 5).is_err(), "both committed");
+    assert!(builder([DONE, CONFLICT], 6).is_err(), "the other one is in the books");
+    assert!(builder([Outcome::Rejected(Reason::Cancelled), DONE], 6).is_err(), "cancelled and committed");
 }
 
 #[test]
 fn other_content_under_a_finished_id_is_a_conflict() {
-    let mut story = Story::new();
-    story.history.invoke(0, transfer(1, 5));
-    story.history.answer(1, TxnId::from(&transfer(1, 5)), DONE);
-    story.post(transfer(1, 5));
-    story.history.contest(2, transfer(1, 6));
-    story.history.answer_rival(3, &transfer(1, 6), CONFLICT);
-    assert_eq!(story.ask(contests::Contests), Ok(()));
-    story.history.answer_rival(4, &transfer(1, 6), DONE);
-    assert!(story.ask(contests::Contests).is_err());
+    let mut builder = Story::new();
+    builder.history.invoke(0, transfer(1, 5));
+    builder.history.answer(1, TxnId::from(&transfer(1, 5)), DONE);
+    builder.post(transfer(1, 5));
+    builder.history.contest(2, transfer(1, 6));
+    builder.history.answer_rival(3, &transfer(1, 6), CONFLICT);
+    assert_eq!(builder.ask(contests::Contests), Ok(()));
+    builder.history.answer_rival(4, &transfer(1, 6), DONE);
+    assert!(builder.ask(contests::Contests).is_err());
 }
 
 #[test]
 fn nothing_is_executed_under_a_session_that_is_unknown() {
-    let mut story = Story::new();
+    let mut builder = Story::new();
     let session = Session { id: SessionId(7), registered: Slot(3) };
     let answers = vec![(9, unknown_session())];
     let later = vec![LaterCommand { transfers: vec![transfer(1, 5)], accounts: Vec::new(), answers }];
-    story.history.lost_sessions.push(LostSession { group: GroupId(1), session, since: 1, later });
-    assert_eq!(story.ask(sessions::Sessions), Ok(()));
-    story.post(transfer(1, 5));
-    assert!(story.ask(sessions::Sessions).is_err(), "refused, and executed all the same");
-    story.replica().posted.clear();
+    builder.history.lost_sessions.push(LostSession { group: GroupId(1), session, since: 1, later });
+    assert_eq!(builder.ask(sessions::Sessions), Ok(()));
+    builder.post(transfer(1, 5));
+    assert!(builder.ask(sessions::Sessions).is_err(), "refused, and executed all the same");
+    builder.replica().posted.clear();
     let done = Response::Transfers(TransfersDone { items: Vec::new() });
-    story.history.lost_sessions[0].later[0].answers.push((10, done));
-    assert!(story.ask(sessions::Sessions).is_err(), "answered as if it had been registered anew");
+    builder.history.lost_sessions[0].later[0].answers.push((10, done));
+    assert!(builder.ask(sessions::Sessions).is_err(), "answered as if it had been registered anew");
 }
 
 #[test]
 fn what_is_malformed_changes_nothing_and_is_not_carried_out() {
-    let mut story = Story::new();
+    let mut builder = Story::new();
     let answers = vec![(9, Response::refused(Why::Malformed))];
     let bad = BadRecord { what: "truncated", transfers: vec![transfer(1, 5)], accounts: Vec::new(), answers };
-    story.history.bad.push(bad);
-    assert_eq!(story.ask(refusals::Refusals), Ok(()));
-    story.post(transfer(1, 5));
-    assert!(story.ask(refusals::Refusals).is_err());
-    story.replica().posted.clear();
+    builder.history.bad.push(bad);
+    assert_eq!(builder.ask(refusals::Refusals), Ok(()));
+    builder.post(transfer(1, 5));
+    assert!(builder.ask(refusals::Refusals).is_err());
+    builder.replica().posted.clear();
     let done = Response::Transfers(TransfersDone { items: Vec::new() });
-    story.history.bad[0].answers.push((10, done));
-    assert!(story.ask(refusals::Refusals).is_err());
+    builder.history.bad[0].answers.push((10, done));
+    assert!(builder.ask(refusals::Refusals).is_err());
 }
 
 #[test]
 fn the_bank_and_the_ledger_are_watched() {
-    let mut story = Story::new();
-    let client_accounts = ClientAccounts::of(&story.shape);
+    let mut builder = Story::new();
+    let client_accounts = ClientAccounts::of(&builder.shape);
     let account =
         |id: &AccountId, credits_posted| (*id, Some(Account { id: *id, credits_posted, ..Account::default() }));
     let read = |each| client_accounts.bank.accounts.iter().map(|id| account(id, each)).collect();
-    story.history.snapshots.push(SnapshotRecord { accounts: read(13), invoked: 1, completed: 2 });
-    assert!(story.ask(workloads::Workloads::default()).unwrap_err().contains("the total is 104"));
-    story.history.snapshots.clear();
+    builder.history.snapshots.push(SnapshotRecord { accounts: read(13), invoked: 1, completed: 2 });
+    assert!(builder.ask(workloads::Workloads::default()).unwrap_err().contains("the total is 104"));
+    builder.history.snapshots.clear();
     let withdrawal = Transfer { debit: client_accounts.ledger.accounts[0], amount: 9, ..transfer(1, 9) };
-    story.history.invoke(0, withdrawal);
-    story.history.answer(1, TxnId::from(&withdrawal), DONE);
-    assert!(story.ask(workloads::Workloads::default()).unwrap_err().contains("paid out 9"));
+    builder.history.invoke(0, withdrawal);
+    builder.history.answer(1, TxnId::from(&withdrawal), DONE);
+    assert!(builder.ask(workloads::Workloads::default()).unwrap_err().contains("paid out 9"));
 }

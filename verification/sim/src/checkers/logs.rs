@@ -176,7 +176,8 @@ impl Logs {
             return Err(format!("had {least} entries on disk, wrote {}, and restarts with {found}", log.entries.len()));
         }
         log.entries.truncate(chosen as usize);
-        if let Some(snapshot) = self.chosen.get(..recovered.start.0 as usize).filter(|it| it.len() as u64 > log.chosen)
+        if let Some(snapshot) =
+            self.chosen.get(..recovered.start.0 as usize).filter(|prefix| prefix.len() as u64 > log.chosen)
         {
             // The log begins at a snapshot whose record it has never written.
             let kept = log.entries.split_off(log.entries.len().min(snapshot.len()));
@@ -345,7 +346,8 @@ impl Logs {
         Ok(())
     }
 
-    /// Whether a majority of the voters before a slot has its entry on disk under a ballot, and one of those that it lists.
+    /// Whether a slot's entry is on disk under a ballot at a majority of the voters before the slot, and, if the entry
+    /// lists new voters, at a majority of those too.
     fn has_quorum(&self, ballot: Ballot, slot: u64, hash: Option<u64>) -> bool {
         let has = |log: Option<&Log>| log.is_some_and(|log| log.matched(ballot) > slot);
         let is_majority = |voters: &Vec<Member>| {

@@ -7,7 +7,7 @@ use drachma_protocol::model::{Outcome, Reason};
 
 use super::{Checker, End, Verdict};
 
-/// See the module.
+/// Checks the outcomes that lookups return.
 pub struct Lookups;
 
 impl Checker for Lookups {
@@ -16,18 +16,18 @@ impl Checker for Lookups {
     }
 
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
-        let mut told: BTreeMap<TxnId, Outcome> = BTreeMap::new();
+        let mut outcomes: BTreeMap<TxnId, Outcome> = BTreeMap::new();
         for lookup in &end.history.lookups {
             let Some(outcome) = lookup.outcome else { continue };
             if outcome == Outcome::Rejected(Reason::IdConflict) {
                 return Err(format!("a conflict is never recorded: {lookup:?}"));
             }
-            let first = *told.entry(lookup.txn).or_insert(outcome);
+            let first = *outcomes.entry(lookup.txn).or_insert(outcome);
             if first != outcome {
                 return Err(format!("an earlier lookup found {first:?}: {lookup:?}"));
             }
         }
-        for (txn, outcome) in told {
+        for (txn, outcome) in outcomes {
             let Some(record) = end.history.transfers.get(&txn) else { continue };
             if let Some((_, other)) = record.answers.iter().find(|(_, answer)| *answer != outcome) {
                 return Err(format!("{txn} was answered {other:?}, and lookups found {outcome:?}: {record:?}"));

@@ -1,11 +1,15 @@
-//! Members change safely. A group is founded once (hazard G35), and every change raises the version of its members (hazard
-//! G38). A replica reports only members that are on its disk. A voter's replica is deleted only after its group has closed, or
-//! every majority of some later voters has a full replica with the removal on disk (hazard G36). A witness never stands for
-//! election. Once it votes, it drops only entries that are on the disks of all full replicas, or of a majority of the voters
-//! without it. A leader releases only entries that all full replicas have on disk as chosen.
+//! Membership changes are safe.
 //!
-//! That entries are chosen by a majority of each set of voters is part of [`agreement`](super::agreement); that every change
-//! completes, of [`liveness`](super::liveness).
+//! - A group is bootstrapped once, and every change raises the version of its members.
+//! - A replica reports only members that are on its disk.
+//! - A voter's replica is deleted only after its group has closed, or once every majority of some later voters has a
+//!   full replica with the removal on disk.
+//! - A witness never campaigns. Once it votes, it drops only entries that are on the disks of all full replicas, or of
+//!   a majority of the voters without it.
+//! - A leader lets witnesses drop only entries that all full replicas have on disk as chosen.
+//!
+//! That entries are chosen by a majority of each set of voters is part of [`agreement`](super::agreement); that every
+//! change completes, of [`liveness`](super::liveness).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +22,7 @@ use drachma_protocol::wal::record::Record;
 
 use super::{Checker, Chosen, Left, Persisted, Restarted, Sent, Verdict};
 
-/// See the module.
+/// Checks membership changes, witnesses, and the deletion of replicas.
 #[derive(Default)]
 pub struct Members {
     // The voters after each entry that lists them, with its slot.
@@ -44,9 +48,9 @@ struct Log {
 impl Log {
     fn write(&mut self, record: &Record) {
         let (length, chosen) = match record {
-            Record::Accept(it) => (it.slot.next(), it.chosen),
-            Record::Synchronise(it) => (it.from.plus(it.entries.len()), it.chosen),
-            Record::Learn(it) => (self.length, it.start.plus(it.entries.len())),
+            Record::Accept(accept) => (accept.slot.next(), accept.chosen),
+            Record::Synchronise(sync) => (sync.from.plus(sync.entries.len()), sync.chosen),
+            Record::Learn(learn) => (self.length, learn.start.plus(learn.entries.len())),
             Record::Chosen(slot) | Record::Snapshot(slot) => (self.length, *slot),
             Record::Promise(_)
             | Record::Doubt(_)
@@ -108,12 +112,12 @@ impl Members {
         length == Slot(0) || self.sets(group).is_empty() || self.any_set_since(group, length, have_it)
     }
 
-    /// Whether a witness may drop the entries before `start`. One that skips entries cannot wait until the others have recorded
-    /// them as chosen.
+    /// Whether a witness may drop the entries before `start`. Written entries count, because a witness that skips
+    /// entries cannot wait until the others have recorded them as chosen.
     ///
-    /// One that has voted for none of them only has spare copies, and is no worse off than one that never had them. A full replica
-    /// may still lack them, because an earlier witness has helped to choose them. That one must keep them, and is not deleted
-    /// before every majority of the new voters has a full replica with them.
+    /// A witness that has voted for none of the entries only has spare copies, and is no worse off than if it had never
+    /// had them. A full replica may still lack them, because an earlier witness has helped to choose them. That earlier
+    /// witness must keep them, and is not deleted before every majority of the new voters has a full replica with them.
     fn may_drop(&self, group: GroupId, witness: Incarnation, start: Slot) -> bool {
         let earlier = self.sets(group).iter().take_while(|(slot, _)| *slot < start);
         if !earlier.flat_map(|(_, voters)| voters).any(|voter| voter.incarnation == witness) {
@@ -183,7 +187,7 @@ impl Checker for Members {
         let log = self.logs.entry((group, node)).or_default();
         let durable = std::iter::from_fn(|| log.pending.pop_front_if(|(given, ..)| *given <= token)).last();
         let incarnation = log.incarnation;
-        for (_, chosen, length) in durable {
+        if let Some((_, chosen, length)) = durable {
             self.store(group, incarnation, chosen, length);
         }
         Ok(())
@@ -195,15 +199,15 @@ impl Checker for Members {
         let group = sent.from.group;
         let first = match message {
             PaxosMessage::HeartbeatAck(ack) => return self.judge_report(group, node, ack.members),
-            PaxosMessage::Heartbeat(it) if !self.is_kept(group, it.kept) => {
+            PaxosMessage::Heartbeat(heartbeat) if !self.is_kept(group, heartbeat.kept) => {
                 return Err(format!(
                     "{node} lets witnesses of {group} drop entries before {}, which a full replica lacks",
-                    it.kept
+                    heartbeat.kept
                 ));
             }
             PaxosMessage::Prepare(_) => None,
-            PaxosMessage::Accept(it) => Some(&it.entry).filter(|_| it.slot == Slot(0)),
-            PaxosMessage::Synchronise(it) => it.entries.first().filter(|_| it.start == Slot(0)),
+            PaxosMessage::Accept(accept) => Some(&accept.entry).filter(|_| accept.slot == Slot(0)),
+            PaxosMessage::Synchronise(sync) => sync.entries.first().filter(|_| sync.start == Slot(0)),
             _ => return Ok(()),
         };
         if self.logs.get(&(group, node)).is_some_and(|log| log.incarnation.is_witness()) {

@@ -7,7 +7,7 @@
 //! | 1 | ballots never go back and have one leader; claims are on disk | [`ballots`] |
 //! | 1 | a leader has a majority of valid promises | [`elections`] |
 //! | 1 | one sequence per ballot, one value per slot, chosen by a majority of disks | [`agreement`] |
-//! | 1 | a group is founded once; no replica is deleted too soon; witnesses never lead, and keep what others lack | [`members`] |
+//! | 1 | a group is bootstrapped once; no replica is deleted too soon; witnesses never lead, and keep what others lack | [`members`] |
 //! | 2 | the committed prefix never changes | [`prefix`] |
 //! | 3 | equal states at equal positions; log time and date never go back | [`digests`] |
 //! | 4 | reads of an account are linearizable | [`reads`] |
@@ -27,7 +27,7 @@
 //! | 9 | no operation ends a pending transfer after it has expired | [`expiry`] |
 //! | 10 | every account has one owner, and only that group posts to it | [`ownership`] |
 //! | 11 | a shard has one owner at a time, and moves only as ordered and decided; it does not change while frozen; no copy differs | [`moves`] |
-//! | 11 | an account is in one shard, or in one committed move; its term grows; crossings cancel only if it is seen once | [`guests`] |
+//! | 11 | an account is in one shard, or in one committed move; its generation grows; crossings cancel only if it is seen once | [`guests`] |
 //! | 11 | the pages of an account's list have no gaps or repetitions, even across moves | [`lists`] |
 //! | 12 | reads of a client or session never go back, and include its own writes | [`levels`] |
 //! | 12 | reads from replicas meet their consistency level, and are not older than reported | [`replicas`] |
@@ -35,7 +35,7 @@
 //! | | malformed and misrouted requests are refused and change nothing | [`refusals`] |
 //! | | users do and see only what their rights allow, and the history names them | [`grants`] |
 //! | | the invariants of the workloads | [`workloads`] |
-//! | 13 | timestamps order all changes; marks, trial balances and complete periods hold; no change of a key is lost unnoticed | [`cut`] |
+//! | 13 | timestamps order all changes; watermarks, trial balances and complete periods hold; no change of a key is lost unnoticed | [`cut`] |
 //! | 13 | reports, sorted accounts, lists of transactions and events equal a replay | [`cut`] |
 //! | 13 | a recovery after a lost majority keeps its promises | [`cut::recovery`] |
 //! | 14 | dates are right, and the same in all groups | [`dates`] |
@@ -44,10 +44,10 @@
 //! | 16 | memory, log and messages are bounded | [`bounds`] |
 //! | 17 | the history replays to the state; names have their records; lists and statements agree with both | [`rows`] |
 //! | 18 | a payment has one receipt, which the ledger bears out; reversals are capped; a hold has one end | [`payments`] |
-//! | 19 | a stolen id changes no payment; the ledger refuses twin postings, and dates beyond the calendar | [`hostile`] |
+//! | 19 | a stolen id changes no payment; the ledger refuses duplicate postings, and dates beyond the calendar | [`hostile`] |
 //!
-//! [`logs`], [`owners`] and [`versions`] have shared knowledge about disks, shards and
-//! accounts; [`graph`] finds cycles.
+//! [`logs`], [`owners`] and [`versions`] model the disks, the shards and the accounts for several checkers. [`graph`]
+//! finds cycles.
 
 pub mod accounts;
 pub mod agreement;
@@ -273,7 +273,7 @@ impl Chosen<'_> {
         commands.iter().flat_map(Command::steps)
     }
 
-    /// Its date, or that of a move that it ends, if that is later (hazard G23).
+    /// Its date, or that of a move that it ends, if that is later.
     fn date(&self) -> Date {
         let Content::Commands(commands) = &self.entry.content else { return self.entry.date };
         let committed = |command: &Command| match command {
@@ -312,7 +312,7 @@ pub struct Sample<'a> {
     pub accounts: &'a [Account],
     /// The map according to the entries that it has applied.
     pub map: &'a ShardMap,
-    /// The guests of its shards, with their hosts.
+    /// The accounts that have moved into its shards, each with its present shard.
     pub guests: &'a BTreeMap<AccountId, ShardId>,
 }
 
@@ -353,7 +353,7 @@ pub struct End<'a> {
     pub map: &'a ShardMap,
     /// The final shards of the accounts that may have moved.
     pub hosts: BTreeMap<AccountId, ShardId>,
-    /// The transfers that one group has posted as a whole. A move may have parted their sides since.
+    /// The transfers that one group has posted as a whole. A move may have separated their sides since.
     pub whole: Option<&'a BTreeSet<TxnId>>,
     /// The requests and responses of the clients.
     pub history: &'a History,
@@ -458,7 +458,7 @@ pub trait Checker {
     /// The run begins.
     fn on_begin(&mut self, _swarm: &Swarm) {}
 
-    /// A group is founded: one of the first ones, after [`Checker::on_begin`], or a later one.
+    /// A group is bootstrapped: one of the first ones, after [`Checker::on_begin`], or a later one.
     fn on_founding(&mut self, _fact: &GroupFact) {}
 
     /// A node begins to delete a replica.
@@ -536,7 +536,8 @@ pub trait Checker {
         Ok(())
     }
 
-    /// A recovery has merged what a pretended loss has left. The run goes on.
+    /// A recovery has merged the disks that would survive a simulated loss of a majority. The run itself continues
+    /// unharmed.
     fn on_disaster(&mut self, _disaster: &Disaster<'_>) -> Verdict {
         Ok(())
     }
@@ -622,9 +623,9 @@ impl Checkers {
     ///
     /// # Errors
     /// The first violation.
-    pub fn ask(&mut self, mut question: impl FnMut(&mut dyn Checker) -> Verdict) -> Result<(), Violation> {
+    pub fn ask(&mut self, mut check: impl FnMut(&mut dyn Checker) -> Verdict) -> Result<(), Violation> {
         for checker in &mut self.checkers {
-            if let Err(text) = question(checker.as_mut()) {
+            if let Err(text) = check(checker.as_mut()) {
                 return Err(Violation { checker: checker.name(), class: checker.class(), text });
             }
         }

@@ -1,7 +1,7 @@
-//! Property 11: shards move only as ordered and decided. A shard has one owner in each term, and never two at a time. It
-//! leaves a group only by a committed move, and arrives only at the target of that move, afterwards. A decision is final, no
-//! account of a frozen shard changes, and no copy ever differs from its shard. An order that was accepted is in the log.
-//! At the end every shard has an owner.
+//! Property 11: shards move only as ordered and decided. A shard has one owner in each generation, and never two at a
+//! time. It leaves a group only by a committed move, and arrives only at the target of that move, afterwards. A
+//! decision is final, no account of a frozen shard changes, and no copy ever differs from its shard. An order that was
+//! accepted is in the log. At the end every shard has an owner.
 //!
 //! That every move ends, and leaves no record or copy behind, is part of [`liveness`](super::liveness).
 
@@ -18,11 +18,11 @@ use super::owners::Owners;
 use super::{Checker, End, Reply, Shards, Verdict};
 use crate::faults::Swarm;
 
-/// See the module.
+/// Checks shard moves.
 #[derive(Default)]
 pub struct Moves {
     owners: Option<Owners>,
-    /// The owner in each term that a commit has begun.
+    /// The owner in each generation that a commit has begun.
     terms: BTreeMap<(ShardId, Term), GroupId>,
     /// Every move, with its decision once it has one.
     records: BTreeMap<MoveId, Departure>,
@@ -83,23 +83,22 @@ impl Checker for Moves {
         self.see_frozen(shards)?;
         let Some(owners) = &mut self.owners else { return Ok(()) };
         owners.see(shards);
-        let is_party = |it: &Departure| [it.id.source, it.to.target].contains(&shards.group);
-        let has_moved_accounts = self
-            .records
-            .values()
-            .any(|it| it.id.is_of_accounts() && matches!(it.phase, DeparturePhase::Committed(_)) && is_party(it));
-        for Ownership { shard, term, owner, .. } in shards.map.moved() {
-            // A move of accounts begins a term with the same owner.
-            let before = self.terms.range((shard, Term(0))..(shard, term)).next_back().map(|(_, owner)| *owner);
+        let is_party = |record: &Departure| [record.id.source, record.to.target].contains(&shards.group);
+        let has_moved_accounts = self.records.values().any(|record| {
+            record.id.is_of_accounts() && matches!(record.phase, DeparturePhase::Committed(_)) && is_party(record)
+        });
+        for Ownership { shard, term: generation, owner, .. } in shards.map.moved() {
+            // A move of accounts begins a new generation with the same owner.
+            let before = self.terms.range((shard, Term(0))..(shard, generation)).next_back().map(|(_, owner)| *owner);
             if has_moved_accounts && owner == shards.group && before.unwrap_or(owners.founding().owner(shard)) == owner
             {
-                self.terms.entry((shard, term)).or_insert(owner);
+                self.terms.entry((shard, generation)).or_insert(owner);
             }
-            let decided = self.terms.get(&(shard, term));
+            let decided = self.terms.get(&(shard, generation));
             if decided != Some(&owner) {
                 let group = shards.group;
                 return Err(format!(
-                    "{group} has {owner} as the owner of {shard} in {term:?}; committed is {decided:?}"
+                    "{group} has {owner} as the owner of {shard} in {generation:?}; committed is {decided:?}"
                 ));
             }
             if owners.of(shard).count() > 1 {
@@ -135,8 +134,11 @@ impl Checker for Moves {
 
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
         let Some(owners) = &self.owners else { return Ok(()) };
-        match end.map.moved().into_iter().find(|it| !owners.of(it.shard).eq([it.owner])) {
-            Some(it) => Err(format!("{} has not arrived at {}, which owns it in {:?}", it.shard, it.owner, it.term)),
+        match end.map.moved().into_iter().find(|moved| !owners.of(moved.shard).eq([moved.owner])) {
+            Some(missing) => Err(format!(
+                "{} has not arrived at {}, which owns it in {:?}",
+                missing.shard, missing.owner, missing.term
+            )),
             None => Ok(()),
         }
     }

@@ -1,9 +1,10 @@
-//! Property 8 for names: of all contents under a name at most one has an outcome, and only that one moves money. Every response
-//! about the name has the same decision, whose blame is possible. The record is that of the content and the decision, wherever the
-//! name's shard or home has moved. A condition on a name holds if and only if that name has committed.
+//! Property 8 for names: of all contents under a name at most one has an outcome, and only that one moves money. Every
+//! response about the name has the same decision, whose blame is possible. The record is that of the content and the
+//! decision, wherever the name's shard or home has moved. A condition on a name holds if and only if that name has
+//! committed.
 //!
-//! Accounts whose numbers come from names are in the ledgers of their labels; a ledger's name and number are defined together;
-//! and conditions on the available amount keep an account without a rule from being overdrawn.
+//! Accounts whose numbers come from names are in the ledgers of their labels; a ledger's name and number are defined
+//! together; and conditions on the available amount keep an account without a rule from being overdrawn.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,7 @@ use crate::users::Rights;
 
 const CANCELLED: Outcome = Outcome::Rejected(Reason::Cancelled);
 
-/// See the module.
+/// Checks named transactions and named accounts.
 #[derive(Default)]
 pub struct Names {
     /// Counts requests and responses, for their order.
@@ -61,12 +62,12 @@ struct Name {
     is_cancel_sent: bool,
     /// Its only content has an [excess](hostile::excess). It may then get a conflict with itself.
     is_excessive: bool,
-    /// Its outcome, with when that was first told.
+    /// Its outcome, with the time at which it was first reported.
     outcome: Option<(Outcome, u64)>,
     decision: Option<Decision>,
-    /// The index of the content that was told the outcome; none after a cancel.
+    /// The index of the content that got the outcome; none after a cancel.
     winner: Option<usize>,
-    /// Those that were told of a conflict.
+    /// The contents that got a conflict.
     losers: BTreeSet<usize>,
 }
 
@@ -95,7 +96,7 @@ impl Name {
     }
 
     fn answer(&mut self, transaction: &Transaction, done: &TransactionDone, now: u64) -> Verdict {
-        let index = self.contents.iter().position(|(it, _)| it == transaction).expect("it was sent");
+        let index = self.contents.iter().position(|(content, _)| content == transaction).expect("it was sent");
         match (done.result, done.decision) {
             (TransferResult::Done(Outcome::Rejected(Reason::IdConflict)), None) if !self.is_excessive => {
                 self.losers.insert(index);
@@ -112,9 +113,10 @@ impl Name {
             }
             _ => return Err(format!("content {index} got {done:?}")),
         }
-        // A conflict may also mean that the id of an operation is taken, which is not recorded. That content can never commit, but a
-        // later attempt may record a rejection that is found before the conflict.
-        let has_own_ids = |index: usize| self.contents[index].0.operations.iter().any(|it| it.named().is_some());
+        // A conflict may also mean that the id of an operation is taken, which is not recorded. That content can never
+        // commit, but a later attempt may record a rejection that is found before the conflict.
+        let has_own_ids =
+            |index: usize| self.contents[index].0.operations.iter().any(|operation| operation.named().is_some());
         let is_excused = |winner: usize| !self.has_committed() && has_own_ids(winner);
         match self.winner.filter(|winner| self.losers.contains(winner) && !is_excused(*winner)) {
             Some(winner) => Err(format!("content {winner} has both an outcome and a conflict")),
@@ -128,7 +130,7 @@ impl Name {
         let mut contents = (0..self.contents.len()).filter(may_have_won).map(|index| &self.contents[index].0);
         let is_right = match record.decision.outcome {
             CANCELLED => record.operations.is_empty() && record.ledgers.is_empty() && record.note.is_empty(),
-            _ => contents.any(|it| Record::of(it, record.decision).as_ref() == Some(record)),
+            _ => contents.any(|content| Record::of(content, record.decision).as_ref() == Some(record)),
         };
         if is_right { Ok(()) } else { Err(format!("its record is {record:?}")) }
     }
@@ -141,7 +143,7 @@ fn is_possible(transaction: &Transaction, Decision { outcome, blame, .. }: Decis
         return blame.is_none() && !transaction.conditions.iter().any(is_never);
     };
     let has_side = |side: usize, account| {
-        transaction.operations.iter().any(|it| it.subjects()[side] == Some(Subject::Account(account)))
+        transaction.operations.iter().any(|operation| operation.subjects()[side] == Some(Subject::Account(account)))
     };
     match (reason, blame) {
         (Reason::Cancelled | Reason::AccountsLimit | Reason::KeyBytesLimit | Reason::TooLarge, None) => true,
@@ -161,16 +163,16 @@ fn is_possible(transaction: &Transaction, Decision { outcome, blame, .. }: Decis
 impl Names {
     /// Checks the conditions on other names of the content that has the outcome.
     fn conditions(&self, name: &Name) -> Verdict {
-        let (Some(winner), Some(decision), Some((_, told))) = (name.winner, name.decision, name.outcome) else {
+        let (Some(winner), Some(decision), Some((_, answered))) = (name.winner, name.decision, name.outcome) else {
             return Ok(());
         };
         let (transaction, sent) = &name.contents[winner];
         for (index, condition) in (0..).zip(&transaction.conditions) {
             let Condition::Committed(required) = condition else { continue };
             let other = self.names.get(&required.id()).filter(|other| other.has_committed());
-            let was_sent = other.is_some_and(|other| other.contents.iter().any(|(_, at)| *at < told));
+            let was_sent = other.is_some_and(|other| other.contents.iter().any(|(_, at)| *at < answered));
             let was_known = other.and_then(|other| other.outcome).is_some_and(|(_, at)| at < *sent);
-            // Rights change between the copies of a request, and any copy may have been the one that was judged.
+            // Rights change between the copies of a request, and any copy may have been the one that was executed.
             let mut visibility = BTreeSet::new();
             for only in &name.readable {
                 visibility.extend(other.into_iter().flat_map(|other| other.visibility(*only)));
@@ -194,24 +196,31 @@ fn postings(name: &Name, rows: &[&Posted]) -> Verdict {
     let explains = |transaction: &Transaction| {
         let mut rest = posted.clone();
         let all_posted = transaction.transfers().all(|asked| {
-            let is = |it: &Transfer| [asked.id, TransferId(0)].iter().any(|id| Transfer { id: *id, ..*it } == *asked);
-            rest.iter().position(is).map(|place| rest.swap_remove(place)).is_some()
+            let is_requested = |transfer: &Transfer| {
+                [asked.id, TransferId(0)].iter().any(|id| Transfer { id: *id, ..*transfer } == *asked)
+            };
+            rest.iter().position(is_requested).map(|place| rest.swap_remove(place)).is_some()
         });
-        all_posted && rest.len() == transaction.operations.iter().filter(|it| matches!(it, Operation::Post(_))).count()
+        all_posted
+            && rest.len()
+                == transaction.operations.iter().filter(|operation| matches!(operation, Operation::Post(_))).count()
     };
-    let mut contents = name.contents.iter().enumerate().filter(|(index, _)| name.winner.is_none_or(|it| it == *index));
-    let is_right = if name.has_committed() { contents.any(|(_, (it, _))| explains(it)) } else { rows.is_empty() };
+    let mut contents =
+        name.contents.iter().enumerate().filter(|(index, _)| name.winner.is_none_or(|winner| winner == *index));
+    let is_right =
+        if name.has_committed() { contents.any(|(_, (content, _))| explains(content)) } else { rows.is_empty() };
     let is_dated = |row: &&Posted| name.decision.is_none_or(|decision| decision.at == row.posted_at);
     if is_right && rows.iter().all(is_dated) { Ok(()) } else { Err(format!("it has posted {rows:?}")) }
 }
 
-/// Checks that each account of a definition has its twin.
+/// Checks that each ledger is defined by a matching pair of closed accounts: one for its name, and one for its number.
 fn definitions(all: &BTreeMap<AccountId, Account>) -> Verdict {
     for account in all.values().filter(|account| account.id.is_definition()) {
-        let twins = [AccountId(account.user_data_128), AccountId::of_ledger(account.ledger)];
-        let is_alike =
-            |id: &AccountId| all.get(id).is_some_and(|it| *it == Account { id: *id, terms: it.terms, ..*account });
-        if !twins.contains(&account.id) || !twins.iter().all(is_alike) || account.flags != Flags::CLOSED {
+        let pair = [AccountId(account.user_data_128), AccountId::of_ledger(account.ledger)];
+        let is_alike = |id: &AccountId| {
+            all.get(id).is_some_and(|other| *other == Account { id: *id, terms: other.terms, ..*account })
+        };
+        if !pair.contains(&account.id) || !pair.iter().all(is_alike) || account.flags != Flags::CLOSED {
             return Err(format!("{account:?} is not one of two closed accounts that define a ledger"));
         }
     }
@@ -234,7 +243,7 @@ impl Checker for Names {
                 if [Alone, TransactionAcross, TransactionsAcrossAtOnce, TransactionsAtOnce].contains(&command.kind) =>
             {
                 let all = items_of(command);
-                for transaction in all.iter().filter(|it| it.naming.is_some()) {
+                for transaction in all.iter().filter(|transaction| transaction.naming.is_some()) {
                     let name = self.names.entry(transaction.id).or_default();
                     if name.contents.iter().all(|(known, _)| known != transaction) {
                         name.contents.push((transaction.clone(), self.clock));
@@ -242,7 +251,7 @@ impl Checker for Names {
                         name.is_excessive = self.map.as_ref().and_then(excess).is_some();
                     }
                 }
-                all.iter().any(|it| it.naming.is_some()).then_some(Asked::Transactions(all))
+                all.iter().any(|transaction| transaction.naming.is_some()).then_some(Asked::Transactions(all))
             }
             Call::Cancel(CancelCall { txn, name: Some(name), .. })
             | Call::Lookup(CancelCall { txn, name: Some(name), .. })
@@ -283,25 +292,27 @@ impl Checker for Names {
             check(name).map_err(|text| format!("the name with the id {id}: {text}: {name:?}"))
         };
         let mut answer = |transaction: Option<&Transaction>, done: &TransactionDone| {
-            let named = transaction.filter(|it| it.naming.is_some());
-            named.map_or(Ok(()), |it| check(it.id, &|name| name.answer(it, done, now)))
+            let named = transaction.filter(|transaction| transaction.naming.is_some());
+            named.map_or(Ok(()), |transaction| check(transaction.id, &|name| name.answer(transaction, done, now)))
         };
         match (asked, reply.response) {
             (Asked::Transactions(all), Response::Transaction(done)) => answer(all.first(), done),
             (Asked::Transactions(all), Response::Late(item)) => answer(all.get(item.index as usize), &item.done),
-            (Asked::Transactions(all), Response::Transactions(done)) => (0..).zip(all).try_for_each(|(index, it)| {
-                let listed = done.items.iter().find(|item| item.index == index).map(|item| &item.done);
-                answer(Some(it), listed.unwrap_or(&TransferResult::Done(Outcome::Committed).into()))
-            }),
+            (Asked::Transactions(all), Response::Transactions(done)) => {
+                (0..).zip(all).try_for_each(|(index, transaction)| {
+                    let listed = done.items.iter().find(|item| item.index == index).map(|item| &item.done);
+                    answer(Some(transaction), listed.unwrap_or(&TransferResult::Done(Outcome::Committed).into()))
+                })
+            }
             (Asked::Outcome(id), Response::Outcome(done)) => {
                 done.outcome.map_or(Ok(()), |outcome| check(*id, &|name| name.settle(outcome, now)))
             }
             (Asked::Record(id), Response::Queried(done)) => {
-                match done.found.iter().flatten().next().map(|it| &it.reply) {
+                match done.found.iter().flatten().next().map(|found| &found.reply) {
                     Some(Shown::Record(RecordReply::Found(record, _))) => check(*id, &|name| name.show(record, now)),
                     Some(Shown::Record(other)) if !self.restricted.contains(&reply.to) => check(*id, &|name| {
                         let is_right =
-                            *other == RecordReply::Absent && name.outcome.is_none_or(|(_, told)| told > *sent);
+                            *other == RecordReply::Absent && name.outcome.is_none_or(|(_, answered)| answered > *sent);
                         if is_right { Ok(()) } else { Err(format!("its record is {other:?}")) }
                     }),
                     _ => Ok(()),
@@ -329,20 +340,23 @@ impl Checker for Names {
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
         let mut posted: BTreeMap<TransferId, Vec<&Posted>> = BTreeMap::new();
         for row in end.furthest().flat_map(|(_, replica)| &replica.posted).filter(|row| row.sides != Sides::Credit) {
-            for txn in row.transaction {
+            if let Some(txn) = row.transaction {
                 posted.entry(txn.id).or_default().push(row);
             }
         }
         for (id, name) in &self.names {
             let checked = postings(name, posted.get(id).map_or(&[], Vec::as_slice)).and(self.conditions(name));
             // A cancel answers every content, so then only the ids of its transfers explain a conflict.
-            let has_ids = |index: &usize| name.contents[*index].0.operations.iter().any(|it| it.named().is_some());
+            let has_ids =
+                |index: &usize| name.contents[*index].0.operations.iter().any(|operation| operation.named().is_some());
             let is_explained =
                 name.outcome.is_some_and(|(outcome, _)| outcome != CANCELLED) || name.losers.iter().all(has_ids);
             let explained =
                 if is_explained { Ok(()) } else { Err("it has a conflict with no other content".to_owned()) };
             checked.and(explained).map_err(|text| format!("the name with the id {id}: {text}: {name:?}"))?;
         }
-        definitions(&end.furthest().flat_map(|(_, replica)| &replica.accounts).map(|it| (it.id, *it)).collect())
+        definitions(
+            &end.furthest().flat_map(|(_, replica)| &replica.accounts).map(|account| (account.id, *account)).collect(),
+        )
     }
 }

@@ -1,5 +1,5 @@
 //! Property 10: every account has exactly one owner. A group posts exactly those sides of a transfer whose accounts it
-//! owns, unless an earlier owner has posted them (hazard G2). It has no accounts and counts no sides of other groups.
+//! owns, unless an earlier owner has posted them. It has no accounts and counts no sides of other groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::owners::Owners;
 use super::{Applied, Checker, End, Sample, Shards, Verdict, sides_of};
 use crate::faults::Swarm;
 
-/// See the module.
+/// Checks that only the owner of an account stores it and posts to it.
 #[derive(Default)]
 pub struct Ownership {
     owners: Option<Owners>,
@@ -48,7 +48,7 @@ impl Checker for Ownership {
     }
 
     fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
-        for owners in self.owners.iter_mut() {
+        if let Some(owners) = &mut self.owners {
             owners.see(shards);
         }
         Ok(())

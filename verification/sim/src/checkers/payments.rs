@@ -1,12 +1,14 @@
 //! Property 18: the rules of named payments, as the [shop](crate::shop) sees them.
 //!
-//! - A name has one receipt, which every replay and lookup repeats. It answers one request, and the others get conflicts.
+//! - A name has one receipt, which every replay and lookup repeats. It answers one request, and the others get
+//!   conflicts.
 //! - The ledger has done what the receipts say, and nothing else.
 //! - A hold has one end, which ends all its transfers.
 //! - The reversals of a transfer never exceed it, and none is rejected while it fits.
 //! - A sweep takes what was available when it looked.
 //!
-//! It knows only requests, results and the ledger's rows. It reads no note, so it shares no code with the rules that it checks.
+//! It knows only requests, results and the ledger's rows. It reads no note, so it shares no code with the rules that it
+//! checks.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,7 +24,7 @@ use super::{Checker, End, Verdict};
 use crate::history::{Asked, CallRecord, Ended, History};
 use crate::shop::CODE;
 
-/// See the module.
+/// Checks the shop's receipts against each other and against the ledger.
 pub struct Payments;
 
 /// A debit account, a credit account and an amount.
@@ -83,10 +85,11 @@ impl Name<'_> {
         self.receipt.outcome == Outcome::Rejected(reason)
     }
 
-    /// The outcome that the ledger must have. The shop sets no conditions, so one that fails is that of a sweep (hazard R17).
+    /// The outcome that the ledger must have. The shop sets no conditions, so one that fails is that of a sweep.
     fn recorded(&self) -> Outcome {
         let failed = Outcome::Rejected(Reason::Condition);
-        let sweeps = self.requests().any(|(it, _)| it.transfers.iter().any(|leg| leg.amount == Quantity::Sweep));
+        let sweeps =
+            self.requests().any(|(payment, _)| payment.transfers.iter().any(|leg| leg.amount == Quantity::Sweep));
         let is_guarded = sweeps && self.outcome == Some(failed) && self.is_rejected(Reason::ExceedsCredits);
         if is_guarded { failed } else { self.receipt.outcome }
     }
@@ -101,7 +104,8 @@ impl Name<'_> {
         Some(self.lines(&[Effect::Held])).filter(|held| held.iter().any(|line| units(line) > 0)).unwrap_or_default()
     }
 
-    /// The transfers that a reversal pays back (hazard H23).
+    /// The transfers that a reversal pays back. Only posted ones count, or both a hold and its capture could be
+    /// reversed.
     fn reversible(&self) -> Vec<&Line> {
         let is_reversal = matches!(self.receipt.kind, Kind::Reversal(_));
         self.lines(if is_reversal { &[] } else { &[Effect::Posted, Effect::Captured] })
@@ -109,7 +113,9 @@ impl Name<'_> {
 
     /// The requests under it, each with its call.
     fn requests(&self) -> impl Iterator<Item = (&Payment, &CallRecord)> {
-        self.calls.iter().filter_map(|call| if let Asked::Pay(it) = &call.asked { Some((&**it, *call)) } else { None })
+        self.calls
+            .iter()
+            .filter_map(|call| if let Asked::Pay(payment) = &call.asked { Some((&**payment, *call)) } else { None })
     }
 
     /// The requests that were given the receipt as their own.
@@ -124,7 +130,8 @@ impl<'a> Books<'a> {
     fn of(end: &End<'a>) -> Result<Books<'a>, String> {
         let mut names = BTreeMap::new();
         for call in &end.history.calls {
-            let Some((at, receipt)) = call.ended.as_ref().and_then(|(at, it)| Some((*at, it.receipt()?))) else {
+            let Some((at, receipt)) = call.ended.as_ref().and_then(|(at, result)| Some((*at, result.receipt()?)))
+            else {
                 continue;
             };
             let (calls, posted, held) = Default::default();
@@ -132,7 +139,7 @@ impl<'a> Books<'a> {
                 names.entry(call.name.id()).or_insert(Name { calls, receipt, known: at, outcome: None, posted, held });
             name.known = name.known.min(at);
         }
-        let unknown = |what: String| format!("no receipt explains {what}");
+        let unknown = |subject: String| format!("no receipt explains {subject}");
         for call in &end.history.calls {
             names.get_mut(&call.name.id()).ok_or_else(|| unknown(format!("{call:?}")))?.calls.push(call);
         }
@@ -172,19 +179,21 @@ impl<'a> Books<'a> {
         require(name.outcome == Some(name.recorded()), || format!("the ledger has the outcome {:?}", name.outcome))?;
         let held = name.held.iter().map(|row| movement(&row.transfer)).collect();
         let posting = [Effect::Posted, Effect::Captured, Effect::Reversed];
-        for (what, effects, mut found) in
+        for (verb, effects, mut found) in
             [("posted", &posting[..], name.posted.clone()), ("held", &[Effect::Held], held)]
         {
-            let told = |it: &Line| (it.from.id(it.ledger.number), it.to.id(it.ledger.number), units(it));
-            let mut told: Vec<_> = name.lines(effects).into_iter().map(told).filter(|it| it.2 > 0).collect();
-            told.sort_unstable();
+            let movement_of =
+                |line: &Line| (line.from.id(line.ledger.number), line.to.id(line.ledger.number), units(line));
+            let mut expected: Vec<_> =
+                name.lines(effects).into_iter().map(movement_of).filter(|(_, _, amount)| *amount > 0).collect();
+            expected.sort_unstable();
             found.sort_unstable();
-            require(told == found, || format!("the ledger has {what} {found:?}"))?;
+            require(expected == found, || format!("the ledger has {verb} {found:?}"))?;
         }
         Ok(())
     }
 
-    /// Checks that at most one capture or release has committed, that it has ended every transfer (hazard H11), and that the others
+    /// Checks that at most one capture or release has committed, that it has ended every transfer, and that the others
     /// were given a true reason.
     fn hold(&self, name: &Name<'_>) -> Verdict {
         let of = &name.receipt.name;
@@ -211,7 +220,8 @@ impl<'a> Books<'a> {
         self.ends(of).find(|end| !is_true(end)).map_or(Ok(()), |end| Err(format!("it cannot get {:?}", end.receipt)))
     }
 
-    /// Checks the cap of each transfer (hazard H8), that a full reversal leaves nothing, and that rejections are true.
+    /// Checks that the reversals of a transfer do not exceed it, that a full reversal leaves nothing, and that
+    /// rejections are justified.
     fn reversals(&self, name: &Name<'_>) -> Verdict {
         let of = &name.receipt.name;
         let mut left = Vec::new();
@@ -221,8 +231,9 @@ impl<'a> Books<'a> {
         }
         let is_spent = left.iter().all(|left| *left == 0);
         for reversal in self.of_kind([Kind::Reversal(of.clone())]) {
-            let is_full =
-                reversal.owners().any(|it| matches!(it.action, Action::Reverse { amounts: Amounts::Full, .. }));
+            let is_full = reversal
+                .owners()
+                .any(|payment| matches!(payment.action, Action::Reverse { amounts: Amounts::Full, .. }));
             let is_true = match reversal.receipt.outcome {
                 Outcome::Rejected(Reason::NotReversible) => left.is_empty(),
                 _ if left.is_empty() => false,
@@ -242,7 +253,8 @@ impl<'a> Books<'a> {
         let Some((end, ended)) = &call.ended else { return Err("it has not ended".to_owned()) };
         let has_users = history.has_users;
         let during = call.invoked..=*end;
-        let is_same = |it: &Receipt| Receipt { replayed: name.receipt.replayed, ..it.clone() } == *name.receipt;
+        let is_same =
+            |receipt: &Receipt| Receipt { replayed: name.receipt.replayed, ..receipt.clone() } == *name.receipt;
         require(ended.receipt().is_none_or(is_same), || "it has another receipt".to_owned())?;
         require(has_users || !call.misses_account, || "an account that exists was missing".to_owned())?;
         let is_cancelled = name.is_rejected(Reason::Cancelled);
@@ -271,7 +283,8 @@ impl<'a> Books<'a> {
             (_, Ended::Failed(Error::Unknown(_))) => (true, ""),
             (asked, Ended::Failed(Error::Refused(refusal))) => {
                 let wanted = if let Asked::Pay(payment) = asked { payment.action.of() } else { Some(&call.name) };
-                let was_known = wanted.and_then(|it| self.0.get(&it.id())).is_some_and(|it| it.known < call.invoked);
+                let was_known =
+                    wanted.and_then(|wanted| self.0.get(&wanted.id())).is_some_and(|other| other.known < call.invoked);
                 let is_right = match refusal.code {
                     Code::NoSuchTransaction => has_users || !was_known,
                     code => has_users && code == Code::Denied,
@@ -287,7 +300,8 @@ impl<'a> Books<'a> {
     fn fits(&self, name: &Name<'_>, payment: &Payment) -> bool {
         let receipt = name.receipt;
         let original = payment.action.of().and_then(|of| self.0.get(&of.id()));
-        let (holds, reversible) = original.map(|it| (it.holds(), it.reversible())).unwrap_or_default();
+        let (holds, reversible) =
+            original.map(|original| (original.holds(), original.reversible())).unwrap_or_default();
         let (kind, effect, earlier, amounts) = match &payment.action {
             Action::Pay => (Kind::Payment, Effect::Posted, Vec::new(), &Amounts::Full),
             Action::Capture { of, amounts } => (Kind::Capture(of.clone()), Effect::Captured, holds, amounts),
@@ -304,7 +318,7 @@ impl<'a> Books<'a> {
             (line.effect, &line.from, &line.to, line.amount) == (effect, from, to, amount)
         };
         let own_effect = if payment.hold.is_some() { Effect::Held } else { Effect::Posted };
-        let recorded = |it: &AccountUpdate| AccountUpdate { metadata: BTreeMap::new(), ..it.clone() };
+        let recorded = |update: &AccountUpdate| AccountUpdate { metadata: BTreeMap::new(), ..update.clone() };
         (&receipt.kind, receipt.hold, &receipt.metadata) == (&kind, payment.hold, &payment.metadata)
             && derived.iter().zip(earlier).enumerate().all(follows)
             && receipt.updated.iter().cloned().eq(payment.update.iter().map(recorded))
@@ -326,19 +340,21 @@ impl<'a> Books<'a> {
         let invoked = *during.start();
         let lines = name.reversible();
         let reversed: Vec<_> = details.reversed.iter().flatten().map(|amount| amount.digits()).collect();
-        let is_between = |(index, it): (usize, &u128)| {
+        let is_between = |(index, amount): (usize, &u128)| {
             let is_hidden = lines.get(index).is_some_and(|line| hides_reversals(history, line, during));
             let least = if is_hidden { 0 } else { self.reversed(of, index, invoked) };
-            (least..=self.reversed(of, index, u64::MAX)).contains(it)
+            (least..=self.reversed(of, index, u64::MAX)).contains(amount)
         };
-        let is_reversal = |it: &TxnName| {
-            self.0.get(&it.id()).is_some_and(|it| it.has_committed() && it.receipt.kind == Kind::Reversal(of.clone()))
+        let is_reversal = |listed: &TxnName| {
+            self.0
+                .get(&listed.id())
+                .is_some_and(|reversal| reversal.has_committed() && reversal.receipt.kind == Kind::Reversal(of.clone()))
         };
         let end = self.ends(of).find(|end| end.has_committed());
         let (taken, has_ended) =
             end.map(|end| (end.lines(&[Effect::Captured]), end.known < invoked)).unwrap_or_default();
-        let is_taken = |(index, it): (usize, &Amount)| {
-            it.digits() == taken.get(index).copied().map_or(0, units) || (it.digits() == 0 && !has_ended)
+        let is_taken = |(index, amount): (usize, &Amount)| {
+            amount.digits() == taken.get(index).copied().map_or(0, units) || (amount.digits() == 0 && !has_ended)
         };
         let is_state = details.hold.as_ref().map_or(name.holds().is_empty(), |hold| {
             let is_open = hold.state == PendingState::Open;
@@ -354,22 +370,26 @@ impl<'a> Books<'a> {
     }
 }
 
-/// Whether the reversals of a transfer were read without the right to its ledger. A user may lose that right after its lookup has got
-/// the record, and a node must then answer as if they did not exist. That cannot pay back twice, because their ids are taken.
+/// Whether the reversals of a transfer were read without the right to its ledger. A user may lose that right after its
+/// lookup has got the record, and a node must then answer as if they did not exist. That cannot pay back twice, because
+/// their ids are taken.
 fn hides_reversals(history: &History, line: &Line, during: &RangeInclusive<u64>) -> bool {
     let own = line.ledger.number;
     let payer = line.to.id(line.ledger.number);
     history.bounded_reads.iter().any(|(at, account, ledger)| during.contains(at) && *account == payer && *ledger != own)
 }
 
-/// What a request may take with a sweep: the available amount in any read of its calls, less its other transfers from the account.
+/// What a request may take with a sweep: the available amount in any read of its calls, less its other transfers from
+/// the account.
 fn swept<'a>(name: &'a Name<'_>, payment: &'a Payment, from: &AccountRef) -> impl Iterator<Item = u128> + use<'a> {
     let fixed = |amount| if let Quantity::Exactly(amount) = amount { amount.digits() } else { 0 };
     let others: u128 = payment.transfers.iter().filter(|leg| leg.from == *from).map(|leg| fixed(leg.amount)).sum();
-    let available = |it: &Account| it.credits_posted.saturating_sub(it.debits_posted + it.debits_pending);
+    let available =
+        |account: &Account| account.credits_posted.saturating_sub(account.debits_posted + account.debits_pending);
     let calls = || name.requests().filter(|(other, _)| *other == payment).map(|(_, call)| call);
-    let amounts = calls().flat_map(|call| &call.read).map(|it| available(it).saturating_sub(others));
-    // A user that lacked the ledger during its read has found no account. That must end in a rejection, never in a commit of nothing.
+    let amounts = calls().flat_map(|call| &call.read).map(|account| available(account).saturating_sub(others));
+    // A user that lacked the ledger during its read has found no account. That must end in a rejection, never in a
+    // commit of nothing.
     let is_missed = name.is_rejected(Reason::NoSuchAccount) && calls().any(|call| call.misses_account);
     amounts.chain(is_missed.then_some(0)).into_iter().collect::<Vec<_>>().into_iter()
 }

@@ -1,7 +1,12 @@
-//! Property 9: a pending transfer ends at most once, and in the same way in both groups. The posted amount was posted,
-//! and does not exceed the reserved one. After faults are healed, no expired transfer holds an amount. Reasons for
-//! rejections are true, and the limit of holds is kept. A chain is posted as a whole or not at all. A closed account only accepts releases. Invariants
-//! that depend only on balance conditions of transactions hold.
+//! Property 9: holds (pending transfers), chains and closed accounts.
+//!
+//! - A hold ends at most once, and in the same way in both groups. The captured amount was posted, and does not exceed
+//!   the reserved one.
+//! - After faults are healed, no expired hold reserves an amount.
+//! - Reasons for rejections are true, and the limit of holds is kept.
+//! - A chain is posted as a whole or not at all.
+//! - A closed account only accepts releases.
+//! - Invariants that rest only on the balance conditions of transactions are kept.
 //!
 //! All of this involves separate accounts ([`PendingAccounts`]), so every posting there belongs to a transaction of the
 //! history.
@@ -20,7 +25,7 @@ use crate::client::pending_accounts::{CHAINED, CODE, PendingAccounts};
 use crate::history::TransactionRecord;
 use crate::shop;
 
-/// See the module.
+/// Checks holds, chains and closed accounts at the end of a run.
 pub struct Pending;
 
 /// Whether a transfer involves these accounts or the named ones, according to its code or ledger.
@@ -28,13 +33,13 @@ pub fn is_pending_account(transfer: &Transfer) -> bool {
     [CHAINED, CODE, names::CODE, shop::CODE].contains(&transfer.code) || transfer.ledger == hostile::LEDGER
 }
 
-/// Whether the limit of holds may reject a transaction (hazard D18). At the test level, the reason is `other`.
+/// Whether the limit of holds may reject a transaction. In the test format version, the reason is then `other`.
 pub fn begins_holds(transaction: &Transaction) -> bool {
     transaction.operations.iter().any(|operation| matches!(operation, Operation::Pend(_)))
 }
 
-/// Checks that a group with a limit of holds has kept it. Leaders draw up to three times the shape's, and moves
-/// that found room before the group filled up may bring as much again.
+/// Checks that a group with a limit of holds has kept it. Leaders draw up to three times the shape's limit, and moves
+/// that were admitted before the group filled up may bring as much again.
 fn is_within_limit(end: &End<'_>, group: GroupId, pending: &[PendingTransfer]) -> Verdict {
     let open = pending.iter().filter(|row| row.state == PendingState::Open);
     let holds = open.map(|row| if row.sides == Sides::Both { 2 } else { 1 }).sum::<u64>() / 2;
@@ -152,8 +157,8 @@ impl Found<'_> {
         if groups != self.owners(&first.transfer) {
             return Err(format!("only {groups:?} have {first:?}"));
         }
-        let said = |row: &PendingTransfer| (row.transfer, row.timeout, row.state, row.posted);
-        if let Some(other) = rows.values().find(|row| said(row) != said(first)) {
+        let content = |row: &PendingTransfer| (row.transfer, row.timeout, row.state, row.posted);
+        if let Some(other) = rows.values().find(|row| content(row) != content(first)) {
             return Err(format!("{first:?} in one group is {other:?} in another"));
         }
         if first.posted > first.transfer.amount || (first.state != PendingState::Posted && first.posted > 0) {
@@ -192,8 +197,8 @@ impl Found<'_> {
         for operation in &record.transaction.operations {
             let done = match operation {
                 Operation::Transfer(transfer) => self.is_posted(transfer, transfer.amount),
-                Operation::Pend(pend) => self.rows.contains_key(&TxnId::from(&pend.transfer)),
-                Operation::Post(post) => self.posted.contains_key(&TxnId { id: post.id, first: post.debit }),
+                Operation::Pend(hold) => self.rows.contains_key(&TxnId::from(&hold.transfer)),
+                Operation::Post(capture) => self.posted.contains_key(&TxnId { id: capture.id, first: capture.debit }),
                 _ => continue,
             };
             if done != (outcome == Outcome::Committed) {
@@ -240,7 +245,7 @@ impl Found<'_> {
                 any(&|row, operation| row.is_some_and(|row| Some(row.transfer.credit) != credit_of(operation)))
             }
             Reason::ExceedsPendingAmount => any(&|row, operation| match operation {
-                Operation::Post(post) => row.is_some_and(|row| post.amount > Some(row.transfer.amount)),
+                Operation::Post(capture) => row.is_some_and(|row| capture.amount > Some(row.transfer.amount)),
                 _ => false,
             }),
             Reason::HoldsLimit | Reason::Other => self.end.shape.holds > 0 && begins_holds(&record.transaction),
@@ -275,7 +280,9 @@ impl Found<'_> {
     fn endings(&self) -> Verdict {
         let mut ends: BTreeMap<TxnId, Vec<(&Operation, &TransactionRecord)>> = BTreeMap::new();
         for record in self.end.history.pending_accounts.values().filter(|record| is_committed(record)) {
-            for operation in record.transaction.operations.iter().filter(|it| !matches!(it, Operation::Pend(_))) {
+            for operation in
+                record.transaction.operations.iter().filter(|operation| !matches!(operation, Operation::Pend(_)))
+            {
                 if let Some(pending) = about(operation) {
                     ends.entry(pending).or_default().push((operation, record));
                 }
@@ -284,8 +291,8 @@ impl Found<'_> {
         for (pending, ends) in ends {
             let row = self.rows.get(&pending).and_then(|rows| rows.values().next());
             let agrees = |operation: &Operation, row: &PendingTransfer| match operation {
-                Operation::Post(post) => {
-                    let transfer = post.posted(&row.transfer);
+                Operation::Post(capture) => {
+                    let transfer = capture.posted(&row.transfer);
                     let posted = self.posted.get(&TxnId::from(&transfer)).into_iter().flat_map(BTreeMap::values);
                     (row.state, row.posted) == (PendingState::Posted, transfer.amount)
                         && posted.into_iter().all(|posted| posted.transfer == transfer)
@@ -338,9 +345,9 @@ impl Found<'_> {
 /// The pending transfer that an operation begins or ends.
 fn about(operation: &Operation) -> Option<TxnId> {
     match operation {
-        Operation::Pend(pend) => Some(TxnId::from(&pend.transfer)),
-        Operation::Post(post) => Some(TxnId { id: post.pending, first: post.debit }),
-        Operation::Void(void) => Some(TxnId { id: void.pending, first: void.debit }),
+        Operation::Pend(hold) => Some(TxnId::from(&hold.transfer)),
+        Operation::Post(capture) => Some(TxnId { id: capture.pending, first: capture.debit }),
+        Operation::Void(release) => Some(TxnId { id: release.pending, first: release.debit }),
         _ => None,
     }
 }
@@ -348,8 +355,8 @@ fn about(operation: &Operation) -> Option<TxnId> {
 /// The credit account in an operation that ends a pending transfer.
 fn credit_of(operation: &Operation) -> Option<AccountId> {
     match operation {
-        Operation::Post(post) => Some(post.credit),
-        Operation::Void(void) => Some(void.credit),
+        Operation::Post(capture) => Some(capture.credit),
+        Operation::Void(release) => Some(release.credit),
         _ => None,
     }
 }
@@ -361,7 +368,7 @@ fn is_committed(record: &TransactionRecord) -> bool {
 fn needs_open(operation: &Operation, account: AccountId) -> bool {
     let (debit, credit) = match operation {
         Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => (transfer.debit, transfer.credit),
-        Operation::Post(post) => (post.debit, post.credit),
+        Operation::Post(capture) => (capture.debit, capture.credit),
         _ => return false,
     };
     debit == account || credit == account

@@ -1,4 +1,5 @@
-//! Checks that a reshard plan keeps its promise (hazard P6). It needs no cluster, so it is not part of a run.
+//! Checks that a reshard plan does not overfit its sample: on fresh traffic, it must achieve the predicted share of
+//! transfers across groups. This needs no cluster, so it is not part of a run.
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::placement::layout::Layout;
@@ -8,7 +9,8 @@ use drachma_workload::communities::{Communities, Settings};
 
 use super::{Class, Violation};
 
-/// How much the share of transfers across groups may exceed the promised one: five standard deviations for these samples.
+/// How much the share of transfers across groups may exceed the promised one: five standard deviations for these
+/// samples.
 const TOLERANCE: f64 = 0.07;
 
 /// Plans for a history with the noise of a seed, from none to all, and tries the plan on fresh traffic.

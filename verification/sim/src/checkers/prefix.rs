@@ -9,7 +9,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 
 use super::{Applied, Checker, Verdict};
 
-/// See the module.
+/// Checks that all replicas apply the same entries in the same order.
 #[derive(Default)]
 pub struct Prefix {
     // For each slot, the hash of the entry, and the replica that applied it first.

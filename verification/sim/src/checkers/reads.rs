@@ -10,7 +10,7 @@ use super::serializable::{Observation, observations};
 use super::versions::Versions;
 use super::{Checker, End, Verdict};
 
-/// See the module.
+/// Checks that reads of accounts are linearizable.
 pub struct Reads;
 
 impl Checker for Reads {

@@ -7,7 +7,7 @@ use drachma_protocol::model::{CreateResult, NewAccount, Outcome, Reason, Transfe
 use super::{Checker, End, Verdict};
 use crate::history::BadRecord;
 
-/// See the module.
+/// Checks the responses to invalid requests.
 pub struct Refusals;
 
 impl Checker for Refusals {
@@ -16,8 +16,8 @@ impl Checker for Refusals {
     }
 
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
-        if let Some(surprise) = end.history.surprises.first() {
-            return Err(surprise.clone());
+        if let Some(mismatch) = end.history.surprises.first() {
+            return Err(mismatch.clone());
         }
         for bad in &end.history.bad {
             if let Some((at, wrong)) = bad.answers.iter().find(|(_, response)| !is_refusal(bad, response)) {

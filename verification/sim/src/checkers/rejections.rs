@@ -1,6 +1,6 @@
 //! Property 4: a rejection is an observation. A rejection for insufficient funds requires a moment between its request
 //! and its answer at which the account did not allow the transfer, even if all transactions in doubt had ended
-//! favourably (hazard S3): with at least the debits and credits known to clients, and at most the requested ones. All
+//! favourably: with at least the debits and credits known to clients, and at most the requested ones. All
 //! other reasons concern unchangeable properties, and must be true. An id with the reason `cancelled` was cancelled by
 //! an entry of the log.
 
@@ -13,7 +13,7 @@ use drachma_protocol::model::{Account, Flags, Outcome, Reason, Transfer};
 use super::versions::{Step, Versions};
 use super::{Checker, Chosen, End, Verdict};
 
-/// See the module.
+/// Checks that the reason of every rejected transfer is true.
 #[derive(Default)]
 pub struct Rejections {
     cancelled: BTreeSet<TxnId>,
@@ -125,7 +125,7 @@ pub enum Side {
 /// A transfer rejected for insufficient funds.
 #[derive(Debug)]
 pub struct Rejection {
-    /// Which.
+    /// The rejected transfer.
     pub txn: TxnId,
     /// Whether there was a moment at which the rejection was right.
     pub justified: bool,
@@ -187,7 +187,7 @@ struct Index {
 }
 
 impl Index {
-    /// With `of_credits`, credits give room and debits take it; otherwise the reverse.
+    /// With `of_credits`, credits give funds and debits take them; otherwise the reverse.
     fn new(versions: &Versions, of_credits: bool) -> Index {
         let sides = |(debit, credit): (u128, u128)| if of_credits { (credit, debit) } else { (debit, credit) };
         let change = |step: &Step| {
@@ -196,14 +196,19 @@ impl Index {
         };
         let changes: Vec<Change> = versions.steps.iter().map(change).collect();
         let mut sums = vec![sides(versions.opening)];
-        for (place, change) in changes.iter().enumerate() {
-            let (room, used) = sums[place];
-            sums.push((room + change.gives, used + change.takes));
+        for (position, change) in changes.iter().enumerate() {
+            let (funds, used) = sums[position];
+            sums.push((funds + change.gives, used + change.takes));
         }
+
+        // Running totals in the order in which clients learned of the commits.
         let numbered = || changes.iter().enumerate();
-        let after = |place: usize, it: &Change| if it.takes > 0 && !it.across { place + 1 } else { 0 };
+        let after =
+            |position: usize, change: &Change| if change.takes > 0 && !change.across { position + 1 } else { 0 };
         let mut known: Vec<(u64, (u128, u128), usize)> = numbered()
-            .filter_map(|(place, it)| Some((it.committed?, (it.gives, it.takes), after(place, it))))
+            .filter_map(|(position, change)| {
+                Some((change.committed?, (change.gives, change.takes), after(position, change)))
+            })
             .collect();
         known.sort_unstable();
         let mut gave = 0;
@@ -216,8 +221,11 @@ impl Index {
             row.1 = (gave, took);
             row.2 = after;
         }
-        let mut asked: Vec<(u64, usize, u128, u64)> =
-            numbered().map(|(place, it)| (it.invoked, place, it.takes, it.committed.unwrap_or(0))).collect();
+
+        // Running totals in the order of the requests.
+        let mut asked: Vec<(u64, usize, u128, u64)> = numbered()
+            .map(|(position, change)| (change.invoked, position, change.takes, change.committed.unwrap_or(0)))
+            .collect();
         asked.sort_unstable();
         let mut took = 0;
         let mut latest = 0;
@@ -227,17 +235,18 @@ impl Index {
             row.2 = took;
             row.3 = latest;
         }
-        let unanswered = numbered().filter(|(_, it)| it.committed.is_none()).map(|(place, _)| place).collect();
+        let unanswered =
+            numbered().filter(|(_, change)| change.committed.is_none()).map(|(position, _)| position).collect();
         Index { changes, sums, known, asked, unanswered }
     }
 
     fn judge(&self, txn: TxnId, demand: &Demand, versions: &Versions) -> Rejection {
-        let beside = self.beside(demand);
+        let concurrent = self.beside(demand);
         let known = self.known.partition_point(|(at, ..)| *at < demand.invoked).checked_sub(1);
         let (known, least) = known.map_or(((0, 0), 0), |last| (self.known[last].1, self.known[last].2));
         let most = versions.most(demand.answered);
-        let justified = self.is_refused(demand, (least, most), known, &beside);
-        Rejection { txn, justified, forced: self.forced(demand, known.0, &beside, versions) }
+        let justified = self.is_refused(demand, (least, most), known, &concurrent);
+        Rejection { txn, justified, forced: self.forced(demand, known.0, &concurrent, versions) }
     }
 
     /// The transfers that were concurrent with a rejected one: requested before its answer, and not known at its
@@ -245,12 +254,12 @@ impl Index {
     fn beside(&self, demand: &Demand) -> Vec<usize> {
         let until = self.asked.partition_point(|(at, ..)| *at <= demand.answered);
         let reaching = self.asked[..until].iter().rev().take_while(|(.., latest)| *latest >= demand.invoked);
-        let ended = |place: &usize| self.changes[*place].committed.is_some_and(|at| at >= demand.invoked);
-        let answered = reaching.map(|(_, place, ..)| *place).filter(ended);
-        let asked = |place: &usize| self.changes[*place].invoked <= demand.answered;
-        let mut beside: Vec<usize> = answered.chain(self.unanswered.iter().copied().filter(asked)).collect();
-        beside.sort_unstable();
-        beside
+        let ended = |position: &usize| self.changes[*position].committed.is_some_and(|at| at >= demand.invoked);
+        let answered = reaching.map(|(_, position, ..)| *position).filter(ended);
+        let asked = |position: &usize| self.changes[*position].invoked <= demand.answered;
+        let mut concurrent: Vec<usize> = answered.chain(self.unanswered.iter().copied().filter(asked)).collect();
+        concurrent.sort_unstable();
+        concurrent
     }
 
     /// Whether any possible version refuses. A transfer within a group is posted before it is acknowledged. One with
@@ -260,34 +269,34 @@ impl Index {
         demand: &Demand,
         (least, most): (usize, usize),
         (gave, took): (u128, u128),
-        beside: &[usize],
+        concurrent: &[usize],
     ) -> bool {
-        let unknown_before = |place: usize| {
-            let before = beside.iter().take_while(|other| **other < place).map(|other| &self.changes[*other]);
-            before.fold((0, 0), |(gives, takes), it| (gives + it.gives, takes + it.takes))
+        let unknown_before = |position: usize| {
+            let before = concurrent.iter().take_while(|other| **other < position).map(|other| &self.changes[*other]);
+            before.fold((0, 0), |(gives, takes), change| (gives + change.gives, takes + change.takes))
         };
         (least..=most.max(least)).take_while(|version| *version <= most).any(|version| {
-            let (room, used) = self.sums[version];
+            let (funds, used) = self.sums[version];
             // Add known transfers that are not posted in this version.
             let (gives, takes) = unknown_before(version);
-            let gives_later = gave.saturating_sub(room - self.sums[0].0 - gives);
+            let gives_later = gave.saturating_sub(funds - self.sums[0].0 - gives);
             let takes_later = took.saturating_sub(used - self.sums[0].1 - takes);
-            (used + takes_later).saturating_add(demand.amount) > room + gives_later
+            (used + takes_later).saturating_add(demand.amount) > funds + gives_later
         })
     }
 
-    /// The transfers that alone made the difference, given the minimum room in any order. Those known before come
-    /// before it anyway.
-    fn forced(&self, demand: &Demand, gave: u128, beside: &[usize], versions: &Versions) -> Vec<(TxnId, Side)> {
+    /// The concurrent transfers that alone made the difference, given the least funds in any order. Transfers that were
+    /// known before the request precede it anyway.
+    fn forced(&self, demand: &Demand, gave: u128, concurrent: &[usize], versions: &Versions) -> Vec<(TxnId, Side)> {
         let until = self.asked.partition_point(|(at, ..)| *at <= demand.answered).checked_sub(1);
         let took = until.map_or(0, |last| self.asked[last].2);
-        let room = self.sums[0].0 + gave;
+        let funds = self.sums[0].0 + gave;
         let used = self.sums[0].1 + took;
-        let Some(missing) = used.saturating_add(demand.amount).checked_sub(room).filter(|missing| *missing > 0) else {
+        let Some(missing) = used.saturating_add(demand.amount).checked_sub(funds).filter(|missing| *missing > 0) else {
             return Vec::new();
         };
-        let side = |place: &usize| {
-            let change = self.changes[*place];
+        let side = |position: &usize| {
+            let change = self.changes[*position];
             let side = if change.takes >= missing {
                 Side::Before
             } else if change.gives >= missing {
@@ -295,9 +304,9 @@ impl Index {
             } else {
                 return None;
             };
-            Some((versions.steps[*place].txn, side))
+            Some((versions.steps[*position].txn, side))
         };
-        beside.iter().filter_map(side).collect()
+        concurrent.iter().filter_map(side).collect()
     }
 }
 
@@ -320,21 +329,21 @@ mod tests {
         let late_takes = |step: &Step| if known(step) { takes(step) } else { 0 };
         let mut in_doubt: u128 = versions.steps.iter().map(late).sum();
         let mut taking: u128 = versions.steps.iter().map(late_takes).sum();
-        let (mut room, mut used) = sides(versions.opening);
+        let (mut funds, mut used) = sides(versions.opening);
         let mut refused = false;
         for version in 0..=versions.most(demand.answered) {
-            refused |= version >= least && used + taking + demand.amount > room + in_doubt;
+            refused |= version >= least && used + taking + demand.amount > funds + in_doubt;
             let Some(step) = versions.steps.get(version) else { break };
-            room = room + gives(step);
+            funds = funds + gives(step);
             used = used + takes(step);
             in_doubt = in_doubt - late(step);
             taking = taking - late_takes(step);
         }
         let possible = || versions.steps.iter().filter(|step| step.invoked <= demand.answered);
-        let (room, used) = sides(versions.opening);
-        let least_room = room + possible().map(late).sum::<u128>();
+        let (funds, used) = sides(versions.opening);
+        let least_funds = funds + possible().map(late).sum::<u128>();
         let most_used = used + possible().map(takes).sum::<u128>();
-        let missing = (most_used + demand.amount).saturating_sub(least_room);
+        let missing = (most_used + demand.amount).saturating_sub(least_funds);
         let side = |step: &&Step| match (takes(step) >= missing, gives(step) >= missing) {
             _ if missing == 0 || known(step) => None,
             (true, _) => Some((step.txn, Side::Before)),

@@ -1,7 +1,11 @@
-//! Property 12, as observed at the replicas: a read of a session is served by a replica that has applied everything the
-//! session knows. The age of a state counts from a request of its replica, and the state includes everything applied
-//! anywhere by then (hazard A3). Answers for the same position are the same on all replicas. A reported position
-//! includes everything applied anywhere before the request. Entries reported as being on every replica are.
+//! Property 12, as observed at the replicas.
+//!
+//! - A read of a session is served by a replica that has applied everything the session knows.
+//! - The age of a state counts from a read-index request of its replica, and the state includes everything that was
+//!   applied anywhere by then. So no age compares the clocks of two nodes.
+//! - Answers for the same position are the same on all replicas.
+//! - A reported position includes everything applied anywhere before the request.
+//! - An entry that is reported to be on every replica really is.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +19,7 @@ use drachma_protocol::time::Time;
 
 use super::{Checker, Chosen, Reply, Restarted, Sent, Verdict};
 
-/// See the module.
+/// Checks reads from replicas, reported positions, and writes at level `all`.
 #[derive(Default)]
 pub struct Replicas {
     // The nodes of the voters with a state after each entry that lists them, with its slot.
@@ -24,7 +28,7 @@ pub struct Replicas {
     applied: BTreeMap<GroupId, Slot>,
     // By client and number of the copy.
     asked: BTreeMap<(u64, u64), Asked>,
-    // The same at each replica's request for the chosen length, by the time of the replica's clock.
+    // The group's greatest applied length at each read-index request of a replica, by the time on the replica's clock.
     questions: BTreeMap<(NodeId, GroupId), BTreeMap<Time, Slot>>,
     // Posted debits and credits.
     told: BTreeMap<(GroupId, Slot, AccountId), (u128, u128)>,

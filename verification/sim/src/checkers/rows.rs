@@ -1,6 +1,7 @@
-//! Property 17: the history is complete, wherever shards and accounts have moved. Its transitions replay to the accounts and the open
-//! pending transfers. Each name has a record, which agrees with its outcome and its postings. And the lists of accounts, open
-//! holds and updates, statements, and balances at dates say what the state and the history do.
+//! Property 17: the history is complete, wherever shards and accounts have moved. Its transitions replay to the
+//! accounts and the open pending transfers. Each name has a record, which agrees with its outcome and its postings. And
+//! the lists of accounts, open holds and updates, statements, and balances at dates say what the state and the history
+//! do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,15 +18,15 @@ use super::{Checker, End, ReplicaView, Verdict, sides_of};
 /// Number of accounts of a replica whose statements are read.
 const STATEMENTS: usize = 6;
 
-/// See the module.
+/// Checks each replica's stored history against its state.
 #[derive(Default)]
 pub struct Rows {
-    /// The named accounts that a restored backup has without their names. `recover` recreates an account from a transfer, which
-    /// only has its number; the checker of recoveries requires that it reports this.
+    /// The named accounts that a restored backup has without their names. `recover` recreates an account from a
+    /// transfer, which only has its number; the checker of recoveries requires that it reports this.
     pub nameless: BTreeSet<AccountId>,
 }
 
-/// What a replica tells about its history, besides its postings.
+/// A replica's history apart from its postings, as queries return it.
 #[derive(Clone, Debug, Default)]
 pub struct Stored {
     /// The transitions that count, in order.
@@ -104,10 +105,10 @@ impl Stored {
             let all = list(ListOf::Accounts((number, None)), 1 + accounts.len() as u32 / 5);
             stored.listed.extend(rows!(ledger, Accounts, all));
         }
-        for account in accounts.iter().filter(|it| it.debits_pending > 0 || it.credits_pending > 0) {
+        for account in accounts.iter().filter(|account| account.debits_pending > 0 || account.credits_pending > 0) {
             stored.open.extend(rows!(ledger, Pending, list(ListOf::Open(account.id), 2)).map(|row| (account.id, row)));
         }
-        for account in stored.updated().map(|it| it.account).collect::<BTreeSet<_>>() {
+        for account in stored.updated().map(|update| update.account).collect::<BTreeSet<_>>() {
             stored.updates.extend(rows!(ledger, Updates, list(ListOf::Updates(account), 2)));
         }
         let mut postings: BTreeMap<AccountId, Vec<&Posted>> = BTreeMap::new();
@@ -117,14 +118,17 @@ impl Stored {
             }
         }
         // Half of them store their balances. Those whose dates go back come first.
-        let mut used: Vec<&Account> = accounts.iter().filter(|it| postings.contains_key(&it.id)).collect();
-        used.sort_by_key(|it| postings[&it.id].is_sorted_by_key(|row| date_of(row, Dated::Effective)));
-        let half = |is_kept| used.iter().filter(move |it| it.flags.has(Flags::HISTORY) == is_kept).take(STATEMENTS / 2);
-        for (account, dated) in
-            half(true).chain(half(false)).flat_map(|it| [(**it, Dated::Posted), (**it, Dated::Effective)])
+        let mut used: Vec<&Account> = accounts.iter().filter(|account| postings.contains_key(&account.id)).collect();
+        used.sort_by_key(|account| postings[&account.id].is_sorted_by_key(|row| date_of(row, Dated::Effective)));
+        let half = |is_kept| {
+            used.iter().filter(move |account| account.flags.has(Flags::HISTORY) == is_kept).take(STATEMENTS / 2)
+        };
+        for (account, dated) in half(true)
+            .chain(half(false))
+            .flat_map(|account| [(**account, Dated::Posted), (**account, Dated::Effective)])
         {
             let dates: Vec<Date> = postings[&account.id].iter().map(|row| date_of(row, dated)).collect();
-            // The date that a later row undercuts, if there is one (hazard B3).
+            // The date that a later row undercuts, if there is one.
             let date = dates.windows(2).find(|pair| pair[1] < pair[0]).map_or(dates[dates.len() / 2], |pair| pair[0]);
             let entries = list(ListOf::Entries((account.id, dated)), 1 + dates.len() as u32 / 4);
             let older = List { newest: true, until: Some(date), ..entries.clone() };
@@ -140,7 +144,7 @@ impl Stored {
     /// The updates among the transitions, without closings.
     fn updated(&self) -> impl Iterator<Item = Updated> {
         self.transitions.iter().filter_map(|transition| match transition {
-            Transition::Updated(it) if !it.account.is_definition() => Some(*it),
+            Transition::Updated(update) if !update.account.is_definition() => Some(*update),
             _ => None,
         })
     }
@@ -152,19 +156,22 @@ impl Checker for Rows {
     }
 
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
-        for (group, replica) in end.groups.iter().flat_map(|(group, all)| all.iter().map(move |it| (group, it))) {
+        for (group, replica) in
+            end.groups.iter().flat_map(|(group, all)| all.iter().map(move |replica| (group, replica)))
+        {
             let Some(stored) = &replica.stored else { continue };
             accounts(end, replica, stored, &self.nameless)
                 .and_then(|()| holds(replica, stored))
                 .and_then(|()| updates(stored))
-                .and_then(|()| stored.statements.iter().try_for_each(|it| statement(it, &replica.posted)))
+                .and_then(|()| stored.statements.iter().try_for_each(|read| statement(read, &replica.posted)))
                 .map_err(|text| format!("{group} on {}: {text}", replica.node))?;
         }
         let mut posted: BTreeMap<TxnId, BTreeSet<TxnId>> = BTreeMap::new();
         for row in end.furthest().flat_map(|(_, replica)| &replica.posted) {
             posted.entry(row.transaction.unwrap_or_default()).or_default().insert(TxnId::from(&row.transfer));
         }
-        let mut names = end.furthest().filter_map(|(_, replica)| replica.stored.as_ref()).flat_map(|it| &it.names);
+        let mut names =
+            end.furthest().filter_map(|(_, replica)| replica.stored.as_ref()).flat_map(|stored| &stored.names);
         names.try_for_each(|(txn, outcome, record)| match record {
             Some(record) => named(end, (*txn, *outcome), record, posted.remove(txn).unwrap_or_default()),
             None => Err(format!("the name with the identity {txn} has an outcome, and no record")),
@@ -176,7 +183,7 @@ impl Checker for Rows {
 fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BTreeSet<AccountId>) -> Verdict {
     let mut replayed = BTreeMap::new();
     let mut closed: BTreeMap<AccountId, bool> = BTreeMap::new();
-    let mut terms: BTreeMap<AccountId, Terms> = BTreeMap::new();
+    let mut controls: BTreeMap<AccountId, Terms> = BTreeMap::new();
     for transition in &stored.transitions {
         let is_possible = match transition {
             Transition::Created((new, label)) => {
@@ -185,8 +192,12 @@ fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BT
                 label.iter().any(|label| label.accounts().any(|id| id == new.id)) == needs_label
                     && replayed.insert(new.id, (*new, label.clone())).is_none()
             }
-            Transition::Switched(it) => closed.insert(it.account, it.is_closed).unwrap_or(false) != it.is_closed,
-            Transition::Updated(it) => terms.insert(it.account, it.after).unwrap_or_default() == it.before,
+            Transition::Switched(switch) => {
+                closed.insert(switch.account, switch.is_closed).unwrap_or(false) != switch.is_closed
+            }
+            Transition::Updated(update) => {
+                controls.insert(update.account, update.after).unwrap_or_default() == update.before
+            }
             Transition::Hold(_) => true,
         };
         if !is_possible {
@@ -203,8 +214,8 @@ fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BT
         {
             return Err(format!("{account:?} was created as {created:?}, and is closed by its rows: {is_closed}"));
         }
-        if terms.get(&account.id).copied().unwrap_or_default() != account.terms {
-            return Err(format!("{account:?} has {:?} by its rows", terms.get(&account.id)));
+        if controls.get(&account.id).copied().unwrap_or_default() != account.terms {
+            return Err(format!("{account:?} has {:?} by its rows", controls.get(&account.id)));
         }
         expected.extend((!account.id.is_definition()).then_some((*account, created.and_then(|(_, label)| label))));
     }
@@ -220,23 +231,28 @@ fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BT
 
 /// Checks that the list of an account has its updates in order, except those that only force.
 fn updates(stored: &Stored) -> Verdict {
-    let mut expected: Vec<_> =
-        stored.updated().filter(|it| !it.forced || it.metadata || it.before != it.after).into_iter().collect();
-    expected.sort_by_key(|it| it.account);
+    let mut expected: Vec<_> = stored
+        .updated()
+        .filter(|update| !update.forced || update.metadata || update.before != update.after)
+        .into_iter()
+        .collect();
+    expected.sort_by_key(|update| update.account);
     let listed: Vec<_> = stored.updates.iter().map(|row| row.updated).collect();
     if listed == expected { Ok(()) } else { Err(format!("the lists have the updates {listed:?}, not {expected:?}")) }
 }
 
 /// Each side of a pending transfer with its account, and what all rows of that side agree on.
 fn hold_sides(hold: &PendingTransfer) -> impl Iterator<Item = ((AccountId, TxnId), PendingTransfer)> + use<> {
-    let (hold, txn) = (*hold, TxnId::from(&hold.transfer));
+    let hold = *hold;
+    let txn = TxnId::from(&hold.transfer);
     let sides = [(hold.transfer.debit, Sides::Debit), (hold.transfer.credit, Sides::Credit)].into_iter();
     sides
         .filter(move |(_, side)| [Sides::Both, *side].contains(&hold.sides))
         .map(move |(account, side)| ((account, txn), hold.with_sides(side)))
 }
 
-/// Checks that each side of a pending transfer begins once and ends at most once, and that the others are the open ones.
+/// Checks that each side of a pending transfer begins once and ends at most once, and that the others are the open
+/// ones.
 fn holds(replica: &ReplicaView, stored: &Stored) -> Verdict {
     let mut replayed = BTreeMap::new();
     for transition in &stored.transitions {
@@ -244,9 +260,9 @@ fn holds(replica: &ReplicaView, stored: &Stored) -> Verdict {
         for (key, side) in hold_sides(hold) {
             let begun =
                 PendingTransfer { state: PendingState::Open, ended_at: None, posted: 0, ended_by: None, ..side };
-            let is_by_somebody = matches!(side.state, PendingState::Posted | PendingState::Voided);
+            let is_ended_by_client = matches!(side.state, PendingState::Posted | PendingState::Voided);
             if replayed.insert(key, side) != (side != begun).then_some(begun)
-                || side.ended_by.is_some() != is_by_somebody
+                || side.ended_by.is_some() != is_ended_by_client
             {
                 return Err(format!("{side:?} begins twice, or ends without being open"));
             }
@@ -265,10 +281,10 @@ fn holds(replica: &ReplicaView, stored: &Stored) -> Verdict {
 }
 
 /// Checks that a statement has the postings of its periods, and that its balances add up to the account's.
-pub(crate) fn statement(it: &Statement, posted: &[Posted]) -> Verdict {
-    let Statement { account, balance, entries, .. } = it;
-    let (date, dated) = it.date;
-    let wrong = |what: &str| Err(format!("a statement has {what}: {it:?}"));
+pub(crate) fn statement(statement: &Statement, posted: &[Posted]) -> Verdict {
+    let Statement { account, balance, entries, .. } = statement;
+    let (date, dated) = statement.date;
+    let wrong = |defect: &str| Err(format!("a statement has {defect}: {statement:?}"));
     // Backwards from the present totals.
     let mut totals = (account.debits_posted, account.credits_posted);
     for (entries, is_newer) in entries.iter().zip([false, true]).rev() {
@@ -280,8 +296,10 @@ pub(crate) fn statement(it: &Statement, posted: &[Posted]) -> Verdict {
                 expected.push((transfer.id, other, is_debit, transfer.amount, posted_at, transaction));
             }
         }
-        let mut found: Vec<_> =
-            entries.iter().map(|it| (it.transfer, it.other, it.is_debit, it.amount, it.at, it.transaction)).collect();
+        let mut found: Vec<_> = entries
+            .iter()
+            .map(|entry| (entry.transfer, entry.other, entry.is_debit, entry.amount, entry.at, entry.transaction))
+            .collect();
         for all in [&mut found, &mut expected] {
             all.sort_unstable();
         }
@@ -294,7 +312,7 @@ pub(crate) fn statement(it: &Statement, posted: &[Posted]) -> Verdict {
             }
             *if entry.is_debit { &mut totals.0 } else { &mut totals.1 } -= entry.amount;
         }
-        if is_newer && !balance.iter().map(|it| (it.debits_posted, it.credits_posted)).eq([totals]) {
+        if is_newer && !balance.iter().map(|row| (row.debits_posted, row.credits_posted)).eq([totals]) {
             return wrong("a wrong balance at its date");
         }
     }
@@ -306,7 +324,7 @@ fn named(end: &End<'_>, (txn, outcome): (TxnId, Outcome), record: &Record, poste
     let posting = |(index, operation): &(u32, Operation)| {
         let (id, first) = match operation {
             Operation::Transfer(transfer) => (transfer.id, transfer.debit),
-            Operation::Post(post) => (post.id, post.debit),
+            Operation::Post(capture) => (capture.id, capture.debit),
             _ => return None,
         };
         Some(TxnId { id: if id == TransferId(0) { txn.posting(*index as usize) } else { id }, first })
@@ -357,7 +375,7 @@ mod tests {
     fn a_list_of_updates_with_a_gap_a_forcing_or_another_order_is_found() {
         let plain = Update::of(AccountId(1), 1);
         let all = [plain, Update { forced: true, ..plain }, Update { metadata: true, ..plain }]
-            .map(|it| it.applied_to(Terms::default()));
+            .map(|update| update.applied_to(Terms::default()));
         let passes = |listed: &[usize]| {
             let row =
                 |at: &usize| UpdatedAt { updated: all[*at], at: Date(1), transaction: TxnId::default(), by: None };
@@ -370,7 +388,7 @@ mod tests {
     #[test]
     fn a_statement_with_a_missing_entry_or_a_wrong_balance_is_found() {
         let posted = [Posted { transfer: transfer(), sides: Sides::Both, posted_at: Date(5), transaction: None }];
-        let judge = |entries: usize, after: u128, opening: u128| {
+        let passes = |entries: usize, after: u128, opening: u128| {
             let account = AccountId(1);
             let transfer = TransferId(7);
             let at = Date(5);
@@ -410,7 +428,7 @@ mod tests {
             statement(&Statement { account, date: (at, Dated::Posted), balance: vec![balance], entries }, &posted)
                 .is_ok()
         };
-        assert!(judge(1, 4, 1));
-        assert!(!judge(0, 4, 1) && !judge(2, 4, 1) && !judge(1, 3, 1) && !judge(1, 4, 0));
+        assert!(passes(1, 4, 1));
+        assert!(!passes(0, 4, 1) && !passes(2, 4, 1) && !passes(1, 3, 1) && !passes(1, 4, 0));
     }
 }

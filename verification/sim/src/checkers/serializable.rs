@@ -8,7 +8,7 @@
 //! unknown end.
 //!
 //! Such an order exists if the graph of these constraints and of real time has no cycle. Checking only totals, or each
-//! read separately, misses violations (hazards S1 and S2).
+//! read separately, misses violations.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use super::versions::Versions;
 use super::{Checker, End, Verdict};
 use crate::history::History;
 
-/// See the module.
+/// Checks that transfers and reads are strictly serializable.
 pub struct Serializable;
 
 impl Checker for Serializable {
@@ -74,8 +74,9 @@ fn accounts(replies: &[Reply]) -> Vec<(AccountId, Option<Account>)> {
 fn transactions(history: &History) -> impl Iterator<Item = Observation> {
     history.transactions.iter().flat_map(|(txn, record)| {
         let most = if record.is_recorded() { 1 } else { usize::MAX };
-        let told = record.answers.iter().filter_map(|answer| Some((answer.at, accounts(answer.replies.as_deref()?))));
-        let read = told.filter(|(_, seen)| !seen.is_empty()).take(most);
+        let answers =
+            record.answers.iter().filter_map(|answer| Some((answer.at, accounts(answer.replies.as_deref()?))));
+        let read = answers.filter(|(_, seen)| !seen.is_empty()).take(most);
         read.map(move |(at, seen)| {
             let name = format!("transaction {txn} [{}, {at}]", record.invoked);
             Observation { name, span: (record.invoked, at), seen, writes: None }
@@ -193,10 +194,10 @@ impl Builder<'_> {
     fn between(&mut self, versions: &Versions, range: std::ops::Range<usize>, from: Option<Node>, to: Option<Node>) {
         for step in &versions.steps[range] {
             let Some(node) = self.transfer(step.txn) else { continue };
-            for helper in from {
+            if let Some(helper) = from {
                 self.graph.order(helper, node, Why::NotSeen);
             }
-            for helper in to {
+            if let Some(helper) = to {
                 self.graph.order(node, helper, Why::Seen);
             }
         }

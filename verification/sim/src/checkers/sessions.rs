@@ -1,12 +1,12 @@
 //! Nothing is executed under a session that its group does not know: neither after the group has said so, nor if the
-//! session was invented (hazard S17).
+//! session was invented.
 
 use drachma_protocol::message::client::{Response, Why};
 
 use super::refusals::untouched;
 use super::{Checker, End, Verdict};
 
-/// See the module.
+/// Checks that commands under unknown sessions are refused.
 pub struct Sessions;
 
 impl Checker for Sessions {
@@ -17,7 +17,10 @@ impl Checker for Sessions {
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
         for lost in &end.history.lost_sessions {
             for command in &lost.later {
-                let is_refused = |response: &Response| matches!(response, Response::Refused(refused) if refused.why == Why::UnknownSession);
+                let is_refused = |response: &Response| match response {
+                    Response::Refused(refused) => refused.why == Why::UnknownSession,
+                    _ => false,
+                };
                 if let Some((at, wrong)) = command.answers.iter().find(|(_, response)| !is_refused(response)) {
                     let session = lost.session;
                     let group = lost.group;

@@ -1,13 +1,13 @@
 //! A group that has lost nothing never confirms a loss, however late, often or out of order the claims about it arrive.
 //!
-//! The faults of a run stay within what a group tolerates, so every stop is a false one. `tests/simulations/rollbacks.rs` goes
-//! beyond that, and demands the stop.
+//! The faults of a run stay within what a group tolerates, so every stop is a false one.
+//! `tests/simulations/rollbacks.rs` goes beyond that, and demands the stop.
 
 use drachma_protocol::message::{Message, PaxosMessage};
 
 use super::{Checker, Sent, Verdict};
 
-/// See the module.
+/// Checks that no group stops for a loss of writes that did not happen.
 pub struct Stops;
 
 impl Checker for Stops {

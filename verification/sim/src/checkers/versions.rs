@@ -13,7 +13,7 @@ use crate::shape::Shape;
 /// A transfer, as seen by one of its accounts.
 #[derive(Clone, Copy, Debug)]
 pub struct Step {
-    /// Which.
+    /// The id of the transfer.
     pub txn: TxnId,
     /// The debited amount.
     pub debit: u128,

@@ -8,7 +8,7 @@ use super::{Checker, End, Verdict};
 use crate::client::client_accounts::ClientAccounts;
 use crate::faults::Swarm;
 
-/// See the module.
+/// Checks the invariants of the workload that the clients ran.
 #[derive(Default)]
 pub struct Workloads {
     /// The workload that the clients play exclusively, if any.

@@ -49,8 +49,8 @@ impl Client {
     /// An id that the client has used or abandoned.
     fn some_id(&mut self) -> Option<TxnId> {
         if !self.orphans.is_empty() && self.rng.chance(50) {
-            let place = self.rng.below(self.orphans.len() as u64) as usize;
-            return self.orphans.iter().nth(place).copied();
+            let index = self.rng.below(self.orphans.len() as u64) as usize;
+            return self.orphans.iter().nth(index).copied();
         }
         self.sent_transfer().map(|transfer| TxnId::from(&transfer))
     }
@@ -119,8 +119,8 @@ impl Client {
     fn send_rival(&mut self, now: u64, rival: Transfer, history: &mut History) {
         history.contest(now, rival);
         let (group, across) = self.route_of(&rival);
-        let ask = self.transfers_ask(group, across, vec![rival]);
-        self.lone(now, group, ask);
+        let body = self.transfers_ask(group, across, vec![rival]);
+        self.lone(now, group, body);
     }
 
     /// A different transfer with the same id and debit account.
@@ -244,7 +244,7 @@ impl Client {
         true
     }
 
-    /// Sends a command under a session that its group has lost, or never had (hazard S17).
+    /// Sends a command under a session that its group has lost, or never had.
     fn use_lost_session(&mut self, now: u64, history: &mut History) -> bool {
         if history.lost_sessions.is_empty() || self.rng.chance(20) {
             let group = pick(&mut self.rng, &self.groups);
@@ -281,7 +281,7 @@ impl Client {
         }
     }
 
-    /// A valid transfer that is sent to the wrong group.
+    /// A valid transfer with a new id, for a request that must never be executed.
     fn never_transfer(&mut self, group: GroupId, across: bool) -> Transfer {
         let drawn = self.transfers.draw_in(group, across);
         Transfer { id: TransferId(self.rng.next_u128()), ..drawn }
@@ -296,9 +296,9 @@ impl Client {
     fn send_bad(&mut self, now: u64, history: &mut History) -> bool {
         let group = pick(&mut self.rng, &self.groups);
         let bad = if self.rng.chance(60) { self.malformed(group) } else { self.misrouted(group) };
-        let Some((what, call, transfers, accounts)) = bad else { return false };
+        let Some((defect, call, transfers, accounts)) = bad else { return false };
         let record = history.bad.len();
-        history.bad.push(BadRecord { what, transfers, accounts, answers: Vec::new() });
+        history.bad.push(BadRecord { what: defect, transfers, accounts, answers: Vec::new() });
         self.lone(now, group, Ask::Bad { call, record });
         true
     }
@@ -311,7 +311,7 @@ impl Client {
             (0..between(&mut self.rng, 1, 4)).map(|_| self.never_transfer(group, across)).collect();
         let mut count = transfers.len() as u32;
         let mut body = to_vec(&transfers);
-        let what = match self.rng.below(9) {
+        let defect = match self.rng.below(9) {
             0 => {
                 body.truncate(self.rng.below(body.len() as u64) as usize);
                 "truncated"
@@ -355,7 +355,7 @@ impl Client {
                 return Some(("accounts without a session", call, Vec::new(), vec![account]));
             }
         };
-        Some((what, self.command(kind, None, count, body), transfers, Vec::new()))
+        Some((defect, self.command(kind, None, count, body), transfers, Vec::new()))
     }
 
     /// A valid request, sent to a group that does not own its data.

@@ -173,14 +173,18 @@ impl Exchange {
     pub(super) fn accounts(&self) -> Vec<AccountId> {
         let of = |transaction: &Transaction| transaction.subjects().filter_map(Subject::anchor).collect::<Vec<_>>();
         match &self.ask {
-            Ask::Transfers { transfers, .. } => transfers.iter().flat_map(|it| [it.debit, it.credit]).collect(),
+            Ask::Transfers { transfers, .. } => {
+                transfers.iter().flat_map(|transfer| [transfer.debit, transfer.credit]).collect()
+            }
             Ask::Create { accounts, .. } => accounts.iter().map(|new| new.id).collect(),
             Ask::Read { account } | Ask::Page { account, .. } | Ask::Look { look: Look { account, .. }, .. } => {
                 vec![*account]
             }
             Ask::Transaction { transaction, .. } => of(transaction),
             Ask::Transactions { asked, .. } => asked.iter().flat_map(|(_, transaction)| of(transaction)).collect(),
-            Ask::Query { operations, .. } => operations.iter().filter_map(|it| it.subjects()[0]?.account()).collect(),
+            Ask::Query { operations, .. } => {
+                operations.iter().filter_map(|operation| operation.subjects()[0]?.account()).collect()
+            }
             Ask::Cancel { txn, .. } | Ask::Lookup { txn, .. } => vec![txn.first],
             Ask::Register { .. } | Ask::Position { .. } | Ask::Later { .. } | Ask::Bad { .. } => Vec::new(),
         }

@@ -36,19 +36,19 @@ impl Listed {
     /// Routes to the nodes that may lead.
     pub(crate) fn routes(&self) -> Routes {
         let mut routes = Routes::new([]);
-        for it in self.groups.values() {
-            routes.set(it.group, &it.nodes, &it.witnesses);
+        for members in self.groups.values() {
+            routes.set(members.group, &members.nodes, &members.witnesses);
         }
         routes
     }
 
-    /// Takes in the groups of a node's map.
+    /// Merges the groups of a node's map.
     pub(crate) fn learn(&mut self, map: &MapDone, routes: &mut Routes) {
         let Listed { groups, closed, .. } = self;
-        for it in map.groups.iter().filter(|it| !closed.contains(&it.group)) {
-            if groups.get(&it.group).is_none_or(|known| known.version < it.version) {
-                routes.set(it.group, &it.nodes, &it.witnesses);
-                groups.insert(it.group, it.clone());
+        for members in map.groups.iter().filter(|members| !closed.contains(&members.group)) {
+            if groups.get(&members.group).is_none_or(|known| known.version < members.version) {
+                routes.set(members.group, &members.nodes, &members.witnesses);
+                groups.insert(members.group, members.clone());
             }
         }
         for group in &map.closed {
@@ -68,7 +68,7 @@ impl Listed {
     }
 
     pub(super) fn read_only(&self, group: GroupId) -> &[NodeId] {
-        self.groups.get(&group).map_or(&[], |it| &it.read_only)
+        self.groups.get(&group).map_or(&[], |members| &members.read_only)
     }
 }
 

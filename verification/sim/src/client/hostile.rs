@@ -1,5 +1,6 @@
-//! Sends the requests of the [hostile workload](drachma_workload::hostile), with the retries and faults of all others. The checker
-//! [`hostile`](crate::checkers::hostile) judges their outcomes, and `cut` what the readers make of their rows.
+//! Sends the requests of the [hostile workload](drachma_workload::hostile), with the same retries and faults as all
+//! others. The checker [`hostile`](crate::checkers::hostile) checks their outcomes, and `cut` checks how the readers
+//! handle their rows.
 
 use drachma_protocol::ids::TxnId;
 use drachma_protocol::model::{Operation, Outcome};
@@ -38,8 +39,8 @@ fn send(client: &mut Client, now: u64, history: &mut History, draw: impl FnOnce(
             Request::Transfer(transfer) => {
                 note(TxnId::from(&transfer), vec![Operation::Transfer(transfer)]);
                 let (group, across) = client.route_of(&transfer);
-                let ask = client.transfers_ask(group, across, vec![transfer]);
-                client.lone(now, group, ask);
+                let body = client.transfers_ask(group, across, vec![transfer]);
+                client.lone(now, group, body);
             }
             Request::Cancel(txn) => client.cancel(now, txn),
         }

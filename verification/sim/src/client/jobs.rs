@@ -36,6 +36,7 @@ enum Progress {
     Snapshot(Collect),
 }
 
+/// A snapshot by double collect: the accounts are read again until two rounds in a row agree.
 #[derive(Debug)]
 struct Collect {
     number: u64,
@@ -95,9 +96,9 @@ impl Client {
         let identity = self.sessions.pick(&mut self.rng);
         let parts = by_key(accounts, |account| self.group_of(account.id));
         self.expect(job, parts.len());
-        for (group, places) in parts {
-            let accounts = places.iter().map(|place| accounts[*place]).collect();
-            let pending = Pending { identity, group, accounts, part: Some(Part { job, places }) };
+        for (group, indexes) in parts {
+            let accounts = indexes.iter().map(|index| accounts[*index]).collect();
+            let pending = Pending { identity, group, accounts, part: Some(Part { job, places: indexes }) };
             self.create(now, pending, history);
         }
     }
@@ -129,10 +130,10 @@ impl Client {
         }
         let parts = by_key(transfers, |transfer| self.route_of(transfer));
         self.expect(job, parts.len());
-        for ((group, across), places) in parts {
-            let transfers = places.iter().map(|place| transfers[*place]).collect();
-            let ask = self.transfers_ask(group, across, transfers);
-            self.exchange(now, group, ask, Some(Part { job, places }));
+        for ((group, across), indexes) in parts {
+            let transfers = indexes.iter().map(|index| transfers[*index]).collect();
+            let body = self.transfers_ask(group, across, transfers);
+            self.exchange(now, group, body, Some(Part { job, places: indexes }));
         }
     }
 
@@ -154,8 +155,8 @@ impl Client {
 
     fn read_all(&mut self, now: u64, job: u64, accounts: &[AccountId]) {
         self.expect(job, accounts.len());
-        for (place, account) in accounts.iter().enumerate() {
-            let part = Part { job, places: vec![place] };
+        for (index, account) in accounts.iter().enumerate() {
+            let part = Part { job, places: vec![index] };
             self.exchange(now, self.group_of(*account), Ask::Read { account: *account }, Some(part));
         }
     }
@@ -179,19 +180,19 @@ impl Client {
         job.left -= 1;
         match (&mut job.progress, end) {
             (Progress::Created(known), PartEnd::Created(results)) => {
-                for (place, result) in part.places.iter().zip(results) {
-                    known[*place] = Some(result);
+                for (index, result) in part.places.iter().zip(results) {
+                    known[*index] = Some(result);
                 }
             }
             (Progress::Transfers(known), PartEnd::Transfers(outcomes)) => {
-                for (place, outcome) in part.places.iter().zip(outcomes) {
-                    known[*place] = outcome;
+                for (index, outcome) in part.places.iter().zip(outcomes) {
+                    known[*index] = outcome;
                 }
             }
             (Progress::Read(known), PartEnd::Read(account)) => *known = Some(account),
             (Progress::Snapshot(collect), PartEnd::Read(account)) => {
-                for place in part.places.iter() {
-                    collect.now[*place] = account;
+                for index in part.places.iter() {
+                    collect.now[*index] = account;
                 }
             }
             (Progress::Snapshot(collect), _) => collect.failed = true,

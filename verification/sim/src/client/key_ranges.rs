@@ -7,7 +7,7 @@ use crate::shape::Shape;
 
 /// Size in bytes of the tokens that are appended to lists, or stored as unique values.
 pub const TOKEN: usize = 6;
-/// The keys of the ring.
+/// The number of keys in the ring.
 pub const RING: usize = 7;
 /// The number of keys whose values are exchanged.
 pub const SEATS: usize = 5;
@@ -84,18 +84,18 @@ impl KeyRanges {
         KeyRanges { parts: shape.groups.iter().filter_map(|(group, _)| part(group)).collect() }
     }
 
-    /// A key in the part at `place`, modulo the number of parts.
+    /// A key in the part at `index`, modulo the number of parts.
     ///
     /// # Panics
     /// If no group owns keys.
-    pub fn key(&self, place: usize, key_range: KeyRange, number: u64) -> Key {
-        let (_, part) = &self.parts[place % self.parts.len()];
+    pub fn key(&self, index: usize, key_range: KeyRange, number: u64) -> Key {
+        let (_, part) = &self.parts[index % self.parts.len()];
         Key::new(format!("{part}/{}{number:04}", key_range.letter())).expect("a short name is a key")
     }
 
     /// The key with this purpose in every group.
     pub fn everywhere(&self, key_range: KeyRange) -> Vec<Key> {
-        (0..self.parts.len()).map(|place| self.key(place, key_range, 0)).collect()
+        (0..self.parts.len()).map(|index| self.key(index, key_range, 0)).collect()
     }
 
     /// `count` keys, distributed over the groups.
@@ -104,8 +104,8 @@ impl KeyRanges {
     }
 
     /// The range of all keys with a purpose in a part.
-    pub fn range(&self, place: usize, key_range: KeyRange) -> (Key, Key) {
-        let (_, part) = &self.parts[place % self.parts.len()];
+    pub fn range(&self, index: usize, key_range: KeyRange) -> (Key, Key) {
+        let (_, part) = &self.parts[index % self.parts.len()];
         let end = char::from(key_range.letter() as u8 + 1);
         let named = |name: String| Key::new(name).expect("a short name is a key");
         (named(format!("{part}/{}", key_range.letter())), named(format!("{part}/{end}")))
@@ -127,12 +127,12 @@ mod tests {
             let key_ranges = KeyRanges::of(&shape);
             assert_eq!(key_ranges.parts.len(), 3, "seed {seed}");
             let mut names = BTreeSet::new();
-            for place in 0..3 {
+            for index in 0..3 {
                 for (key_range, _) in KeyRange::ALL {
-                    let key = key_ranges.key(place, key_range, 1);
-                    assert_eq!(shape.map.owner_of_key(&key), key_ranges.parts[place].0);
+                    let key = key_ranges.key(index, key_range, 1);
+                    assert_eq!(shape.map.owner_of_key(&key), key_ranges.parts[index].0);
                     assert_eq!(KeyRange::of(&key), Some(key_range));
-                    let (from, to) = key_ranges.range(place, key_range);
+                    let (from, to) = key_ranges.range(index, key_range);
                     assert!(from <= key && key < to);
                     assert!(names.insert(key));
                 }

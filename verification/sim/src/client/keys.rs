@@ -24,7 +24,7 @@ use crate::history::{BadRecord, History, QueryRecord, TransactionAnswer};
 /// How long the same lists are in use, in microseconds. Limited, so that they stay short, and new keys are written
 /// again and again.
 const ERA: u64 = 4_000_000;
-/// The number of the first list that is only written by pairs of crossing transactions.
+/// The number of the first list that is only written by attempts at write skew.
 const CROSSED: u64 = 5000;
 /// Maximum number of confirmations of a query across groups before it takes locks.
 const CONFIRMATIONS: u32 = 3;
@@ -77,10 +77,11 @@ impl Client {
     }
 
     /// Chooses one of the groups for this operation.
-    fn place(&mut self, places: &[usize]) -> usize {
-        pick(&mut self.rng, places)
+    fn place(&mut self, indexes: &[usize]) -> usize {
+        pick(&mut self.rng, indexes)
     }
 
+    /// Draws the indexes of the key parts, and so the groups, that an operation may use.
     fn places(&mut self) -> Vec<usize> {
         let all = self.key_ranges.parts.len();
         let most = if self.rng.chance(self.options.keys_across) { 3 } else { 1 };
@@ -88,29 +89,29 @@ impl Client {
         (0..between(&mut self.rng, 1, most) as usize).map(|step| (first + step) % all).collect()
     }
 
-    fn list(&mut self, now: u64, places: &[usize]) -> Key {
-        let place = self.place(places);
+    fn list(&mut self, now: u64, indexes: &[usize]) -> Key {
+        let index = self.place(indexes);
         let number = now / ERA * LISTS + self.rng.below(self.options.lists.min(LISTS));
-        self.key_ranges.key(place, KeyRange::List, number)
+        self.key_ranges.key(index, KeyRange::List, number)
     }
 
     /// Appends to lists and reads them, as Elle does, and combines this with counters, accounts, conditions and scans.
     fn list_transaction(&mut self, now: u64, history: &mut History) {
-        let places = self.places();
+        let indexes = self.places();
         let mut conditions = Vec::new();
         let mut operations = Vec::new();
         for _ in 0..between(&mut self.rng, 1, 4) {
-            let key = self.list(now, &places);
+            let key = self.list(now, &indexes);
             operations.push(match self.rng.below(20) {
                 0..10 => Operation::Append(Put { key, value: self.token() }),
                 10..16 => Operation::Get(key),
-                16..18 => self.scan(&places),
+                16..18 => self.scan(&indexes),
                 18 => Operation::Read(self.transfers.account()),
-                _ => self.count(&places),
+                _ => self.count(&indexes),
             });
         }
         if self.rng.chance(15) {
-            let key = self.list(now, &places);
+            let key = self.list(now, &indexes);
             conditions.push(match self.known.get(&key).cloned() {
                 Some(value) if self.rng.chance(80) => Condition::Is(KeyIs { key, value }),
                 _ => Condition::IsNot(KeyIs { key, value: Some(Value::from(0)) }),
@@ -119,36 +120,35 @@ impl Client {
         // At most one addition per counter, so that its value belongs to one transaction.
         let mut counted = Vec::new();
         operations.retain(|operation| match operation {
+            Operation::Add(add) if counted.contains(&add.key) => false,
             Operation::Add(add) => {
-                !counted.contains(&add.key) && {
-                    counted.push(add.key.clone());
-                    true
-                }
+                counted.push(add.key.clone());
+                true
             }
             _ => true,
         });
         self.transact(now, conditions, operations, history);
     }
 
-    fn scan(&mut self, places: &[usize]) -> Operation {
-        let place = self.place(places);
-        let (from, to) = self.key_ranges.range(place, KeyRange::List);
+    fn scan(&mut self, indexes: &[usize]) -> Operation {
+        let index = self.place(indexes);
+        let (from, to) = self.key_ranges.range(index, KeyRange::List);
         let to = if self.rng.chance(80) { Some(to) } else { None };
         Operation::Scan(Scan { from, to, limit: ROWS })
     }
 
-    fn count(&mut self, places: &[usize]) -> Operation {
-        let place = self.place(places);
+    fn count(&mut self, indexes: &[usize]) -> Operation {
+        let index = self.place(indexes);
         let number = self.rng.below(COUNTERS);
-        Operation::Add(Add { key: self.key_ranges.key(place, KeyRange::Counter, number), delta: 1 })
+        Operation::Add(Add { key: self.key_ranges.key(index, KeyRange::Counter, number), delta: 1 })
     }
 
     /// Sends two concurrent transactions, each of which appends to one list on condition that the other one is
-    /// unchanged. At most one of them may commit (write skew, hazard S2).
+    /// unchanged. At most one of them may commit; both would be write skew.
     fn cross(&mut self, now: u64, history: &mut History) {
-        let place = self.rng.below(self.key_ranges.parts.len() as u64) as usize;
-        let list = |place| self.key_ranges.key(place, KeyRange::List, CROSSED + now / ERA);
-        let keys = [list(place), list(place + 1)];
+        let index = self.rng.below(self.key_ranges.parts.len() as u64) as usize;
+        let list = |index| self.key_ranges.key(index, KeyRange::List, CROSSED + now / ERA);
+        let keys = [list(index), list(index + 1)];
         let Some(seen) = self.seen(&keys) else { return self.query(now, get(keys.to_vec()), history) };
         for (unchanged, changed) in [(0, 1), (1, 0)] {
             let key = keys[unchanged].clone();
@@ -168,8 +168,8 @@ impl Client {
         let Some(known) = keys.iter().find_map(|key| self.known.get(key).cloned()) else {
             return self.query(now, get(keys), history);
         };
-        let place = self.rng.below(keys.len() as u64) as usize;
-        let condition = Condition::Is(KeyIs { key: keys[place].clone(), value: known });
+        let index = self.rng.below(keys.len() as u64) as usize;
+        let condition = Condition::Is(KeyIs { key: keys[index].clone(), value: known });
         let value = self.token();
         let operations = keys.into_iter().map(|key| Operation::Put(Put { key, value: value.clone() })).collect();
         self.transact(now, vec![condition], operations, history);
@@ -215,7 +215,7 @@ impl Client {
         self.transact(now, conditions, operations, history);
     }
 
-    /// Exchanges the values of two role slots.
+    /// Swaps the values of two keys, which must keep the set of all values unchanged.
     fn change_role_slots(&mut self, now: u64, history: &mut History) {
         let keys = self.key_ranges.spread(KeyRange::RoleSlot, SEATS);
         let Some(seen) = self.seen(&keys) else { return self.query(now, get(keys), history) };
@@ -247,7 +247,7 @@ impl Client {
     }
 
     fn look_at_keys(&mut self, now: u64, history: &mut History) {
-        let places = self.places();
+        let indexes = self.places();
         let mut operations = match self.rng.below(8) {
             0 => get(self.key_ranges.spread(KeyRange::Ring, RING)),
             1 => get(self.key_ranges.spread(KeyRange::RoleSlot, SEATS)),
@@ -260,12 +260,12 @@ impl Client {
         if operations.is_empty() || self.rng.chance(20) {
             for _ in 0..between(&mut self.rng, 1, 4) {
                 operations.push(match self.rng.below(8) {
-                    0..4 => Operation::Get(self.list(now, &places)),
-                    4..6 => self.scan(&places),
+                    0..4 => Operation::Get(self.list(now, &indexes)),
+                    4..6 => self.scan(&indexes),
                     6 => Operation::Read(self.transfers.account()),
                     _ => {
-                        let place = self.place(&places);
-                        Operation::Get(self.key_ranges.key(place, KeyRange::Counter, self.rng.below(COUNTERS)))
+                        let index = self.place(&indexes);
+                        Operation::Get(self.key_ranges.key(index, KeyRange::Counter, self.rng.below(COUNTERS)))
                     }
                 });
             }
@@ -278,12 +278,12 @@ impl Client {
 
     /// Writes and deletes keys without any order, and sends operations that must fail.
     fn odd_keys(&mut self, now: u64, history: &mut History) {
-        let places = self.places();
-        let place = self.place(&places);
+        let indexes = self.places();
+        let index = self.place(&indexes);
         let number = self.rng.below(ODDS);
-        let key = self.key_ranges.key(place, KeyRange::Odd, number);
+        let key = self.key_ranges.key(index, KeyRange::Odd, number);
         let put = Operation::Put(Put { key: key.clone(), value: self.token() });
-        let other = self.list(now, &places);
+        let other = self.list(now, &indexes);
         let beside = Operation::Append(Put { key: other, value: self.token() });
         let operations = match self.rng.below(10) {
             0..4 => vec![put, Operation::Get(key)],
@@ -299,7 +299,8 @@ impl Client {
         self.transact(now, Vec::new(), operations, history);
     }
 
-    /// Writes or deletes a key in a shard, if that has any. With an account, it reads that first, so the id and the replies belong to it.
+    /// Writes or deletes a key in a shard, if that has any. With an account, it reads that first, so the id and the
+    /// replies belong to it.
     pub(super) fn change_key_in(
         &mut self,
         now: u64,
@@ -353,7 +354,7 @@ impl Client {
     ) -> Vec<(TxnId, Outcome)> {
         let exchange = &self.exchanges[number];
         let mut settled = Vec::new();
-        let (&Ask::Transactions { across, ref asked, .. }, over) = (&exchange.ask, exchange.over) else {
+        let (&Ask::Transactions { across, ref asked, .. }, is_closed) = (&exchange.ask, exchange.over) else {
             return settled;
         };
         let alone = if across { CommandKind::TransactionAcross } else { CommandKind::Transaction };
@@ -369,7 +370,7 @@ impl Client {
             history.tell_transaction((self.number, number as u64 * super::COPIES), txn, &done);
             match self.on_transaction(now, txn, &transaction.operations, &done, history) {
                 Some(outcome) => settled.push((txn, outcome)),
-                None if over => {}
+                None if is_closed => {}
                 None => self.send_transaction(now, alone, transaction),
             }
         }
@@ -456,7 +457,8 @@ impl Client {
     /// Resends a recent transaction whose id belongs to a shard, if there is one.
     pub(super) fn ask_again_in(&mut self, now: u64, shard: ShardId) {
         let recent: Vec<_> = (0..DRAWS).filter_map(|_| self.recent_transaction()).collect();
-        let is_in = |(_, it): &(_, Transaction)| self.map.shard_of(it.txn(&self.map).first) == Some(shard);
+        let is_in =
+            |(_, transaction): &(_, Transaction)| self.map.shard_of(transaction.txn(&self.map).first) == Some(shard);
         if let Some((kind, transaction)) = recent.into_iter().find(is_in) {
             self.send_transaction(now, kind, transaction);
         }
@@ -472,8 +474,8 @@ impl Client {
         if !history.transactions.get(&txn).is_some_and(settled) {
             return self.list_transaction(now, history);
         }
-        let place = self.rng.below(self.key_ranges.parts.len() as u64) as usize;
-        let key = self.list(now, &[place]);
+        let index = self.rng.below(self.key_ranges.parts.len() as u64) as usize;
+        let key = self.list(now, &[index]);
         transaction.operations.push(Operation::Append(Put { key, value: self.token() }));
         let across = self.map.participants(&transaction).are_several();
         let kind = if across { CommandKind::TransactionAcross } else { kind };
@@ -482,19 +484,19 @@ impl Client {
         self.send_bad_call(now, group, "other content under a settled id", call, history);
     }
 
-    fn send_bad_call(&mut self, now: u64, group: GroupId, what: &'static str, call: Call, history: &mut History) {
+    fn send_bad_call(&mut self, now: u64, group: GroupId, defect: &'static str, call: Call, history: &mut History) {
         let record = history.bad.len();
-        history.bad.push(BadRecord { what, transfers: Vec::new(), accounts: Vec::new(), answers: Vec::new() });
+        history.bad.push(BadRecord { what: defect, transfers: Vec::new(), accounts: Vec::new(), answers: Vec::new() });
         self.lone(now, group, Ask::Bad { call, record });
     }
 
     /// Sends a malformed or misrouted transaction.
     fn bad_transaction(&mut self, now: u64, history: &mut History) {
         let parts = self.key_ranges.parts.len();
-        let place = self.rng.below(parts as u64) as usize;
-        let group = self.key_ranges.parts[place].0;
-        let here = self.list(now, &[place]);
-        let there = self.list(now, &[place + 1]);
+        let index = self.rng.below(parts as u64) as usize;
+        let group = self.key_ranges.parts[index].0;
+        let here = self.list(now, &[index]);
+        let there = self.list(now, &[index + 1]);
         let mut append = |key| Operation::Append(Put { key, value: self.token() });
         let here = append(here);
         let there = append(there);
@@ -505,7 +507,7 @@ impl Client {
         let single = CommandKind::Transaction;
         // A move may make a misrouted request valid.
         let is_fixed = parts > 1 && !self.options.moving;
-        let (what, kind, body) = match self.rng.below(8) {
+        let (defect, kind, body) = match self.rng.below(8) {
             0 => ("a truncated transaction", kind, one[..self.rng.below(one.len() as u64) as usize].to_vec()),
             1 => ("a transaction and a byte", kind, [one, vec![0]].concat()),
             2 => ("noise", kind, (0..self.rng.below(64)).map(|_| self.rng.next_u64() as u8).collect()),
@@ -519,7 +521,7 @@ impl Client {
             4 if is_fixed => ("a transaction elsewhere", kind, to_vec(&made(vec![there]))),
             5 if is_fixed => ("a transaction over groups, not told so", single, to_vec(&made(vec![here, there]))),
             6 if is_fixed => {
-                let operations = vec![Operation::Get(self.list(now, &[place + 1]))];
+                let operations = vec![Operation::Get(self.list(now, &[index + 1]))];
                 let confirmed = true;
                 let deadline = Span(self.options.deadline);
                 let epoch = self.shape.map.epoch;
@@ -536,7 +538,7 @@ impl Client {
             }
         };
         let call = self.command(kind, None, 1, body);
-        self.send_bad_call(now, group, what, call, history);
+        self.send_bad_call(now, group, defect, call, history);
     }
 
     /// Reads several keys and accounts as one snapshot, like the client library: in each group first the leader's
@@ -549,7 +551,7 @@ impl Client {
         self.open += 1;
         self.last_job += 1;
         let job = self.last_job;
-        let gather = Gather {
+        let read = Gather {
             found: vec![None; operations.len()],
             operations,
             round: 0,
@@ -561,85 +563,86 @@ impl Client {
             moved: false,
             invoked: now,
         };
-        self.gathers.insert(job, gather);
+        self.gathers.insert(job, read);
         self.ask_round(now, job);
     }
 
     fn ask_round(&mut self, now: u64, job: u64) {
-        let Some(mut gather) = self.gathers.remove(&job) else { return };
-        let shares = by_key(&gather.operations, |operation| self.group_for(operation));
-        gather.left = shares.len();
-        gather.alone = shares.len() == 1;
-        gather.in_doubt = false;
-        gather.failed = false;
-        gather.moved = false;
-        gather.round = gather.round.max(u32::from(gather.alone));
-        let confirmed = gather.round > 0;
-        let all = gather.operations.clone();
-        self.gathers.insert(job, gather);
-        for (group, places) in shares {
-            let operations = places.iter().map(|place| all[*place].clone()).collect();
-            self.exchange(now, group, Ask::Query { operations, confirmed }, Some(Part { job, places }));
+        let Some(mut read) = self.gathers.remove(&job) else { return };
+        let shares = by_key(&read.operations, |operation| self.group_for(operation));
+        read.left = shares.len();
+        read.alone = shares.len() == 1;
+        read.in_doubt = false;
+        read.failed = false;
+        read.moved = false;
+        read.round = read.round.max(u32::from(read.alone));
+        let confirmed = read.round > 0;
+        let all = read.operations.clone();
+        self.gathers.insert(job, read);
+        for (group, indexes) in shares {
+            let operations = indexes.iter().map(|index| all[*index].clone()).collect();
+            self.exchange(now, group, Ask::Query { operations, confirmed }, Some(Part { job, places: indexes }));
         }
     }
 
     /// Handles the result of one group.
     pub(super) fn end_share(&mut self, now: u64, part: &Part, end: PartEnd, history: &mut History) {
-        let Some(gather) = self.gathers.get_mut(&part.job) else { return };
-        gather.left -= 1;
+        let Some(read) = self.gathers.get_mut(&part.job) else { return };
+        read.left -= 1;
         match end {
             PartEnd::Queried(Some(found)) => {
-                for (place, found) in part.places.iter().zip(found) {
-                    gather.found[*place] = Some(found);
+                for (index, found) in part.places.iter().zip(found) {
+                    read.found[*index] = Some(found);
                 }
             }
-            PartEnd::Queried(None) => gather.in_doubt = true,
-            PartEnd::Moved => gather.moved = true,
-            _ => gather.failed = true,
+            PartEnd::Queried(None) => read.in_doubt = true,
+            PartEnd::Moved => read.moved = true,
+            _ => read.failed = true,
         }
-        if gather.left == 0 {
+        if read.left == 0 {
             self.end_round(now, part.job, history);
         }
     }
 
     fn end_round(&mut self, now: u64, job: u64, history: &mut History) {
-        let Some(mut gather) = self.gathers.remove(&job) else { return };
-        let nothing = vec![None; gather.found.len()];
-        let found: Option<Vec<Found>> = std::mem::replace(&mut gather.found, nothing).into_iter().collect();
-        let is_quiet = found.is_some() && !gather.in_doubt;
-        let alone = gather.alone;
-        if gather.failed {
+        let Some(mut read) = self.gathers.remove(&job) else { return };
+        let nothing = vec![None; read.found.len()];
+        let found: Option<Vec<Found>> = std::mem::replace(&mut read.found, nothing).into_iter().collect();
+        let is_quiet = found.is_some() && !read.in_doubt;
+        let alone = read.alone;
+        if read.failed {
             return self.close_unit(now);
         }
-        if gather.moved {
-            // What it has found before is kept: versions must tell the groups apart (hazard G15).
-            self.gathers.insert(job, gather);
+        if read.moved {
+            // The earlier results are kept on purpose: a changed value must have another version, even in another
+            // group.
+            self.gathers.insert(job, read);
             return self.ask_round(now, job);
         }
         // Only compare versions, because this is their purpose.
         let versions = |found: &Option<Vec<Found>>| -> Option<Vec<Slot>> {
             found.as_ref().map(|found| found.iter().map(|found| found.version).collect())
         };
-        let unchanged = versions(&gather.before) == versions(&found);
-        if gather.round > 0 && is_quiet && (alone || unchanged) {
+        let unchanged = versions(&read.before) == versions(&found);
+        if read.round > 0 && is_quiet && (alone || unchanged) {
             let replies: Vec<Reply> = found.into_iter().flatten().map(|found| found.reply).collect();
-            for (operation, reply) in gather.operations.iter().zip(&replies) {
+            for (operation, reply) in read.operations.iter().zip(&replies) {
                 self.learn(operation, reply);
             }
-            let Gather { operations, invoked, .. } = gather;
+            let Gather { operations, invoked, .. } = read;
             self.query_ended(&replies, history);
             history.queries.push(QueryRecord { operations, replies, invoked, completed: now });
             return self.close_unit(now);
         }
-        if gather.round > 0 && (!is_quiet || gather.round >= CONFIRMATIONS) {
+        if read.round > 0 && (!is_quiet || read.round >= CONFIRMATIONS) {
             if !self.stopped {
-                self.transact(now, Vec::new(), gather.operations, history);
+                self.transact(now, Vec::new(), read.operations, history);
             }
             return self.close_unit(now);
         }
-        gather.before = found.filter(|_| is_quiet);
-        gather.round += 1;
-        self.gathers.insert(job, gather);
+        read.before = found.filter(|_| is_quiet);
+        read.round += 1;
+        self.gathers.insert(job, read);
         self.ask_round(now, job);
     }
 }

@@ -78,22 +78,23 @@ impl Client {
         self.look_at(now, account, level);
     }
 
-    /// Reads an account. A session that has used its shard in another group first gets the position of this one (hazard G13).
+    /// Reads an account. A session that has used its shard in another group first gets the position of this one,
+    /// because a lagging replica may still have the shard from an earlier generation.
     pub(super) fn look_at(&mut self, now: u64, account: AccountId, level: Level) {
         let group = self.group_of(account);
         let token = &self.known_slots.token;
         let has_moved = self.map.in_token(account).is_some_and(|shard| token.needs_position(shard, group));
         let before = (level == Level::Session && has_moved).then(|| token.clone());
-        let look = Look { account, level, invoked: now, before };
-        match look.before {
-            Some(_) => self.lone(now, group, Ask::Position { everywhere: false, covers: Vec::new(), then: Some(look) }),
-            None => self.send_look(now, group, look),
+        let read = Look { account, level, invoked: now, before };
+        match read.before {
+            Some(_) => self.lone(now, group, Ask::Position { everywhere: false, covers: Vec::new(), then: Some(read) }),
+            None => self.send_look(now, group, read),
         }
     }
 
-    fn send_look(&mut self, now: u64, group: GroupId, look: Look) {
-        let after = if look.level == Level::Session { self.known_slots.token.slot(group) } else { Slot(0) };
-        self.lone(now, group, Ask::Look { look, after });
+    fn send_look(&mut self, now: u64, group: GroupId, read: Look) {
+        let after = if read.level == Level::Session { self.known_slots.token.slot(group) } else { Slot(0) };
+        self.lone(now, group, Ask::Look { look: read, after });
     }
 
     /// A random node of the group, often the current or previous leader.
@@ -113,7 +114,9 @@ impl Client {
         let drawn: Vec<Transfer> = (0..count).map(|_| self.transfers.draw_in(group, across)).collect();
         // If there are no such accounts, others are drawn, which do not belong into one request.
         let owner = |account| self.shape.map.owner_of(account);
-        let fits = |it: &Transfer| owner(it.debit) == Some(group) && (owner(it.credit) != Some(group)) == across;
+        let fits = |transfer: &Transfer| {
+            owner(transfer.debit) == Some(group) && (owner(transfer.credit) != Some(group)) == across
+        };
         let transfers: Vec<Transfer> = drawn.into_iter().filter(fits).collect();
         if transfers.is_empty() {
             return self.look(now, Level::Any);
@@ -123,8 +126,8 @@ impl Client {
         for transfer in transfers.iter() {
             history.invoke(now, *transfer);
         }
-        for ((group, across), places) in by_key(&transfers, |transfer| self.route_of(transfer)) {
-            let transfers = places.iter().map(|place| transfers[*place]).collect();
+        for ((group, across), indexes) in by_key(&transfers, |transfer| self.route_of(transfer)) {
+            let transfers = indexes.iter().map(|index| transfers[*index]).collect();
             self.lone(now, group, Ask::at_level(transfers, across, level));
         }
     }
@@ -158,9 +161,9 @@ impl Client {
         let Ask::Transfers { transfers, .. } = &exchange.ask else { return Vec::new() };
         let group = exchange.group;
         let transfers = transfers.clone();
-        let over = exchange.over;
+        let is_closed = exchange.over;
         match &done.result {
-            WriteResult::Accepted(_) if over => Vec::new(),
+            WriteResult::Accepted(_) if is_closed => Vec::new(),
             WriteResult::Accepted(_) => {
                 // Their results are unknown, as if they had been abandoned.
                 self.orphans.extend(transfers.iter().map(TxnId::from));
@@ -171,13 +174,13 @@ impl Client {
                 self.close(now, number, PartEnd::Unknown, history);
                 Vec::new()
             }
-            WriteResult::Transfers(told) => {
-                history.tell_transfers((self.number, correlation), &transfers, told);
-                let outcomes = outcomes(transfers.len(), told);
+            WriteResult::Transfers(results) => {
+                history.tell_transfers((self.number, correlation), &transfers, results);
+                let outcomes = outcomes(transfers.len(), results);
                 if done.slot > Slot(0) {
                     self.known_slots.token.see(group, done.slot);
                 }
-                if !over && done.slot > Slot(0) && outcomes.iter().all(Option::is_some) {
+                if !is_closed && done.slot > Slot(0) && outcomes.iter().all(Option::is_some) {
                     let committed = committed(&transfers, &outcomes, history);
                     self.learn_own(now, group, &changes(&committed), history);
                 }
@@ -199,8 +202,8 @@ impl Client {
         history: &History,
     ) {
         let changes = changes(&committed(transfers, outcomes, history));
-        for (group, places) in by_key(&changes, |(account, ..)| self.group_of(*account)) {
-            let covers = places.iter().map(|place| changes[*place]).collect();
+        for (group, indexes) in by_key(&changes, |(account, ..)| self.group_of(*account)) {
+            let covers = indexes.iter().map(|index| changes[*index]).collect();
             self.lone(now, group, Ask::Position { everywhere: false, covers, then: None });
         }
     }
@@ -210,12 +213,12 @@ impl Client {
         let exchange = &self.exchanges[number];
         let Ask::Position { covers, then, .. } = exchange.ask.clone() else { return };
         let group = exchange.group;
-        let over = exchange.over;
+        let is_closed = exchange.over;
         self.known_slots.token.see(group, done.slot);
-        if !over {
+        if !is_closed {
             self.learn_own(now, group, &covers, history);
-            for look in then {
-                self.send_look(now, group, look);
+            if let Some(read) = then {
+                self.send_look(now, group, read);
             }
             self.close(now, number, PartEnd::Unknown, history);
         }
@@ -224,7 +227,7 @@ impl Client {
     /// Records that the session now sees these changes, because it has a later position of the group.
     fn learn_own(&mut self, now: u64, group: GroupId, changes: &[Change], history: &mut History) {
         for (account, debit, credit) in changes.iter().copied() {
-            for shard in self.map.in_token(account) {
+            if let Some(shard) = self.map.in_token(account) {
                 self.known_slots.token.see_shard(shard, group);
             }
             let session = (self.number, self.known_slots.number);
@@ -235,8 +238,8 @@ impl Client {
     /// Handles the response to a read from a replica.
     pub(super) fn on_look(&mut self, now: u64, number: usize, done: &ReplicaReadDone, history: &mut History) {
         let exchange = &self.exchanges[number];
-        let (Ask::Look { look, .. }, false) = (&exchange.ask, exchange.over) else { return };
-        let Look { account, level, invoked, before } = look.clone();
+        let (Ask::Look { look: read, .. }, false) = (&exchange.ask, exchange.over) else { return };
+        let Look { account, level, invoked, before } = read.clone();
         let group = exchange.group;
         let found = match done.found.as_deref() {
             Some([found]) => match &found.reply {
@@ -264,8 +267,8 @@ impl Client {
         let session = (self.number, self.known_slots.number);
         history.session_reads.push(SessionRead { session, level, account, invoked, completed: now, found });
         if hands_on {
-            // It tries the birth shard, where a lagging replica may still have the account (hazard G13). A read is
-            // only judged by those that ended before it began.
+            // It tries the birth shard, where a lagging replica may still have the account. It begins a microsecond
+            // later, because a read is only checked against those that ended before it began.
             self.map.forget_guests();
             self.look_at(now + 1, account, level);
         }
@@ -290,5 +293,8 @@ fn committed(transfers: &[Transfer], outcomes: &[Option<Outcome>], history: &His
 }
 
 fn changes(transfers: &[Transfer]) -> Vec<Change> {
-    transfers.iter().flat_map(|it| [(it.debit, it.amount, 0), (it.credit, 0, it.amount)]).collect()
+    transfers
+        .iter()
+        .flat_map(|transfer| [(transfer.debit, transfer.amount, 0), (transfer.credit, 0, transfer.amount)])
+        .collect()
 }

@@ -16,11 +16,11 @@ const PAGES: usize = 12;
 impl Client {
     /// Requests the next page of the client's list, or begins a new one.
     pub(super) fn next_page(&mut self, now: u64, history: &mut History) {
-        let goes_on = |record: &usize| {
+        let has_more = |record: &usize| {
             let pages = &history.lists[*record].pages;
             pages.len() < PAGES && pages.last().is_none_or(|page| page.next.is_some())
         };
-        let record = self.list.filter(goes_on).unwrap_or_else(|| {
+        let record = self.list.filter(has_more).unwrap_or_else(|| {
             let account = self.transfers.account();
             let newest = self.rng.chance(50);
             history.lists.push(ListRecord { account, newest, pages: Vec::new() });

@@ -58,7 +58,8 @@ use pending_accounts::{PendingAccounts, Reserved};
 use playing::Playing;
 use sessions::Sessions;
 
-/// The low bits of a correlation id, which distinguish the copies of a request.
+/// Maximum number of copies of a request. A correlation id is the request's number times this, plus the number of the
+/// copy.
 const COPIES: u64 = 1 << 16;
 /// Maximum number of copies of a request with a short deadline.
 const HURRIED_COPIES: usize = 3;
@@ -152,6 +153,7 @@ pub struct Client {
     // The time at which it continues after it has exceeded its pace.
     rests_until: u64,
     stopped: bool,
+    // The ids of abandoned requests, whose outcomes are still unknown.
     orphans: BTreeSet<TxnId>,
     // The ids that must still be cancelled at the end.
     unsettled: Vec<TxnId>,
@@ -332,7 +334,7 @@ impl Client {
         drawn
     }
 
-    /// Reads an account at its group's previous leader (hazard S23).
+    /// Reads an account at its group's previous leader, which must not serve a stale value.
     fn hear(&mut self, now: u64, account: AccountId, node: NodeId, history: &mut History) {
         if !self.stopped {
             self.routes.confirm(self.group_of(account), node);
@@ -383,23 +385,34 @@ impl Client {
     }
 
     /// Sends a request that belongs to no job.
-    fn lone(&mut self, now: u64, group: GroupId, ask: Ask) {
+    fn lone(&mut self, now: u64, group: GroupId, body: Ask) {
         self.open += 1;
-        self.exchange(now, group, ask, None);
+        self.exchange(now, group, body, None);
     }
 
-    fn exchange(&mut self, now: u64, group: GroupId, ask: Ask, part: Option<Part>) {
+    fn exchange(&mut self, now: u64, group: GroupId, body: Ask, part: Option<Part>) {
         let hurried = !self.stopped && permille(&mut self.rng, self.options.hurried);
         let deadline = if hurried { between(&mut self.rng, 50, 5_000) } else { self.options.deadline };
         // The version of the shard map does not matter as long as the group owns the data.
         let epoch = if self.rng.chance(2) { Epoch(self.rng.below(9)) } else { self.map.epoch };
         let deadline = Span(deadline);
         let copies = Vec::new();
-        let over = false;
+        let is_closed = false;
         let known = Vec::new();
         let asked = None;
         let number = self.exchanges.len();
-        self.exchanges.push(Exchange { group, ask, part, deadline, epoch, hurried, copies, asked, over, known });
+        self.exchanges.push(Exchange {
+            group,
+            ask: body,
+            part,
+            deadline,
+            epoch,
+            hurried,
+            copies,
+            asked,
+            over: is_closed,
+            known,
+        });
         self.send(now, number);
         if permille(&mut self.rng, self.options.second_copy) {
             self.routes.advance(group);
@@ -497,12 +510,12 @@ impl Client {
         settled.places = Vec::new();
         let mut rest = Vec::new();
         let mut outcomes = Vec::new();
-        for ((transfer, place), outcome) in transfers.iter().zip(&part.places).zip(&exchange.known) {
+        for ((transfer, index), outcome) in transfers.iter().zip(&part.places).zip(&exchange.known) {
             if outcome.is_some() {
-                settled.places.push(*place);
+                settled.places.push(*index);
                 outcomes.push(*outcome);
             } else {
-                open.places.push(*place);
+                open.places.push(*index);
                 rest.push(*transfer);
             }
         }
@@ -513,8 +526,8 @@ impl Client {
         let group = exchange.group;
         exchange.over = true;
         self.add_part(part.job);
-        let ask = self.transfers_ask(group, across, rest);
-        self.exchange(now, group, ask, Some(open));
+        let body = self.transfers_ask(group, across, rest);
+        self.exchange(now, group, body, Some(open));
         self.end_part(now, &settled, PartEnd::Transfers(outcomes), history);
         true
     }
@@ -628,7 +641,8 @@ impl Client {
         match (&self.exchanges[number].ask, response) {
             (Ask::Transfers { transfers, .. }, Response::Transfers(done)) => {
                 history.tell_transfers(request, transfers, done);
-                let (transfers, outcomes) = (transfers.clone(), outcomes(transfers.len(), done));
+                let outcomes = outcomes(transfers.len(), done);
+                let transfers = transfers.clone();
                 self.on_outcomes(now, correlation, &transfers, outcomes, history)
             }
             (Ask::Transfers { level: Some(_), kind, .. }, Response::Written(done)) if !kind.is_coordinated() => {
@@ -736,8 +750,8 @@ impl Client {
                 self.close(now, number, PartEnd::Unknown, history);
                 Vec::new()
             }
-            (ask, response) => {
-                history.surprises.push(format!("{ask:?} was answered {response:?}"));
+            (body, response) => {
+                history.surprises.push(format!("{body:?} was answered {response:?}"));
                 Vec::new()
             }
         }
@@ -764,16 +778,17 @@ impl Client {
             }
         }
         let exchange = &mut self.exchanges[(correlation / COPIES) as usize];
-        // Requests without a job are never reduced, and a batch may be larger than the room at any time.
+        // A request without a job is always retried whole, and may never fit the group's capacity at once. So its
+        // outcomes are collected over all responses.
         let before = if exchange.part.is_none() { exchange.known.clone() } else { Vec::new() };
         let before = before.into_iter().chain(std::iter::repeat(None));
         let outcomes: Vec<Option<Outcome>> = outcomes.into_iter().zip(before).map(|(new, old)| new.or(old)).collect();
         exchange.known.clone_from(&outcomes);
-        let over = exchange.over;
+        let is_closed = exchange.over;
         if outcomes.iter().all(Option::is_some) {
             let exchange = &self.exchanges[(correlation / COPIES) as usize];
             let covered = matches!(&exchange.ask, Ask::Transfers { kind, level: Some(_), .. } if kind.is_coordinated());
-            if covered && !over && !self.stopped {
+            if covered && !is_closed && !self.stopped {
                 self.ask_positions(now, transfers, &outcomes, history);
             }
             self.close(now, (correlation / COPIES) as usize, PartEnd::Transfers(outcomes), history);
@@ -833,7 +848,8 @@ impl Client {
                 return self.retry_soon(now, correlation, refused.after, 10_000);
             }
             Why::Overloaded | Why::Expired => return self.retry_soon(now, correlation, refused.after, pause),
-            // Its rights will be back, but nobody has that to cancel a name without it.
+            // A denied request is retried, because its rights will come back. But no user may ever cancel a name by its
+            // id alone.
             Why::Denied if matches!(exchange.ask, Ask::Bad { call: Call::Cancel(_), .. }) => {}
             Why::Denied => return self.retry_soon(now, correlation, Span(0), 30_000),
             Why::Lagging => return self.on_lagging(now, correlation, history),
@@ -851,17 +867,17 @@ impl Client {
                 history.bad[*record].answers.push((now, Response::Refused(refused.clone())));
             }
             (_, Why::UnknownSession) if session.is_some() => {
-                for session in session {
+                if let Some(session) = session {
                     self.lose(now, group, session, history);
                 }
             }
             (Ask::Create { .. }, Why::SessionWindow) => {}
-            (ask, why) => history.surprises.push(format!("{ask:?} was refused: {why:?}")),
+            (body, why) => history.surprises.push(format!("{body:?} was refused: {why:?}")),
         }
         self.close(now, number, PartEnd::Unknown, history);
     }
 
-    /// A group does not know a session: the results of requests in progress under it are unknown (hazard S17).
+    /// A group does not know a session: the results of requests in progress under it are unknown.
     fn lose(&mut self, now: u64, group: GroupId, session: drachma_protocol::ids::Session, history: &mut History) {
         let known = |lost: &LostSession| (lost.group, lost.session) == (group, session);
         if !history.lost_sessions.iter().any(known) {

@@ -1,10 +1,11 @@
 //! Named transactions on named accounts.
 //!
-//! All clients share a few names for each period, and send different contents under them at once. They cancel and look up these
-//! names, read their records, and refund or release what may have committed under them. They also define ledgers in contradictory
-//! ways, and try to take names and numbers without having them. Some of their other transactions get [a name](maybe_named), too.
-//! About half of all names say their home: an account that they use, another one, or one that never exists.
-//! The checker [`names`](crate::checkers::names) sees all this on the wire, so it needs no history.
+//! All clients share a few names for each period, and send different contents under them at once. They cancel and look
+//! up these names, read their records, and refund or release what may have committed under them. They also define
+//! ledgers in contradictory ways, and try to take names and numbers without having them. Some of their other
+//! transactions get [a name](maybe_named), too. About half of all names say their home: an account that they use,
+//! another one, or one that never exists. The checker [`names`](crate::checkers::names) sees all this on the wire, so
+//! it needs no history.
 
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall};
@@ -223,16 +224,16 @@ fn definition(rng: &mut Rng) -> Transaction {
 }
 
 /// Sends a request about a name.
-fn ask(client: &mut Client, now: u64, name: &TxnName, ask: impl FnOnce(TxnId, Option<TxnName>) -> Ask) {
+fn ask(client: &mut Client, now: u64, name: &TxnName, body: impl FnOnce(TxnId, Option<TxnName>) -> Ask) {
     let txn = name.txn(&client.shape.map);
-    client.lone(now, client.group_of(txn.first), ask(txn, Some(name.clone())));
+    client.lone(now, client.group_of(txn.first), body(txn, Some(name.clone())));
 }
 
 /// Tries to use up a name without having it, or to take the number of a named account in another ledger.
 fn trespass(client: &mut Client, now: u64, name: &TxnName, history: &mut History) {
     let txn = name.txn(&client.shape.map);
     let mut transfers = Vec::new();
-    let (what, owner, call) = match client.rng.below(4) {
+    let (defect, owner, call) = match client.rng.below(4) {
         0 => {
             let deadline = Span(client.options.deadline);
             let name = client.rng.chance(50).then(|| fresh(&mut client.rng));
@@ -261,6 +262,6 @@ fn trespass(client: &mut Client, now: u64, name: &TxnName, history: &mut History
         }
     };
     let record = history.bad.len();
-    history.bad.push(BadRecord { what, transfers, accounts: Vec::new(), answers: Vec::new() });
+    history.bad.push(BadRecord { what: defect, transfers, accounts: Vec::new(), answers: Vec::new() });
     client.lone(now, client.group_of(owner), Ask::Bad { call, record });
 }

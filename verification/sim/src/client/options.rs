@@ -77,15 +77,17 @@ pub struct ClientOptions {
     pub lists: u64,
     /// Percentage of operations with pending transfers, chains and closed accounts.
     pub pending_accounts: u64,
-    /// Percentage of operations with named accounts and shared names. Unless it is 0, some other transactions get names, too.
+    /// Percentage of operations with named accounts and shared names. Unless it is 0, some other transactions get
+    /// names, too.
     pub names: u64,
-    /// Percentage of operations that are several of those two kinds at once.
+    /// Percentage of operations that send several transactions with names or holds at once, so that they share batches.
     pub flurries: u64,
     /// Percentage of operations that aim at derived ids and at the extremes of every field.
     pub hostile: u64,
     /// Percentage of operations with a consistency level.
     pub levels: u64,
-    /// Percentage of a session's reads of a guest after which a client that knows no guests continues with the token. Only on request.
+    /// Percentage of a session's reads of a moved account after which the token is handed to a client that knows of no
+    /// moved accounts. It is 0 unless a plan sets it.
     pub handed_tokens: u64,
     /// Of 1,000 transfers that a new leader commits, the number that another client learns of at once, and reads.
     pub hearsay: u64,

@@ -1,5 +1,5 @@
-//! Follows shards and accounts that move. Like the client library, a client that gets `Moved` asks that node for its map, and retries
-//! wherever the merged map says (hazard G17). Copies of the request may still be on their way to the earlier owner.
+//! Follows shards and accounts that move. Like the client library, a client that gets `Moved` asks that node for its
+//! map, and retries wherever the merged map says. Copies of the request may still be on their way to the earlier owner.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -22,8 +22,8 @@ use super::{COPIES, Client, ClientAction, hostile, names};
 use crate::draw::pick;
 use crate::history::History;
 
-/// The correlation id of requests for a map, less one more than the number of the request whose accounts they name, if any. They are
-/// not repeated: the next `Moved` leads to another one.
+/// The correlation id of requests for a map, less one more than the number of the request whose accounts they name, if
+/// any. They are not repeated: the next `Moved` leads to another one.
 pub(super) const MAP: u64 = u64::MAX;
 /// Mean pause before a retry after `Moved`, in microseconds.
 const MOVED_PAUSE: u64 = 10_000;
@@ -47,11 +47,11 @@ impl Deref for Whereabouts {
 }
 
 impl Whereabouts {
-    pub(crate) fn new(founding: &ShardMap) -> Whereabouts {
-        Whereabouts { shards: founding.clone(), guests: Locations::default() }
+    pub(crate) fn new(initial_map: &ShardMap) -> Whereabouts {
+        Whereabouts { shards: initial_map.clone(), guests: Locations::default() }
     }
 
-    /// Takes in a node's answer to a question about these accounts.
+    /// Merges a node's answer to a question about these accounts.
     pub(crate) fn learn(&mut self, accounts: &[AccountId], done: &MapDone) {
         let shards = (0..done.map.owners.len() as u16).map(ShardId);
         self.shards.learn(shards.filter_map(|shard| done.map.ownership(shard)));
@@ -133,8 +133,10 @@ impl Client {
         }
         self.begun += 1;
         let drawn: Vec<Transfer> = (0..DRAWS).map(|_| self.draw_transfers()[0]).collect();
-        let is_in = |it: &Transfer| [it.debit, it.credit].iter().any(|id| self.map.shard_of(*id) == Some(shard));
-        let mut accounts = drawn.iter().flat_map(|it| [it.debit, it.credit]);
+        let is_in = |transfer: &Transfer| {
+            [transfer.debit, transfer.credit].iter().any(|id| self.map.shard_of(*id) == Some(shard))
+        };
+        let mut accounts = drawn.iter().flat_map(|transfer| [transfer.debit, transfer.credit]);
         let account = accounts.find(|id| self.map.shard_of(*id) == Some(shard)).filter(|_| self.rng.chance(50));
         if let Some(transfer) = drawn.into_iter().find(is_in) {
             self.start_job(now, None, drachma_workload::Operation::Transfers(vec![transfer]), history);
@@ -185,9 +187,9 @@ impl Client {
     pub(super) fn reroute(&mut self, now: u64, number: usize, history: &mut History) -> bool {
         let exchange = &self.exchanges[number];
         let group = exchange.group;
-        let ask = exchange.ask.clone();
+        let body = exchange.ask.clone();
         let elsewhere = |account: AccountId| Some(self.group_of(account)).filter(|owner| *owner != group);
-        match ask {
+        match body {
             Ask::Transfers { kind, transfers, level, .. } => {
                 if transfers.iter().all(|transfer| self.route_of(transfer) == (group, kind.is_coordinated())) {
                     return false;
@@ -223,8 +225,8 @@ impl Client {
                 }
                 self.close(now, number, PartEnd::Moved, history);
             }
-            Ask::Look { look, .. } if elsewhere(look.account).is_some() => {
-                self.look_at(now, look.account, look.level);
+            Ask::Look { look: read, .. } if elsewhere(read.account).is_some() => {
+                self.look_at(now, read.account, read.level);
                 self.hand_on(number);
             }
             Ask::Read { account } | Ask::Page { account, .. } => return self.send_to(now, number, elsewhere(account)),
@@ -247,14 +249,14 @@ impl Client {
         let Some(group) = group else { return false };
         let exchange = &mut self.exchanges[number];
         exchange.over = true;
-        let ask = exchange.ask.clone();
+        let body = exchange.ask.clone();
         let part = exchange.part.clone();
-        self.exchange(now, group, ask, part);
+        self.exchange(now, group, body, part);
         true
     }
 
-    /// Sends the transfers of a request again, in one request for each route. Those with an outcome are sent, too: the new
-    /// owner must repeat it.
+    /// Sends the transfers of a request again, in one request for each route. Those with an outcome are sent, too: the
+    /// new owner must repeat it.
     fn split_transfers(
         &mut self,
         now: u64,
@@ -263,14 +265,14 @@ impl Client {
         history: &mut History,
     ) {
         let part = self.exchanges[number].part.clone();
-        for ((group, across), places) in by_key(transfers, |transfer| self.route_of(transfer)) {
-            let transfers = places.iter().map(|place| transfers[*place]).collect();
-            let ask = match level {
+        for ((group, across), indexes) in by_key(transfers, |transfer| self.route_of(transfer)) {
+            let transfers = indexes.iter().map(|index| transfers[*index]).collect();
+            let body = match level {
                 Some(level) => Ask::at_level(transfers, across, level),
                 None => self.transfers_ask(group, across, transfers),
             };
-            let share = self.share(part.as_ref(), &places);
-            self.exchange(now, group, ask, share);
+            let share = self.share(part.as_ref(), &indexes);
+            self.exchange(now, group, body, share);
         }
         self.end_replaced(now, number, history);
     }
@@ -282,25 +284,25 @@ impl Client {
         }
         let part = self.exchanges[number].part.clone();
         let identity = self.sessions.pick(&mut self.rng);
-        for (group, places) in by_key(accounts, |account| self.group_of(account.id)) {
-            let accounts = places.iter().map(|place| accounts[*place]).collect();
-            let part = self.share(part.as_ref(), &places);
+        for (group, indexes) in by_key(accounts, |account| self.group_of(account.id)) {
+            let accounts = indexes.iter().map(|index| accounts[*index]).collect();
+            let part = self.share(part.as_ref(), &indexes);
             self.create(now, Pending { identity, group, accounts, part }, history);
         }
         self.end_replaced(now, number, history);
     }
 
-    /// Counts a new request for some places of another one, and returns its part of their job.
-    fn share(&mut self, of: Option<&Part>, places: &[usize]) -> Option<Part> {
+    /// Counts a new request for some items of another one, and returns its part of their job.
+    fn share(&mut self, of: Option<&Part>, indexes: &[usize]) -> Option<Part> {
         let Some(of) = of else {
             self.open += 1;
             return None;
         };
         self.add_part(of.job);
-        Some(Part { job: of.job, places: places.iter().map(|place| of.places[*place]).collect() })
+        Some(Part { job: of.job, places: indexes.iter().map(|index| of.places[*index]).collect() })
     }
 
-    /// Ends a request after others have got its shares.
+    /// Ends a request after others have taken over its items.
     fn end_replaced(&mut self, now: u64, number: usize, history: &mut History) {
         let Some(part) = self.exchanges[number].part.clone() else { return self.hand_on(number) };
         self.exchanges[number].over = true;
@@ -308,11 +310,11 @@ impl Client {
     }
 }
 
-/// The places of items, by a key of each.
+/// Groups the indexes of items by a key.
 pub(super) fn by_key<T, K: Ord>(items: &[T], key: impl Fn(&T) -> K) -> BTreeMap<K, Vec<usize>> {
-    let mut places: BTreeMap<K, Vec<usize>> = BTreeMap::new();
-    for (place, item) in items.iter().enumerate() {
-        places.entry(key(item)).or_default().push(place);
+    let mut indexes: BTreeMap<K, Vec<usize>> = BTreeMap::new();
+    for (index, item) in items.iter().enumerate() {
+        indexes.entry(key(item)).or_default().push(index);
     }
-    places
+    indexes
 }

@@ -1,5 +1,5 @@
-//! Accounts reserved for pending transfers, posts and voids, chains, and closing. They are the same for every client of
-//! a run.
+//! Accounts reserved for holds (pending transfers), captures and releases, chains, and closing. They are the same for
+//! every client of a run.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ pub struct PendingAccounts {
     /// and one that is repeatedly closed and reopened.
     pub groups: Vec<(GroupId, [NewAccount; 5])>,
     /// Two accounts, in different groups if there are several. At most one of them may owe anything, and then exactly
-    /// 1. Only the conditions of transactions enforce this (hazard S2).
+    /// one unit. Only the conditions of transactions enforce this, so write skew would break it.
     pub partners: [NewAccount; 2],
 }
 
@@ -65,7 +65,7 @@ impl PendingAccounts {
                 new(group, 44, Flags::NONE),
             ]
         };
-        let group = |place: usize| shape.groups[place % shape.groups.len()].0;
+        let group = |index: usize| shape.groups[index % shape.groups.len()].0;
         PendingAccounts {
             groups: shape.groups.iter().map(|(group, _)| (*group, accounts(*group))).collect(),
             partners: [new(group(0), 45, Flags::NONE), new(group(1), 46, Flags::NONE)],
@@ -87,8 +87,8 @@ impl Client {
                 self.start_job(now, None, drachma_workload::Operation::CreateAccounts(all), history);
             }
             4..38 => {
-                let pend = self.pend();
-                self.alone(now, Operation::Pend(pend), history);
+                let hold = self.pend();
+                self.alone(now, Operation::Pend(hold), history);
                 // Ended at once: while it is being created, or while its timeout expires.
                 if self.rng.chance(20) {
                     let reserved = *self.reserved.last().expect("just remembered");
@@ -177,7 +177,9 @@ impl Client {
     /// Reserves an amount of an account in a shard, if that has one, for about as long as a handover takes.
     pub(super) fn pend_in(&mut self, now: u64, shard: ShardId, history: &mut History) {
         let drawn: Vec<Transfer> = (0..DRAWS).map(|_| self.pending_transfer(CODE)).collect();
-        let is_in = |it: &Transfer| [it.debit, it.credit].iter().any(|id| self.map.shard_of(*id) == Some(shard));
+        let is_in = |transfer: &Transfer| {
+            [transfer.debit, transfer.credit].iter().any(|id| self.map.shard_of(*id) == Some(shard))
+        };
         if let Some(transfer) = drawn.into_iter().find(is_in) {
             let longest = pick(&mut self.rng, &[3_000, 10_000, 50_000]);
             let timeout = Some(Span(between(&mut self.rng, 1, longest)));

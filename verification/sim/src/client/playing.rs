@@ -49,37 +49,44 @@ impl Playing {
             awaits: Awaits::Nothing,
         }
     }
+
+    fn end(&mut self, ended: &Ended) {
+        self.awaits = Awaits::Nothing;
+        if let Player::Keys(jobs) = &mut self.player {
+            jobs.ended(ended);
+        }
+    }
 }
 
 impl Client {
     /// Starts the next operation, if none is in progress.
     pub(super) fn play(&mut self, now: u64, history: &mut History) {
-        let Some(playing) = self.playing.as_mut().filter(|_| !self.stopped && self.open == 0) else { return };
+        let Some(workload) = self.playing.as_mut().filter(|_| !self.stopped && self.open == 0) else { return };
         if !history.opened {
             if self.number > 0 {
                 return self.wake(now + PAUSE, Alarm::Begin);
             }
-            match playing.opening.pop_front() {
+            match workload.opening.pop_front() {
                 Some(opening) => return self.open_with(now, opening, history),
                 None => history.opened = true,
             }
         }
-        let Some(playing) = &mut self.playing else { return };
-        match &mut playing.player {
+        let Some(workload) = &mut self.playing else { return };
+        match &mut workload.player {
             Player::Accounts(player) => match player.next() {
                 Some(operation) => {
-                    playing.awaits = Awaits::Operation;
+                    workload.awaits = Awaits::Operation;
                     self.start_job(now, None, operation, history);
                 }
                 None => self.wake(now + PAUSE, Alarm::Begin),
             },
             Player::Keys(jobs) => match jobs.next() {
                 Some(Job::Query(reads)) => {
-                    playing.awaits = Awaits::Query;
+                    workload.awaits = Awaits::Query;
                     self.query(now, reads, history);
                 }
                 Some(Job::Transact(transaction)) => {
-                    playing.awaits = Awaits::Transaction(transaction.id);
+                    workload.awaits = Awaits::Transaction(transaction.id);
                     self.submit(now, transaction, history);
                 }
                 None => self.wake(now + PAUSE, Alarm::Begin),
@@ -100,45 +107,38 @@ impl Client {
 
     /// A query that keeps conflicting is replaced by a transaction.
     pub(super) fn await_transaction(&mut self, transaction: &Transaction) {
-        if let Some(playing) = self.playing.as_mut().filter(|playing| playing.awaits == Awaits::Query) {
-            playing.awaits = Awaits::Transaction(transaction.id);
+        if let Some(workload) = self.playing.as_mut().filter(|workload| workload.awaits == Awaits::Query) {
+            workload.awaits = Awaits::Transaction(transaction.id);
         }
     }
 
     /// An operation on accounts has ended.
     pub(super) fn played(&mut self, observed: &Observed, history: &mut History) {
-        let Some(playing) = self.playing.as_mut().filter(|playing| playing.awaits == Awaits::Operation) else { return };
-        playing.awaits = Awaits::Nothing;
-        if let Player::Accounts(player) = &mut playing.player {
+        let Some(workload) = self.playing.as_mut().filter(|workload| workload.awaits == Awaits::Operation) else {
+            return;
+        };
+        workload.awaits = Awaits::Nothing;
+        if let Player::Accounts(player) = &mut workload.player {
             player.ended(observed);
         }
-        history.surprises.extend(playing.play.check_accounts(&observed.accounts()).err());
+        history.surprises.extend(workload.play.check_accounts(&observed.accounts()).err());
     }
 
     /// A query has ended.
     pub(super) fn query_ended(&mut self, replies: &[Reply], history: &mut History) {
-        if let Some(playing) = self.playing.as_mut().filter(|playing| playing.awaits == Awaits::Query) {
-            history.surprises.extend(playing.play.check_read(replies).err());
-            playing.end(&Ended::Replies(replies.to_vec()));
+        if let Some(workload) = self.playing.as_mut().filter(|workload| workload.awaits == Awaits::Query) {
+            history.surprises.extend(workload.play.check_read(replies).err());
+            workload.end(&Ended::Replies(replies.to_vec()));
         }
     }
 
     /// A transaction has its outcome.
     pub(super) fn job_ended(&mut self, id: TransferId, outcome: Outcome, replies: Option<&[Reply]>) {
-        if let Some(playing) = self.playing.as_mut().filter(|playing| playing.awaits == Awaits::Transaction(id)) {
-            playing.end(&match outcome {
+        if let Some(workload) = self.playing.as_mut().filter(|workload| workload.awaits == Awaits::Transaction(id)) {
+            workload.end(&match outcome {
                 Outcome::Committed => Ended::Replies(replies.unwrap_or_default().to_vec()),
                 Outcome::Rejected(reason) => Ended::Rejected(reason),
             });
-        }
-    }
-}
-
-impl Playing {
-    fn end(&mut self, ended: &Ended) {
-        self.awaits = Awaits::Nothing;
-        if let Player::Keys(jobs) = &mut self.player {
-            jobs.ended(ended);
         }
     }
 }

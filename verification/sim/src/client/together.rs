@@ -1,4 +1,5 @@
-//! Transactions that share a command, as those of the client library's callers do. Across groups their steps then share bundles.
+//! Transactions that share a command, as those of the client library's callers do. Across groups their steps then share
+//! bundles.
 
 use drachma_protocol::ids::TransferId;
 use drachma_protocol::message::client::TransactionDone;
@@ -11,7 +12,7 @@ use super::{Client, names};
 use crate::draw::between;
 use crate::history::{BadRecord, History};
 
-/// Maximum number of transactions in a command across groups. The coordinators of some runs have little room.
+/// Maximum number of transactions in a command across groups. The coordinators of some runs have little capacity.
 pub(super) const ACROSS_LIMIT: usize = 16;
 
 /// Begins several payments, holds and their ends at the same moment.
@@ -63,7 +64,7 @@ fn malformed(client: &mut Client, now: u64, history: &mut History) {
     let id = TransferId(client.rng.next_u128());
     let of = |operations| Transaction::new(id, Vec::new(), operations);
     let valid = of(vec![Operation::Open(account)]);
-    let (what, all, missing) = match client.rng.below(5) {
+    let (defect, all, missing) = match client.rng.below(5) {
         0 => ("a small transaction beside an empty one", vec![valid, of(Vec::new())], 0),
         1 => ("a small transaction beside a read", vec![valid, of(vec![Operation::Read(account)])], 0),
         2 => ("a small transaction beside a large one", vec![valid, of(vec![Operation::Open(account); 16])], 0),
@@ -73,6 +74,6 @@ fn malformed(client: &mut Client, now: u64, history: &mut History) {
     let call = client.command(CommandKind::TransactionsAcrossAtOnce, None, all.len() as u32 + missing, to_vec(&all));
     let group = client.group_of(account);
     let record = history.bad.len();
-    history.bad.push(BadRecord { what, transfers: Vec::new(), accounts: Vec::new(), answers: Vec::new() });
+    history.bad.push(BadRecord { what: defect, transfers: Vec::new(), accounts: Vec::new(), answers: Vec::new() });
     client.lone(now, group, Ask::Bad { call, record });
 }

@@ -1,4 +1,5 @@
-//! What the simulator knows about the files of a disk, to wound them and to say what is lost.
+//! What the simulator knows about the files of a disk, to inject faults into them and to work out what each fault may
+//! lose.
 
 use std::ops::Range;
 
@@ -16,7 +17,7 @@ use super::{Disk, State};
 pub(super) type Mark = (Position, Vec<(GroupId, Range<Slot>)>);
 
 impl Disk {
-    /// Notes what the log has up to its present end.
+    /// Records what the log has up to its present end.
     pub(super) fn mark(&mut self) {
         let State::Up(store) = &self.state else { return };
         let end = store.position();
@@ -26,16 +27,17 @@ impl Disk {
         self.marks.push((end, open.collect()));
     }
 
-    /// The entries that need a part of the log: those in it, and those that it shows chosen. Also whether no later commit proves that
-    /// the part was synced.
+    /// The entries that need a part of the log: those in it, and those that it shows chosen. Also whether no later
+    /// commit proves that the part was synced.
     pub fn entries_between(&self, from: Position, until: Position) -> (Vec<(GroupId, Range<Slot>)>, bool) {
         let first = self.marks.partition_point(|(end, _)| *end <= from);
         let last = self.marks.partition_point(|(end, _)| *end < until);
-        let marks = &self.marks[first.min(last)..self.marks.len().min(last + 1)];
-        let of = |mark: &Mark, group| mark.1.iter().find(|(other, _)| *other == group).map(|(_, open)| open.clone());
+        let commits = &self.marks[first.min(last)..self.marks.len().min(last + 1)];
+        let of =
+            |commit: &Mark, group| commit.1.iter().find(|(other, _)| *other == group).map(|(_, open)| open.clone());
         let entries = self.hosted.keys().filter_map(|group| {
             let before = first.checked_sub(1).and_then(|before| of(&self.marks[before], *group));
-            let length = marks.iter().filter_map(|mark| Some(of(mark, *group)?.end)).max()?;
+            let length = commits.iter().filter_map(|commit| Some(of(commit, *group)?.end)).max()?;
             Some((*group, before.map_or(Slot(0), |open| open.start)..length)).filter(|(_, slots)| !slots.is_empty())
         });
         (entries.collect(), last + 1 >= self.marks.len())
@@ -56,26 +58,28 @@ impl Disk {
         self.acknowledged.values().any(|state| state.maybe_truncated)
     }
 
-    /// The durable bytes of a file, without its wounds.
-    pub fn written(&self, spot: Spot) -> Vec<u8> {
-        match spot {
+    /// The durable bytes of a file, as if it had no faults.
+    pub fn written(&self, target: Spot) -> Vec<u8> {
+        match target {
             Spot::File(file) => self.device().durable(file).unwrap_or_default().to_vec(),
-            Spot::History(number) => self.history().get(number).map_or_else(Vec::new, |it| it.content().bytes.clone()),
+            Spot::History(number) => {
+                self.history().get(number).map_or_else(Vec::new, |file| file.content().bytes.clone())
+            }
         }
     }
 
     /// The bytes of a small file before it was last replaced.
-    pub fn previous(&self, spot: Spot) -> Option<&[u8]> {
-        let Spot::File(file @ (File::Summary | File::Map(_))) = spot else { return None };
+    pub fn previous(&self, target: Spot) -> Option<&[u8]> {
+        let Spot::File(file @ (File::Summary | File::Map(_))) = target else { return None };
         self.device().previous(file)
     }
 
-    /// Whether one file durably has the bytes of another, and only wounds that are `harmless`.
+    /// Whether one file durably has the bytes of another, and only faults that are `harmless`.
     pub fn is_copy(&self, copy: File, original: File, harmless: impl Fn(&Change) -> bool) -> bool {
         let device = self.device();
-        let mut wounds = device.wounds_of(copy).into_iter().flat_map(|wounds| &wounds.0);
+        let mut faults = device.wounds_of(copy).into_iter().flat_map(|faults| &faults.0);
         device.durable(copy).is_some_and(|bytes| Some(bytes) == device.durable(original))
-            && wounds.all(|wound| harmless(&wound.change))
+            && faults.all(|fault| harmless(&fault.change))
     }
 
     /// Whether the snapshot at which a group's log begins links a file with this row.
@@ -86,9 +90,9 @@ impl Disk {
     }
 
     /// Whether the next start reads a file.
-    pub fn is_needed(&self, spot: Spot) -> bool {
+    pub fn is_needed(&self, target: Spot) -> bool {
         let is_start = |group, slot| self.acknowledged(group).is_some_and(|state| state.start == slot);
-        match spot {
+        match target {
             Spot::File(File::Snapshot(group, slot) | File::Twin(group, slot)) => is_start(group, slot),
             Spot::File(_) => true,
             Spot::History(number) => self.acknowledged.iter().any(|(group, state)| {
@@ -97,63 +101,70 @@ impl Disk {
         }
     }
 
-    /// Whether a wound lies after the last record of an earlier segment. A start has taken it for a torn write, and the log has continued
-    /// in the next segment. No record needs these bytes, so they stay like those of any torn write, until their segment is deleted.
+    /// Whether a fault is in bytes that no record needs. There are two such cases:
     ///
-    /// Or whether its whole segment is missing, and the log has no entry there or before, and waits for no repair of it. The replicas
-    /// have then learnt its entries again, and no file is left to delete. If they had not, the checkers of the entries would object.
-    pub fn is_abandoned(&self, spot: Spot, wound: &Wound) -> bool {
-        let (State::Up(store), Spot::File(File::Segment(segment))) = (&self.state, spot) else { return false };
-        let is_missing = self.wounds().iter().any(|(other, it)| *other == spot && it.change == Change::Missing);
+    /// - It lies after the last record of an earlier segment. A start has taken it for a torn write, and the log has
+    ///   continued in the next segment. The bytes stay, like those of any torn write, until their segment is deleted.
+    /// - Its whole segment is missing, and the log has no entry there or before, and waits for no repair of it. The
+    ///   replicas have then learnt its entries again, and no file is left to delete. If they had not, the checkers of
+    ///   the entries would fail.
+    pub fn is_abandoned(&self, target: Spot, fault: &Wound) -> bool {
+        let (State::Up(store), Spot::File(File::Segment(segment))) = (&self.state, target) else { return false };
+        let is_missing = self.wounds().iter().any(|(other, known)| *other == target && known.change == Change::Missing);
         let is_used = store.groups().values().any(|log| log.oldest().is_some_and(|oldest| oldest <= segment));
         if is_missing && !is_used && !store.damaged_segments().contains(&segment) {
             return true;
         }
-        store.outline().ends.get(&segment).is_some_and(|end| *end as usize <= wound.change.range(usize::MAX).start)
+        store.outline().ends.get(&segment).is_some_and(|end| *end as usize <= fault.change.range(usize::MAX).start)
     }
 
     /// Whether the log knows that a segment is damaged, and so will delete it.
-    pub fn awaits_deletion(&self, spot: Spot) -> bool {
-        let (State::Up(store), Spot::File(File::Segment(segment))) = (&self.state, spot) else { return false };
+    pub fn awaits_deletion(&self, target: Spot) -> bool {
+        let (State::Up(store), Spot::File(File::Segment(segment))) = (&self.state, target) else { return false };
         store.damaged_segments().contains(&segment)
     }
 
-    fn with_wounds(&mut self, spot: Spot, change: impl FnOnce(&mut Wounds)) {
-        match spot {
+    fn with_wounds(&mut self, target: Spot, change: impl FnOnce(&mut Wounds)) {
+        match target {
             Spot::File(file) => self.device_mut().wounds_mut(file).map(change),
-            Spot::History(number) => self.history().get(number).map(|it| change(&mut it.content().wounds)),
+            Spot::History(number) => self.history().get(number).map(|file| change(&mut file.content().wounds)),
         };
     }
 
-    /// Wounds a file.
-    pub fn wound(&mut self, spot: Spot, wound: Wound) {
-        self.wounded.push((wound.id, spot));
-        self.with_wounds(spot, |wounds| wounds.0.push(wound));
+    /// Injects a fault into a file.
+    pub fn wound(&mut self, target: Spot, fault: Wound) {
+        self.wounded.push((fault.id, target));
+        self.with_wounds(target, |faults| faults.0.push(fault));
     }
 
-    /// Takes note of the wounds that the `original` of this copy has got since. They share the files of the history.
+    /// Adopts the faults that the `original` of this copy has got since. The two disks share the files of the history.
     pub fn share_wounds(&mut self, original: &Disk) {
         self.wounded.clone_from(&original.wounded);
     }
 
-    /// Takes a wound back.
+    /// Removes an injected fault.
     pub fn undo(&mut self, id: u64) {
         if let Some(place) = self.wounded.iter().position(|(other, _)| *other == id) {
-            let (_, spot) = self.wounded.remove(place);
-            self.with_wounds(spot, |wounds| wounds.0.retain(|wound| wound.id != id));
+            let (_, target) = self.wounded.remove(place);
+            self.with_wounds(target, |faults| faults.0.retain(|fault| fault.id != id));
         }
     }
 
-    /// The wounds of the files that exist, or should. Some files of the history may be in no use any more.
+    /// The faults of the files that exist, or should. Some files of the history may be in no use any more.
     pub fn wounds(&self) -> Vec<(Spot, Wound)> {
         let mut found = Vec::new();
         let history = self.history();
-        for (id, spot) in &self.wounded {
-            let own = |wounds: &Wounds| {
-                wounds.0.iter().filter(|it| it.id == *id).map(|it| (*spot, it.clone())).collect::<Vec<_>>()
+        for (id, target) in &self.wounded {
+            let own = |faults: &Wounds| {
+                faults
+                    .0
+                    .iter()
+                    .filter(|fault| fault.id == *id)
+                    .map(|fault| (*target, fault.clone()))
+                    .collect::<Vec<_>>()
             };
             found.extend(
-                match spot {
+                match target {
                     Spot::File(file) => self.device().wounds_of(*file).map(own),
                     Spot::History(number) => history.get(*number).map(|file| own(&file.content().wounds)),
                 }
@@ -161,29 +172,30 @@ impl Disk {
             );
         }
         let gone =
-            found.iter().filter(|(spot, wound)| wound.change == Change::Missing && !self.is_missed(*spot, wound));
-        let gone: Vec<_> = gone.map(|(spot, _)| *spot).into_iter().collect();
-        found.retain(|(spot, wound)| !gone.contains(spot) && !self.is_like_torn(*spot, wound));
+            found.iter().filter(|(target, fault)| fault.change == Change::Missing && !self.is_missed(*target, fault));
+        let gone: Vec<_> = gone.map(|(target, _)| *target).into_iter().collect();
+        found.retain(|(target, fault)| !gone.contains(target) && !self.is_like_torn(*target, fault));
         found
     }
 
-    /// Whether a wound has only spoiled the end of a segment that the log has left since. A start cannot tell that from a torn write, so
-    /// the node rightly keeps ignoring these bytes. If it does report them, `node disk check` fails until the segment is gone.
-    fn is_like_torn(&self, spot: Spot, wound: &Wound) -> bool {
-        let (Spot::File(File::Segment(segment)), Loss::Entries(all)) = (spot, &wound.loss) else { return false };
-        wound.is_read && wound.risk > Risk::None && !self.is_last(segment) && !self.wants(all)
+    /// Whether a fault has only spoiled the end of a segment that the log has left since. A start cannot tell that from
+    /// a torn write, so the node rightly keeps ignoring these bytes. If it does report them, `node disk check` fails
+    /// until the segment is gone.
+    fn is_like_torn(&self, target: Spot, fault: &Wound) -> bool {
+        let (Spot::File(File::Segment(segment)), Loss::Entries(all)) = (target, &fault.loss) else { return false };
+        fault.is_read && fault.risk > Risk::None && !self.is_last(segment) && !self.wants(all)
     }
 
     fn wants(&self, entries: &[(GroupId, Range<Slot>)]) -> bool {
-        entries.iter().any(|(group, slots)| self.acknowledged(*group).is_some_and(|it| it.start < slots.end))
+        entries.iter().any(|(group, slots)| self.acknowledged(*group).is_some_and(|state| state.start < slots.end))
     }
 
     /// Whether a missing file is still wanted. A node cannot delete it when it no longer is.
-    fn is_missed(&self, spot: Spot, wound: &Wound) -> bool {
-        match (spot, &wound.loss) {
+    fn is_missed(&self, target: Spot, fault: &Wound) -> bool {
+        match (target, &fault.loss) {
             (Spot::File(File::Segment(segment)), Loss::Entries(all)) => self.is_last(segment) || self.wants(all),
             (Spot::File(File::Promise(group)), _) => self.hosted.contains_key(&group),
-            (Spot::File(_), _) => self.is_needed(spot),
+            (Spot::File(_), _) => self.is_needed(target),
             (Spot::History(_), _) => true,
         }
     }

@@ -179,7 +179,8 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
                 !state.lost_tail || harm.is_any || acknowledged[index].lost_tail,
                 "{what}: {group} has lost its tail"
             );
-            // On this device, beginning to replace the summary ends its wounds, so an interrupted start may bring it back.
+            // On this device, beginning to replace the summary ends its faults, so an interrupted start may bring it
+            // back.
             let is_foreseen = state.lost_tail >= foreseen.lost_tail && progress(&state) == progress(&foreseen);
             assert!(
                 is_foreseen || is_interrupted && harm.summary,
@@ -208,8 +209,8 @@ fn whatever_is_damaged_a_replica_has_its_vote_or_knows_that_it_may_not() {
 
 #[test]
 fn a_running_log_leaves_a_damaged_segment_and_a_snapshot_deletes_it() {
-    for is_second in [false, true] {
-        let mut log = Log::new(OWNER, is_second);
+    for is_new_format in [false, true] {
+        let mut log = Log::new(OWNER, is_new_format);
         let at = log.fill(0..9);
         flip(log.0.device_mut(), at[5], 60);
         flip(log.0.device_mut(), at[8], 60);
@@ -241,7 +242,6 @@ fn a_running_log_rewrites_its_small_files_and_leaves_garbage_behind() {
     assert_eq!((log.0.take_damage(), Log::open(log.kill()).1), (Vec::new(), Found::default()));
 }
 
-/// Hazard S27.
 #[test]
 fn a_lost_promise_costs_only_its_replica_also_if_the_start_is_interrupted() {
     let mut log = Log::new(OWNER, true);
@@ -292,8 +292,8 @@ fn entries_after_a_damaged_base_outlive_a_second_start() {
 
 #[test]
 fn an_interrupted_start_keeps_the_segment_that_the_log_announces() {
-    for is_second in [false, true] {
-        let mut log = Log::new(OWNER, is_second);
+    for is_new_format in [false, true] {
+        let mut log = Log::new(OWNER, is_new_format);
         let last = log.fill(0..3)[2];
         assert!(log.0.report(DamagedFile::Segment(Position { offset: 30_000, ..last })).unwrap());
         log.0.device_mut().settle();
@@ -309,7 +309,6 @@ fn an_interrupted_start_keeps_the_segment_that_the_log_announces() {
     }
 }
 
-/// Hazard D12.
 #[test]
 fn without_a_summary_a_segment_that_is_cut_amid_its_records_is_a_lost_tail() {
     let mut log = Log::new(OWNER, true);

@@ -4,7 +4,7 @@
 //! durable, the rest is dirty. [`Device::crash`] cuts the queue at a random point. A killed process has made all calls
 //! before that point, and its writes stay in the cache. After a power loss only a random part of the dirty sectors is
 //! left. A failed sync marks the dirty bytes of its file as clean without writing all of them: the cache keeps them
-//! while the machine runs, and no later sync writes them to the disk (hazard S29).
+//! while the machine runs, and no later sync writes them to the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -39,13 +39,13 @@ pub enum File {
     Snapshot(GroupId, Slot),
     /// A snapshot that is still being written.
     Unfinished(GroupId),
-    /// The twin of a complete snapshot.
+    /// The mirror of a complete snapshot.
     Twin(GroupId, Slot),
-    /// The twin of a snapshot that is still being written.
+    /// The mirror of a snapshot that is still being written.
     UnfinishedTwin(GroupId),
-    /// The cluster map (0), or its twin (1).
+    /// The cluster map (0), or its mirror (1).
     Map(u8),
-    /// The identity (0), or its twin (1).
+    /// The identity (0), or its mirror (1).
     Identity(u8),
     /// A small file that is about to replace another.
     Replacement,
@@ -134,7 +134,7 @@ struct Content {
     previous: Option<Vec<u8>>,
     /// Damage that reads see.
     wounds: Wounds,
-    /// The file of the history, if this is a link to one. It has the bytes and the wounds.
+    /// The file of the history, if this is a link to one. It has the bytes and the faults.
     linked: Option<rows::File>,
     /// The numbers of the history files that it names, if it is a snapshot.
     names: Vec<u64>,
@@ -188,11 +188,11 @@ pub struct Device {
 
 impl Device {
     /// Sets the next fault.
-    pub fn expect(&mut self, trouble: Trouble) {
-        self.trouble = Some(trouble);
+    pub fn expect(&mut self, fault: Trouble) {
+        self.trouble = Some(fault);
     }
 
-    /// The operator has freed space.
+    /// Clears the pending fault, as when the operator frees space.
     pub fn relieve(&mut self) {
         self.trouble = None;
     }
@@ -207,13 +207,13 @@ impl Device {
         self.files.get(&file).map_or(&[], |content| &content.cache)
     }
 
-    /// The wounds of a file.
+    /// The faults of a file.
     pub fn wounds_mut(&mut self, file: File) -> Option<&mut Wounds> {
         self.is_harmed = true;
         self.files.get_mut(&file).map(|content| &mut content.wounds)
     }
 
-    /// The wounds of a file, also while a crash may bring it back.
+    /// The faults of a file, also while a crash may bring it back.
     pub fn wounds_of(&self, file: File) -> Option<&Wounds> {
         self.files.get(&file).or_else(|| self.removed.get(&file)).map(|content| &content.wounds)
     }
@@ -223,8 +223,8 @@ impl Device {
         self.files.get(&file)?.previous.as_deref()
     }
 
-    /// The files of the history that a group's complete snapshots name, each with the slot of the snapshot. An earlier snapshot of the
-    /// same slot, or an abandoned one, may have left other links.
+    /// The files of the history that a group's complete snapshots name, each with the slot of the snapshot. An earlier
+    /// snapshot of the same slot, or an abandoned one, may have left other links.
     pub fn links(&self, group: GroupId) -> impl Iterator<Item = (Slot, &rows::File)> {
         let links = self.files.range(File::Linked(group, Slot(0), 0)..=File::Linked(group, Slot(u64::MAX), u64::MAX));
         let names = move |slot, number| {
@@ -249,7 +249,10 @@ impl Device {
         };
         let is_changing = self.ops.iter().chain(self.beside.values().flatten()).any(changes);
         let is_clean = |content: &Content| content.dirty.is_empty() || matches!(file, File::Segment(_));
-        let content = self.files.get(&file).filter(|it| it.made && it.named && is_clean(it) && !is_changing)?;
+        let content = self
+            .files
+            .get(&file)
+            .filter(|content| content.made && content.named && is_clean(content) && !is_changing)?;
         Some(&content.durable)
     }
 
@@ -260,14 +263,17 @@ impl Device {
 
     /// Deletes the snapshots of a group that has left, also those that its log never recorded.
     pub(super) fn remove_group(&mut self, group: GroupId) {
-        let is_own = |file: &File| matches!(file, File::Snapshot(of, _) | File::Twin(of, _) | File::Linked(of, ..) if *of == group);
+        let is_own = |file: &File| match file {
+            File::Snapshot(owner, _) | File::Twin(owner, _) | File::Linked(owner, ..) => *owner == group,
+            _ => false,
+        };
         for file in self.files.keys().copied().filter(is_own).collect::<Vec<_>>() {
             self.note(Op::Remove(file));
         }
         self.note(Op::SyncNames);
     }
 
-    /// A copy without wounds. Reading it changes nothing here.
+    /// A copy without faults. Reading it changes nothing here.
     pub fn unharmed(&self) -> Device {
         let mut copy = Device { history: rows::Files::default(), ..self.clone() };
         for content in copy.files.values_mut() {
@@ -351,15 +357,17 @@ impl Device {
         // A failed sync has stopped the process, so everything before it has been done.
         let cut = if self.failed { ops.len() } else { rng.below(ops.len() as u64 + 1) as usize };
         ops.truncate(cut);
-        for mut beside in std::mem::take(&mut self.beside).into_values() {
-            let is_over = matches!(beside.last(), Some(Op::FailedSync(_)));
-            let cut = if is_over { beside.len() } else { rng.below(beside.len() as u64 + 1) as usize };
-            beside.truncate(cut);
-            ops.extend(beside);
+        for mut snapshot_ops in std::mem::take(&mut self.beside).into_values() {
+            let is_over = matches!(snapshot_ops.last(), Some(Op::FailedSync(_)));
+            let cut = if is_over { snapshot_ops.len() } else { rng.below(snapshot_ops.len() as u64 + 1) as usize };
+            snapshot_ops.truncate(cut);
+            ops.extend(snapshot_ops);
         }
         for op in ops {
             self.carry_out(op, Some(&mut *rng));
         }
+
+        // Writes that are only in the page cache survive a killed process, but not a power loss.
         if let Crash::PowerLoss { torn } = crash {
             self.is_torn |= torn > 0;
             self.lose(permille(rng, torn), rng);
@@ -369,7 +377,9 @@ impl Device {
             self.trouble = None;
         }
         self.files.retain(|_, content| content.made);
-        self.files.values_mut().for_each(Content::refresh);
+        for content in self.files.values_mut() {
+            content.refresh();
+        }
     }
 
     /// Removes all files.
@@ -409,8 +419,8 @@ impl Device {
         }
     }
 
-    /// Applies one operation below the cache. `luck` decides what a failed sync has written.
-    fn carry_out(&mut self, op: Op, luck: Option<&mut Rng>) {
+    /// Applies one operation below the cache. `crash_rng` decides what a failed sync has written.
+    fn carry_out(&mut self, op: Op, crash_rng: Option<&mut Rng>) {
         match op {
             Op::Create { file, size } => {
                 let new = || Content { cache: vec![0; size], ..Content::default() };
@@ -447,7 +457,7 @@ impl Device {
                 }
             }
             Op::FailedSync(file) => {
-                let (Some(content), Some(rng)) = (self.files.get_mut(&file), luck) else { return };
+                let (Some(content), Some(rng)) = (self.files.get_mut(&file), crash_rng) else { return };
                 for dirty in std::mem::take(&mut content.dirty) {
                     write_sectors(&mut content.durable, dirty.offset, &dirty.bytes, rng);
                     for (offset, bytes) in pieces(dirty.offset, &dirty.bytes, PAGE) {
@@ -523,13 +533,15 @@ impl Device {
         content.and_then(|content| content.wounds.look_up().then_some(content)).ok_or(DeviceError::Missing(file))
     }
 
-    /// Reads a part of a file, with its wounds. All reads of the process go through this or [`read_file`](Self::read_file).
+    /// Reads a part of a file, with its faults. All reads of the process go through this or
+    /// [`read_file`](Self::read_file).
     fn read_part(&mut self, file: File, offset: u64, into: &mut [u8]) -> Result<Read, DeviceError> {
-        let Content { cache, wounds, .. } = self.seen(file)?;
-        Ok(wounds.read(cache, usize::try_from(offset).unwrap_or(usize::MAX).min(cache.len()), into))
+        let Content { cache, wounds: faults, .. } = self.seen(file)?;
+        Ok(faults.read(cache, usize::try_from(offset).unwrap_or(usize::MAX).min(cache.len()), into))
     }
 
-    /// Replaces the contents of `into` by at most `length` bytes of any file, and also returns its size; `None` if it is missing.
+    /// Replaces the contents of `into` by at most `length` bytes of any file, and also returns its size; `None` if it
+    /// is missing.
     pub(super) fn read_up_to(
         &mut self,
         file: File,
@@ -537,22 +549,22 @@ impl Device {
         length: usize,
         into: &mut Vec<u8>,
     ) -> Option<(usize, Read)> {
-        let mut read = |bytes: &[u8], wounds: &mut Wounds| {
-            let size = wounds.size(bytes.len());
+        let mut read = |bytes: &[u8], faults: &mut Wounds| {
+            let size = faults.size(bytes.len());
             let offset = usize::try_from(offset).unwrap_or(usize::MAX).min(size);
             into.resize(length.min(size - offset), 0);
-            wounds.look_up().then(|| (size, wounds.read(bytes, offset, into)))
+            faults.look_up().then(|| (size, faults.read(bytes, offset, into)))
         };
-        let Content { cache, wounds, linked, .. } = self.seen(file).ok()?;
-        let Some(linked) = linked else { return read(cache, wounds) };
-        let rows::Content { bytes, wounds, .. } = &mut *linked.content();
-        read(bytes, wounds)
+        let Content { cache, wounds: faults, linked, .. } = self.seen(file).ok()?;
+        let Some(linked) = linked else { return read(cache, faults) };
+        let rows::Content { bytes, wounds: faults, .. } = &mut *linked.content();
+        read(bytes, faults)
     }
 
-    /// Reads a whole file, with its wounds.
+    /// Reads a whole file, with its faults.
     fn read_file(&mut self, file: File, into: &mut Vec<u8>) -> Result<Read, DeviceError> {
-        let Content { cache, wounds, .. } = self.seen(file)?;
-        Ok(wounds.read_all(cache, into))
+        let Content { cache, wounds: faults, .. } = self.seen(file)?;
+        Ok(faults.read_all(cache, into))
     }
 
     fn fail(&mut self, error: DeviceError) -> DeviceError {
@@ -625,7 +637,8 @@ impl device::Device for Device {
         let file = File::Segment(segment);
         let size = size.max(least);
         // A prepared segment can be used like a new one.
-        let prepared = self.seen(file).is_ok_and(|it| it.cache.len() >= size as usize && it.wounds.0.is_empty());
+        let prepared =
+            self.seen(file).is_ok_and(|content| content.cache.len() >= size as usize && content.wounds.0.is_empty());
         if prepared && self.bytes(file).iter().all(|byte| *byte == 0) {
             return Ok(self.bytes(file).len() as u32);
         }
@@ -726,7 +739,8 @@ impl SnapshotDevice for Device {
             self.files.entry(*snapshot).or_default().names.push(file.number());
         }
         let Some(linked) = self.history.get(file.number()) else { return Ok(0) };
-        let (file, size) = (File::Linked(group, slot, file.number()), file.size());
+        let size = file.size();
+        let file = File::Linked(group, slot, file.number());
         // An earlier snapshot of the same slot may refer to the file.
         if self.seen(file).is_err() {
             self.note_beside(group, Op::Create { file, size: 0 });

@@ -22,7 +22,8 @@ fn has(log: &Log, entry: &[u8]) -> bool {
     device.files().into_iter().any(|(file, _)| device.bytes(file).windows(entry.len()).any(|bytes| bytes == entry))
 }
 
-/// A step of erasure, this many hours after the first entry. `willing` takes its snapshot, after that entry, if it is asked.
+/// A step of erasure, this many hours after the first entry. `willing` takes its snapshot, after that entry, if it is
+/// asked.
 fn step(log: &mut Log, hours: u64, willing: GroupId) -> Vec<GroupId> {
     let asked = log.0.erase(Date(EPOCH + hours * HOUR), WEEK, false).expect("the device does not fail");
     if asked.contains(&willing) {

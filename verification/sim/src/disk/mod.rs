@@ -82,7 +82,7 @@ pub enum Refusal {
     Failed(String),
     /// The data on the disk is unusable.
     Unusable(String),
-    /// The data is intact, and has a format level that the node does not know.
+    /// The data is intact, and has a format version that the node does not know.
     Newer(u8),
     /// The store broke its guarantee: it found less than it had acknowledged, or something else.
     Broken(String),
@@ -92,7 +92,7 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Refusal::NotFormatted => write!(f, "not formatted"),
-            Refusal::Newer(level) => write!(f, "written at format level {level}"),
+            Refusal::Newer(version) => write!(f, "written at format level {version}"),
             Refusal::Failed(text) | Refusal::Unusable(text) | Refusal::Broken(text) => write!(f, "{text}"),
         }
     }
@@ -110,9 +110,9 @@ enum State {
 pub struct Disk {
     /// The node's cluster map, as it was last written or read.
     pub map: ClusterMap,
-    /// The counter of its file; 0 before twins and a summary.
+    /// The write counter of the map's file; 0 until the node writes mirrors and a log summary.
     map_counter: u64,
-    /// The highest format level that the process on it knows. Without a node, entries are opaque.
+    /// The highest format version that the process on it knows. Without a node, entries are opaque.
     pub known_level: u8,
     owner: Owner,
     /// The replicas, as of the last start or completed commit.
@@ -129,7 +129,7 @@ pub struct Disk {
     sizes: BTreeMap<GroupId, u64>,
     /// What the log had after each commit.
     marks: Vec<anatomy::Mark>,
-    /// The number of each wound, and its file.
+    /// The number of each fault, and its file.
     wounded: Vec<(u64, wounds::Spot)>,
 }
 
@@ -203,7 +203,8 @@ impl Disk {
         self.images.entry(group).or_default().fill(slot, chosen)
     }
 
-    /// A snapshot of the first entries, which are `chosen`, is being written. After damage, a start may begin there without its record.
+    /// A snapshot of the first entries, which are `chosen`, is being written. After damage, a start may begin there
+    /// without its record.
     pub fn expect_snapshot(&mut self, group: GroupId, slot: Slot, chosen: &[Bytes]) {
         let known = &mut self.images.entry(group).or_default().snapshotted;
         known.extend(chosen.iter().take(slot.0 as usize).skip(known.len()).cloned());
@@ -237,9 +238,9 @@ impl Disk {
     pub fn start_sync(&mut self, snapshot_every: u64) -> Result<Option<GroupId>, Refusal> {
         let State::Up(store) = &mut self.state else { return Ok(None) };
         let queued = std::mem::take(&mut self.queued);
-        let is_second = needs_new_files(&self.map);
+        let has_new_files = needs_new_files(&self.map);
         let mut commit = || {
-            if is_second {
+            if has_new_files {
                 store.raise_format()?;
             }
             queued.iter().try_for_each(|(group, record)| store.push(*group, record))?;
@@ -377,18 +378,19 @@ impl Disk {
     pub fn load(&mut self, slot: Slot, seed: u64, genesis: &Genesis, parts: usize) -> Result<Ledger, Refusal> {
         let name = SnapshotName { cluster: self.owner.cluster, group: genesis.group, slot };
         let mut history = self.history();
-        let known_level = self.known_level;
-        let loaded = file::load(self.device_mut(), &mut history, name, (seed, genesis, parts), known_level);
+        let known_version = self.known_level;
+        let loaded = file::load(self.device_mut(), &mut history, name, (seed, genesis, parts), known_version);
         loaded.map_err(|error| match error {
             LoadError::Device(error) => Refusal::Failed(error.to_string()),
-            LoadError::Snapshot(SnapshotError::Snapshot(ledger::SnapshotDecodeError::Level(level))) => {
-                Refusal::Newer(level)
+            LoadError::Snapshot(SnapshotError::Snapshot(ledger::SnapshotDecodeError::Level(version))) => {
+                Refusal::Newer(version)
             }
             LoadError::Snapshot(error) => Refusal::Unusable(error.to_string()),
         })
     }
 
-    /// Like [`load`](Self::load), but from a copy, so that the node notices nothing; `None` if the snapshot is gone or unusable.
+    /// Like [`load`](Self::load), but from a copy, so that the node notices nothing; `None` if the snapshot is gone or
+    /// unusable.
     pub fn peek(&self, slot: Slot, genesis: &Genesis, parts: usize) -> Option<Ledger> {
         let name = SnapshotName { cluster: self.owner.cluster, group: genesis.group, slot };
         let mut device = self.device().unharmed();
@@ -417,7 +419,8 @@ impl Disk {
         }
     }
 
-    /// Starts the node: returns what it finds of each group, made durable first (hazard S29).
+    /// Starts the node, and returns the recovered state of each group. That state is made durable first: it may have
+    /// been only in the page cache, and the replica is about to acknowledge it.
     ///
     /// # Errors
     /// If the node must not start.
@@ -430,7 +433,7 @@ impl Disk {
         let (store, problems) = match Store::open(device, self.owner, SEGMENT, self.known_level) {
             Ok(opened) => opened,
             Err(StoreError::Device(error)) => return Err(Refusal::Failed(error.to_string())),
-            Err(StoreError::Damage(Damage { flaw: Flaw::Level(level), .. })) => return Err(Refusal::Newer(level)),
+            Err(StoreError::Damage(Damage { flaw: Flaw::Level(version), .. })) => return Err(Refusal::Newer(version)),
             Err(error) => return Err(Refusal::Unusable(error.to_string())),
         };
         if problems.is_damaged() && !store.device().is_harmed {

@@ -1,4 +1,4 @@
-//! The files that only their node has: its cluster map and its identity, with their twins.
+//! The files that only their node has: its cluster map and its identity, with their mirrors.
 //!
 //! The map has the format of real nodes. The identity has only the directory's id, in the same envelope.
 
@@ -11,13 +11,13 @@ use super::{Disk, Refusal};
 const IDENTITY: Format = Format { title: b"identity\n", version: 1, single_version: None };
 
 impl Disk {
-    /// Whether the node writes twins and a summary.
+    /// Whether the node writes mirrors and a summary.
     pub fn has_new_files(&self) -> bool {
         self.map_counter > 0
     }
 
-    /// Writes the first copy of [`map`](Disk::map), which may begin twins and a summary. The node acts on it after
-    /// [`save_twin_of_map`](Disk::save_twin_of_map).
+    /// Writes the first copy of [`map`](Disk::map), which may switch on mirrors and the log summary. The node acts on
+    /// it after [`save_twin_of_map`](Disk::save_twin_of_map).
     pub fn save_map(&mut self) {
         let begins = !self.has_new_files() && needs_new_files(&self.map);
         if begins {
@@ -73,7 +73,7 @@ impl Disk {
         let copies = [0, 1].map(|copy| self.device_mut().read_copy(file(copy)));
         match format.newest(copies.each_ref().map(Option::as_deref), |_| Ok(())) {
             Ok(newest) => Ok((newest.counter, newest.contents.to_vec())),
-            Err(Flaw::Damaged(what)) => Err(Refusal::Unusable(format!("{:?}: {what}", file(0)))),
+            Err(Flaw::Damaged(reason)) => Err(Refusal::Unusable(format!("{:?}: {reason}", file(0)))),
             Err(Flaw::Version(found)) => Err(Refusal::Broken(format!("{:?} has the format {found}", file(0)))),
         }
     }

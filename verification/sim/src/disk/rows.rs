@@ -1,4 +1,4 @@
-//! The files of the history. As with hard links, the running ledger and all snapshots share one file, and its wounds.
+//! The files of the history. As with hard links, the running ledger and all snapshots share one file, and its faults.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -42,7 +42,7 @@ pub struct Label {
     pub ends: Vec<u64>,
     /// A slot by which its rows existed.
     pub slot: Slot,
-    /// Whether it has replaced another file, after a repair or a sweep.
+    /// Whether it has replaced another file, after a repair or garbage collection.
     pub is_rewritten: bool,
 }
 
@@ -52,7 +52,8 @@ pub const PAGE: u64 = 64;
 impl Label {
     /// Whether it has a row.
     pub fn has(&self, log: Log, position: u64) -> bool {
-        self.log == log && self.first.is_some_and(|it| (it..it + PAGE * self.ends.len() as u64).contains(&position))
+        self.log == log
+            && self.first.is_some_and(|first| (first..first + PAGE * self.ends.len() as u64).contains(&position))
     }
 }
 
@@ -62,7 +63,7 @@ impl File {
         self.content.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The same file without wounds, and without those to come.
+    /// The same file without faults, and without those to come.
     pub(super) fn unharmed(&self) -> File {
         let content = Content { bytes: self.content().bytes.clone(), ..Content::default() };
         File { number: self.number, content: Arc::new(Mutex::new(content)) }
@@ -71,8 +72,8 @@ impl File {
 
 impl RowFile for File {
     fn read(&self, offset: u64, into: &mut [u8]) {
-        let Content { bytes, wounds, .. } = &mut *self.content();
-        wounds.read(bytes, usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len()), into);
+        let Content { bytes, wounds: faults, .. } = &mut *self.content();
+        faults.read(bytes, usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len()), into);
     }
 
     fn size(&self) -> u64 {
@@ -95,8 +96,8 @@ pub struct Files(Arc<Mutex<Directory>>);
 
 #[derive(Debug)]
 struct Directory {
-    /// Numbers are random, as on a real node. A page's checksum is seeded with the sum of its number and that of its file, so with
-    /// consecutive numbers a misplaced page could pass.
+    /// Numbers are random, as on a real node. A page's checksum is seeded with the sum of its number and that of its
+    /// file, so with consecutive numbers a misplaced page could pass.
     numbers: Rng,
     files: BTreeMap<u64, Weak<Mutex<Content>>>,
 }

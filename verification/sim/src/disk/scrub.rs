@@ -14,7 +14,7 @@ const SMALL: [(&str, File); 4] = [
 ];
 
 impl Disk {
-    /// Whether any of its files has ever had a wound.
+    /// Whether any of its files has ever had a fault.
     pub fn was_wounded(&self) -> bool {
         !self.wounded.is_empty()
     }

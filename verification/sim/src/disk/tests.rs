@@ -110,7 +110,7 @@ fn what_a_killed_process_wrote_is_found_and_is_durable_from_then_on() {
     assert!((20..100).contains(&found), "{found}");
 }
 
-/// Hazard S29: after a failed sync the cache is clean although the disk has different data.
+/// After a failed sync the cache is clean although the disk has different data.
 #[test]
 fn what_is_found_after_a_failed_sync_is_durable_from_then_on() {
     let mut found = BTreeSet::new();
@@ -253,8 +253,8 @@ fn a_read_has_at_least_one_entry() {
     assert_eq!(disk.read(G, Slot(3), Slot(9), 16).unwrap(), Vec::<Bytes>::new());
 }
 
-/// A group that left and entered again is another replica. Whatever a crash restores of the old one, its promise does not
-/// count for the new one (hazard G35).
+/// A group that left and entered again is another replica. Whatever a crash restores of the old one, its promise does
+/// not count for the new one.
 #[test]
 fn a_replica_that_comes_back_has_nothing_of_the_one_before() {
     let owner = Owner { cluster: ClusterId(1), node: NodeId(1), directory: DirectoryId(7) };

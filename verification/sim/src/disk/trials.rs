@@ -1,6 +1,7 @@
-//! Scripted damage to one log. Each trial is the test of a hazard, and panics if its rule is broken.
+//! Scripted damage to one log. Each trial tests one rule of the log's recovery, and panics if that rule is broken.
 //!
-//! They also hunt the planted bugs that need damage beyond the simulator's budget, or a client that knows the log's layout.
+//! They also hunt the planted bugs that need damage beyond the simulator's budget, or a client that knows the log's
+//! layout.
 
 use std::ops::Range;
 
@@ -31,16 +32,16 @@ use super::{Crash, SEGMENT};
 /// The trial that finds a bug.
 pub fn of(bug: Bug) -> Option<fn()> {
     Some(match bug {
-        Bug::UnreadableIsBlank => d10_an_unreadable_tail_is_no_clean_end,
-        Bug::EntryBesideHole => d11_only_an_unbroken_run_shows_an_entry_chosen,
-        Bug::ProvenLossCut => d12_a_proven_loss_is_remembered_until_a_synchronisation,
-        Bug::DamageOfOneGroup => d13_a_damaged_record_concerns_every_group,
-        Bug::SummaryUnsynced => d14_no_power_failure_looks_like_damage,
-        Bug::NewerSnapshotDeleted => d15_a_snapshot_outlives_its_record,
-        Bug::OlderLogVotes => d23_a_log_older_than_a_promise_puts_every_group_in_doubt,
-        Bug::ChecksumsUnseeded => d24_a_record_in_a_value_is_not_believed,
-        Bug::SummaryKept => d27_a_graceful_stop_vouches_for_no_later_run,
-        Bug::KeptBeyondHole => d28_a_replica_keeps_only_the_entries_before_its_hole,
+        Bug::UnreadableIsBlank => an_unreadable_tail_is_no_clean_end,
+        Bug::EntryBesideHole => only_an_unbroken_run_shows_an_entry_chosen,
+        Bug::ProvenLossCut => a_proven_loss_is_remembered_until_a_synchronisation,
+        Bug::DamageOfOneGroup => a_damaged_record_concerns_every_group,
+        Bug::SummaryUnsynced => no_power_failure_looks_like_damage,
+        Bug::NewerSnapshotDeleted => a_snapshot_outlives_its_record,
+        Bug::OlderLogVotes => a_log_older_than_a_promise_puts_every_group_in_doubt,
+        Bug::ChecksumsUnseeded => a_record_in_a_value_is_not_believed,
+        Bug::SummaryKept => a_graceful_stop_vouches_for_no_later_run,
+        Bug::KeptBeyondHole => a_replica_keeps_only_the_entries_before_its_hole,
         Bug::FloorIgnored => a_replica_never_starts_from_less_than_its_floor,
         _ => return None,
     })
@@ -57,11 +58,11 @@ const WORKS: &str = "the device does not fail";
 pub(super) struct Log(pub(super) Store<Device>);
 
 impl Log {
-    pub(super) fn new(owner: Owner, is_second: bool) -> Log {
+    pub(super) fn new(owner: Owner, is_new_format: bool) -> Log {
         let groups = [(G1, Incarnation(1)), (G2, Incarnation(2))];
         let device = store::format(Device::default(), owner, &groups, SEGMENT).expect(WORKS);
         let (mut store, _) = Store::open(device, owner, SEGMENT, u8::MAX).expect("a new log opens");
-        if is_second {
+        if is_new_format {
             store.raise_format().expect(WORKS);
         }
         let mut log = Log(store);
@@ -176,9 +177,9 @@ fn holes(state: &Recovered) -> Vec<(u64, u64)> {
 }
 
 #[cfg_attr(test, test)]
-fn d10_an_unreadable_tail_is_no_clean_end() {
-    for is_second in [false, true] {
-        let mut log = Log::new(OWNER, is_second);
+fn an_unreadable_tail_is_no_clean_end() {
+    for is_new_format in [false, true] {
+        let mut log = Log::new(OWNER, is_new_format);
         let last = log.fill(0..5)[4];
         let mut device = log.kill();
         wound(&mut device, File::Segment(last.segment), Change::Unreadable(last.offset as usize..8192));
@@ -187,7 +188,7 @@ fn d10_an_unreadable_tail_is_no_clean_end() {
 }
 
 #[cfg_attr(test, test)]
-fn d11_only_an_unbroken_run_shows_an_entry_chosen() {
+fn only_an_unbroken_run_shows_an_entry_chosen() {
     let mut log = Log::new(OWNER, true);
     log.fill(0..8);
     let replaced = log.commit(G1, &[synchronise(2, 7, vec![entry(77)])]);
@@ -203,7 +204,7 @@ fn d11_only_an_unbroken_run_shows_an_entry_chosen() {
 }
 
 #[cfg_attr(test, test)]
-fn d12_a_proven_loss_is_remembered_until_a_synchronisation() {
+fn a_proven_loss_is_remembered_until_a_synchronisation() {
     let mut log = Log::new(OWNER, true);
     let at = log.fill(0..9);
     let mut device = log.kill();
@@ -220,7 +221,7 @@ fn d12_a_proven_loss_is_remembered_until_a_synchronisation() {
 }
 
 #[cfg_attr(test, test)]
-fn d13_a_damaged_record_concerns_every_group() {
+fn a_damaged_record_concerns_every_group() {
     let mut log = Log::new(OWNER, true);
     let other = log.commit(G2, &[accept(0, entry(0))]);
     log.fill(0..2);
@@ -231,7 +232,7 @@ fn d13_a_damaged_record_concerns_every_group() {
 }
 
 #[cfg_attr(test, test)]
-fn d14_no_power_failure_looks_like_damage() {
+fn no_power_failure_looks_like_damage() {
     for seed in 0..40 {
         let mut log = Log::new(OWNER, true);
         log.fill(0..3);
@@ -244,9 +245,9 @@ fn d14_no_power_failure_looks_like_damage() {
 }
 
 #[cfg_attr(test, test)]
-fn d15_a_snapshot_outlives_its_record() {
-    for is_second in [false, true] {
-        let mut log = Log::new(OWNER, is_second);
+fn a_snapshot_outlives_its_record() {
+    for is_new_format in [false, true] {
+        let mut log = Log::new(OWNER, is_new_format);
         log.fill(0..9);
         let [_, last] = [3, 6].map(Slot).map(|slot| {
             log.snapshot(G1, slot);
@@ -272,9 +273,9 @@ fn a_snapshot_that_a_start_has_deleted_does_not_come_back() {
 }
 
 #[cfg_attr(test, test)]
-fn d23_a_log_older_than_a_promise_puts_every_group_in_doubt() {
-    for is_second in [false, true] {
-        let mut log = Log::new(OWNER, is_second);
+fn a_log_older_than_a_promise_puts_every_group_in_doubt() {
+    for is_new_format in [false, true] {
+        let mut log = Log::new(OWNER, is_new_format);
         let tail = log.commit(G2, &[accept(0, entry(0))]);
         log.commit(G1, &[Record::Promise(ballot(5))]);
         let mut device = log.kill();
@@ -285,13 +286,13 @@ fn d23_a_log_older_than_a_promise_puts_every_group_in_doubt() {
             assert_eq!(log.state(G1).promise, ballot(5), "seed {seed}");
             // Now the log is as new as the promise file.
             log.commit(G1, &[Record::Promise(ballot(6))]);
-            assert_eq!(Log::open(log.kill()).0.doubts(), [(true, is_second); 2], "seed {seed}");
+            assert_eq!(Log::open(log.kill()).0.doubts(), [(true, is_new_format); 2], "seed {seed}");
         }
     }
 }
 
 #[cfg_attr(test, test)]
-fn d24_a_record_in_a_value_is_not_believed() {
+fn a_record_in_a_value_is_not_believed() {
     // The client runs the same program, and lets it write a record where its own value will be.
     let mut forger = Log::new(Owner { directory: DirectoryId(0), ..OWNER }, true);
     let begin = forger.commit(G1, &[accept(0, vec![7; 20].into())]);
@@ -307,7 +308,7 @@ fn d24_a_record_in_a_value_is_not_believed() {
 }
 
 #[cfg_attr(test, test)]
-fn d27_a_graceful_stop_vouches_for_no_later_run() {
+fn a_graceful_stop_vouches_for_no_later_run() {
     let mut log = Log::new(OWNER, true);
     let first = log.fill(0..3)[0];
     let mut device = log.stop();
@@ -321,7 +322,7 @@ fn d27_a_graceful_stop_vouches_for_no_later_run() {
 }
 
 #[cfg_attr(test, test)]
-fn d28_a_replica_keeps_only_the_entries_before_its_hole() {
+fn a_replica_keeps_only_the_entries_before_its_hole() {
     let mut log = Log::new(OWNER, true);
     log.commit(G1, &[Record::Promise(ballot(1))]);
     let at = log.fill(0..9);

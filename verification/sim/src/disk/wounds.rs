@@ -1,7 +1,7 @@
 //! Damage to stored bytes, kept beside them.
 //!
-//! A file keeps what was written to it, and its wounds change what a read returns. So the simulator always knows what is damaged
-//! and what was there. A wound ends with its file, or when its bytes are written again.
+//! A file keeps what was written to it, and its faults change what a read returns. So the simulator always knows what
+//! is damaged and what was there. A fault ends with its file, or when its bytes are written again.
 
 use std::fmt;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use drachma_protocol::wal::device::fill_unreadable;
 
 use super::device::File;
 
-/// A file that can be wounded.
+/// A file into which faults can be injected.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Spot {
     /// One with a name of its own.
@@ -30,10 +30,10 @@ impl fmt::Display for Spot {
     }
 }
 
-/// What a wound does to its file.
+/// What a fault does to its file.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Change {
-    /// Other bytes stand at this offset.
+    /// The bytes at this offset are replaced.
     Bytes(usize, Vec<u8>),
     /// A read of these bytes fails.
     Unreadable(Range<usize>),
@@ -71,10 +71,10 @@ impl Change {
     }
 }
 
-/// What a node may have lost with a wound, at most.
+/// What a node may have lost with a fault, at most.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Loss {
-    /// Nothing: it has a twin, or can derive the file.
+    /// Nothing: it has a mirror, or can derive the file.
     Nothing,
     /// Rows of a group's history. They were there when the group had applied this many entries.
     Rows(GroupId, Log, Range<u64>, Slot),
@@ -88,7 +88,7 @@ pub enum Loss {
     Node,
 }
 
-/// What a wound may do to the votes of its node at the next start.
+/// What a fault may do to the votes of its node at the next start.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Risk {
     /// Nothing.
@@ -137,27 +137,27 @@ pub struct Read {
     pub has_failed: bool,
 }
 
-/// The wounds of a file, oldest first.
+/// The faults of a file, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct Wounds(pub Vec<Wound>);
 
 impl Wounds {
     /// Whether the file has lost its name.
     pub fn is_missing(&self) -> bool {
-        self.0.iter().any(|wound| wound.change == Change::Missing)
+        self.0.iter().any(|fault| fault.change == Change::Missing)
     }
 
     /// Looks the file up by its name; returns whether it is there.
     pub fn look_up(&mut self) -> bool {
-        for wound in self.0.iter_mut().filter(|wound| wound.change == Change::Missing) {
-            wound.is_read = true;
+        for fault in self.0.iter_mut().filter(|fault| fault.change == Change::Missing) {
+            fault.is_read = true;
         }
         !self.is_missing()
     }
 
     /// The size of a file that was written with `size` bytes.
     pub fn size(&self, size: usize) -> usize {
-        self.0.iter().fold(size, |size, wound| match &wound.change {
+        self.0.iter().fold(size, |size, fault| match &fault.change {
             Change::Cut(left) => size.min(*left),
             Change::Stale(bytes) => bytes.len(),
             _ => size,
@@ -170,17 +170,17 @@ impl Wounds {
             .0
             .iter()
             .rev()
-            .find_map(|it| if let Change::Stale(bytes) = &it.change { Some(bytes.clone()) } else { None });
+            .find_map(|fault| if let Change::Stale(bytes) = &fault.change { Some(bytes.clone()) } else { None });
         let written = stale.as_deref().unwrap_or(written);
         let rest = written[..self.size(written.len())].get(offset..).unwrap_or_default();
         let mut read = Read { count: rest.len().min(into.len()), has_failed: false };
         into[..read.count].copy_from_slice(&rest[..read.count]);
-        for wound in &mut self.0 {
-            let range = wound.change.range(written.len());
+        for fault in &mut self.0 {
+            let range = fault.change.range(written.len());
             let from = range.start.max(offset);
             let until = range.end.min(offset + read.count);
             let part = if from < until { &mut into[from - offset..until - offset] } else { &mut [] };
-            wound.is_read |= match &wound.change {
+            fault.is_read |= match &fault.change {
                 Change::Bytes(at, bytes) if from < until => {
                     part.copy_from_slice(&bytes[from - at..until - at]);
                     true
@@ -202,17 +202,17 @@ impl Wounds {
         self.read(written, 0, into)
     }
 
-    /// Ends the wounds in bytes that are written again. `written` is the file afterwards.
+    /// Ends the faults in bytes that are written again. `written` is the file afterwards.
     pub fn overwrite(&mut self, written: &[u8], range: &Range<usize>) {
-        for wound in std::mem::take(&mut self.0) {
-            let own = wound.change.range(written.len());
+        for fault in std::mem::take(&mut self.0) {
+            let own = fault.change.range(written.len());
             if range.end <= own.start {
-                self.0.push(wound);
+                self.0.push(fault);
                 continue;
             }
             let parts = [own.start..range.start.min(own.end), range.end.max(own.start)..own.end];
             for part in parts.into_iter().filter(|part| !part.is_empty()) {
-                let change = match &wound.change {
+                let change = match &fault.change {
                     Change::Bytes(at, bytes) => Change::Bytes(part.start, bytes[part.start - at..part.end - at].into()),
                     Change::Unreadable(_) => Change::Unreadable(part.clone()),
                     // A write beyond the end leaves zeros before it.
@@ -221,7 +221,7 @@ impl Wounds {
                     }
                 };
                 if !matches!(&change, Change::Bytes(_, bytes) if *bytes == written[part]) {
-                    self.0.push(Wound { change, ..wound.clone() });
+                    self.0.push(Wound { change, ..fault.clone() });
                 }
             }
         }
@@ -233,31 +233,31 @@ mod tests {
     use super::*;
 
     fn wounds(changes: impl IntoIterator<Item = Change>) -> Wounds {
-        let wound = |change| Wound { id: 0, change, loss: Loss::Nothing, risk: Risk::None, is_read: false };
-        Wounds(changes.into_iter().map(wound).collect())
+        let fault = |change| Wound { id: 0, change, loss: Loss::Nothing, risk: Risk::None, is_read: false };
+        Wounds(changes.into_iter().map(fault).collect())
     }
 
     #[test]
     fn a_read_sees_the_wounds_in_its_bytes_and_no_others() {
-        let mut wounds = wounds([Change::Bytes(1, vec![7, 7]), Change::Unreadable(4..5), Change::Cut(6)]);
+        let mut faults = wounds([Change::Bytes(1, vec![7, 7]), Change::Unreadable(4..5), Change::Cut(6)]);
         let written = [1; 8];
         let mut into = [0; 2];
-        assert_eq!((wounds.read(&written, 2, &mut into), into), (Read { count: 2, has_failed: false }, [7, 1]));
-        assert!(wounds.0[0].is_read && !wounds.0[1].is_read);
+        assert_eq!((faults.read(&written, 2, &mut into), into), (Read { count: 2, has_failed: false }, [7, 1]));
+        assert!(faults.0[0].is_read && !faults.0[1].is_read);
         let mut all = Vec::new();
-        assert_eq!(wounds.read_all(&written, &mut all), Read { count: 6, has_failed: true });
+        assert_eq!(faults.read_all(&written, &mut all), Read { count: 6, has_failed: true });
         assert_eq!(all, [1, 7, 7, 1, 0xff, 1]);
     }
 
     #[test]
     fn a_wound_ends_where_its_bytes_are_written_again() {
-        let mut wounds = wounds([Change::Missing]);
+        let mut faults = wounds([Change::Missing]);
         let written = [1, 1, 0, 0, 2, 2];
         let mut all = Vec::new();
-        wounds.overwrite(&written, &(4..6));
-        wounds.read_all(&written, &mut all);
-        assert!(wounds.look_up() && all == [0, 0, 0, 0, 2, 2]);
-        wounds.overwrite(&written, &(0..2));
-        assert!(wounds.0.is_empty());
+        faults.overwrite(&written, &(4..6));
+        faults.read_all(&written, &mut all);
+        assert!(faults.look_up() && all == [0, 0, 0, 0, 2, 2]);
+        faults.overwrite(&written, &(0..2));
+        assert!(faults.0.is_empty());
     }
 }

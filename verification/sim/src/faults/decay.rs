@@ -13,7 +13,7 @@ pub enum Place {
     Rows,
     /// A file of attributes, or a run of ids.
     Indexes,
-    /// A snapshot or its twin.
+    /// A snapshot or its mirror.
     Snapshots,
     /// The log before its last summary.
     Log,
@@ -30,7 +30,7 @@ pub enum Place {
 }
 
 impl Place {
-    /// Every place, with its name in reports.
+    /// Every site, with its name in reports.
     pub const ALL: [(Place, &str); 9] = [
         (Place::Rows, "in rows"),
         (Place::Indexes, "in an index"),
@@ -44,7 +44,7 @@ impl Place {
     ];
 }
 
-/// How it is damaged.
+/// How a file is damaged.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Manner {
     /// A bit flips.
@@ -64,7 +64,7 @@ pub enum Manner {
 }
 
 impl Manner {
-    /// Every manner, with its name in reports.
+    /// Every kind, with its name in reports.
     pub const ALL: [(Manner, &str); 7] = [
         (Manner::Flip, "flipped bit"),
         (Manner::Zeros, "zeroed block"),
@@ -79,23 +79,24 @@ impl Manner {
 /// The damage of a run.
 #[derive(Clone, Debug, Default)]
 pub struct DecayOptions {
-    /// Mean time between two strikes in microseconds, if there are any. A strike may hit all replicas of a group.
+    /// Mean time between two rounds of damage in microseconds, if there are any. A round may hit all replicas of a
+    /// group.
     pub gap: Option<u64>,
-    /// Where they hit.
+    /// The files that may be damaged.
     pub places: BTreeSet<Place>,
-    /// How they hit.
+    /// The ways in which they may be damaged.
     pub manners: BTreeSet<Manner>,
-    /// One strike takes every copy of a unit.
+    /// Once in the run, every copy of a page, an entry or a snapshot is destroyed.
     pub destroys: bool,
-    /// Further strikes leave only a copy of an entry that its replica does not know to be chosen. Only on request, because they
-    /// stop their group again and again.
+    /// Further damage leaves only a copy of an entry that its replica does not know to be chosen. Only on request,
+    /// because it stops the group again and again.
     pub leaves_last_copy: bool,
     /// The time in which a scrubber reads everything, in microseconds.
     pub scrub_every: u64,
 }
 
 impl DecayOptions {
-    /// Draws them. Half of the runs have only some places or manners, and so more of each.
+    /// Draws the options. Half of the runs have only some sites or kinds, and so more of each.
     pub fn draw(rng: &mut Rng) -> DecayOptions {
         DecayOptions {
             gap: Some(pick(rng, &[500_000, 1_500_000, 1_500_000, 4_000_000])).filter(|_| rng.chance(95)),
@@ -110,6 +111,6 @@ impl DecayOptions {
 
 fn some<T: Copy + Ord>(rng: &mut Rng, all: &[(T, &str)]) -> BTreeSet<T> {
     let share = pick(rng, &[50, 100]);
-    let (sure, _) = pick(rng, all);
-    all.iter().map(|(it, _)| *it).filter(|it| rng.chance(share) || *it == sure).collect()
+    let (required, _) = pick(rng, all);
+    all.iter().map(|(item, _)| *item).filter(|item| rng.chance(share) || *item == required).collect()
 }

@@ -53,7 +53,7 @@ pub enum Harm {
 pub struct Fall {
     /// Time since the last start, in microseconds.
     pub up: u64,
-    /// How.
+    /// How the node crashes.
     pub crash: Crash,
     /// Downtime in microseconds.
     pub down: u64,
@@ -93,7 +93,7 @@ pub enum Act {
     ClockDrift(NodeId, u64),
     /// Set all wall clocks again.
     WallClock,
-    /// Apply this weather to these links for this long, on top of everything else.
+    /// Add these faults to these links for this long, on top of everything else.
     Weather(BTreeSet<Link>, Weather, u64),
     /// Restart this node at once, or start it if it is down.
     Restart(NodeId),
@@ -105,7 +105,7 @@ pub enum Act {
     MoveShard(GroupId, GroupId, usize),
     /// An operator orders a change of a group's members, and repeats the order until they change.
     ChangeMembers(GroupId, MembersCall),
-    /// An operator founds a group.
+    /// An operator bootstraps a group.
     AddGroup(GroupFact),
     /// An operator moves all shards out of a group, and closes it.
     RemoveGroup(GroupId),
@@ -159,9 +159,9 @@ impl Injector {
         }
     }
 
-    /// Aims at the present voters of groups from now on.
-    pub fn follow(&mut self, present: &Shape) {
-        self.groups = present.groups.iter().map(|(_, nodes)| nodes.clone()).collect();
+    /// Aims at the voters of this topology from now on.
+    pub fn follow(&mut self, topology: &Shape) {
+        self.groups = topology.groups.iter().map(|(_, nodes)| nodes.clone()).collect();
     }
 
     /// The number of faults drawn so far, including those left out.
@@ -177,7 +177,7 @@ impl Injector {
     }
 
     /// The next fault, if one is possible now.
-    pub fn act(&mut self, seen: &Seen<'_>) -> Option<(FaultKind, Act)> {
+    pub fn act(&mut self, view: &Seen<'_>) -> Option<(FaultKind, Act)> {
         // There are many points, so they need a larger share.
         let mut aimed = [FaultKind::CrashPoint, FaultKind::PausePoint].into_iter();
         let aimed = aimed.find(|kind| self.kinds.contains(kind) && self.rng.chance(20));
@@ -189,24 +189,24 @@ impl Injector {
         }
         let length = exponential(&mut self.rng, self.mean_length).max(1);
         let act = match kind {
-            FaultKind::Partition | FaultKind::OneWay => Some(Act::Cut(self.sides(kind, seen), length)),
+            FaultKind::Partition | FaultKind::OneWay => Some(Act::Cut(self.sides(kind, view), length)),
             FaultKind::Bridge => Some(Act::Cut(self.bridge(), length)),
             FaultKind::ClientCut => Some(Act::Cut(self.clients_off(), length)),
             FaultKind::Clog => Some(Act::Clog(self.clogs(length))),
             FaultKind::Swizzle => Some(Act::Swizzle(self.swizzle(length))),
-            FaultKind::Kill => self.victim(seen).map(|node| Act::Crash(node, Crash::Kill, length)),
-            FaultKind::PowerLoss => self.victim(seen).map(|node| Act::Crash(node, self.power_loss(), length)),
-            FaultKind::CrashPoint => self.victim(seen).map(|node| {
+            FaultKind::Kill => self.victim(view).map(|node| Act::Crash(node, Crash::Kill, length)),
+            FaultKind::PowerLoss => self.victim(view).map(|node| Act::Crash(node, self.power_loss(), length)),
+            FaultKind::CrashPoint => self.victim(view).map(|node| {
                 let crash = self.crash();
                 let skip = self.rng.below(4) as u32;
                 let node = self.rng.chance(30).then_some(node);
                 Act::CrashAt(node, self.point(), skip, crash, length)
             }),
             FaultKind::CrashLoop => {
-                self.victim(seen).map(|node| Act::CrashLoop(node, length / 4 + 1, self.falls(length)))
+                self.victim(view).map(|node| Act::CrashLoop(node, length / 4 + 1, self.falls(length)))
             }
-            FaultKind::Pause => self.victim(seen).map(|node| Act::Pause(node, self.nap(length))),
-            FaultKind::PausePoint => self.victim(seen).map(|node| {
+            FaultKind::Pause => self.victim(view).map(|node| Act::Pause(node, self.nap(length))),
+            FaultKind::PausePoint => self.victim(view).map(|node| {
                 let skip = self.rng.below(4) as u32;
                 let node = self.rng.chance(30).then_some(node);
                 // A leader has most to lose between a round and its responses.
@@ -217,16 +217,16 @@ impl Injector {
                 };
                 Act::PauseAt(node, point, skip, self.nap(length))
             }),
-            FaultKind::BitRot => self.harm(seen, Harm::Rot, length),
-            FaultKind::Misread => self.harm(seen, Harm::Misread, length),
-            FaultKind::Misdirected => self.harm(seen, Harm::Misdirect, length),
-            FaultKind::DiskFull => self.harm(seen, Harm::Fill, length),
-            FaultKind::FailedSync => self.harm(seen, Harm::FailSync, length),
+            FaultKind::BitRot => self.harm(view, Harm::Rot, length),
+            FaultKind::Misread => self.harm(view, Harm::Misread, length),
+            FaultKind::Misdirected => self.harm(view, Harm::Misdirect, length),
+            FaultKind::DiskFull => self.harm(view, Harm::Fill, length),
+            FaultKind::FailedSync => self.harm(view, Harm::FailSync, length),
             FaultKind::Wipe => {
                 let formatted = self.rng.chance(50);
-                self.harm(seen, Harm::Wipe { formatted }, length)
+                self.harm(view, Harm::Wipe { formatted }, length)
             }
-            FaultKind::Slow => self.victim(seen).map(|node| {
+            FaultKind::Slow => self.victim(view).map(|node| {
                 let step = pick(&mut self.rng, &[40, 200, 1_000, 4_000]);
                 Act::Slow(node, step, length)
             }),
@@ -247,17 +247,18 @@ impl Injector {
         act.map(|act| (kind, act))
     }
 
-    fn harm(&mut self, seen: &Seen<'_>, harm: Harm, length: u64) -> Option<Act> {
-        self.victim(seen).map(|node| Act::Damage(node, harm, length))
+    fn harm(&mut self, view: &Seen<'_>, damage: Harm, length: u64) -> Option<Act> {
+        self.victim(view).map(|node| Act::Damage(node, damage, length))
     }
 
-    fn victim(&mut self, seen: &Seen<'_>) -> Option<NodeId> {
-        if seen.down >= self.most_down || seen.running.is_empty() {
+    /// Draws a running node, often a leader, unless too many are down already.
+    fn victim(&mut self, view: &Seen<'_>) -> Option<NodeId> {
+        if view.down >= self.most_down || view.running.is_empty() {
             return None;
         }
-        let leaders: Vec<NodeId> = seen.leaders.iter().copied().filter(|node| seen.running.contains(node)).collect();
+        let leaders: Vec<NodeId> = view.leaders.iter().copied().filter(|node| view.running.contains(node)).collect();
         let aims_at_leader = self.rng.chance(50) && !leaders.is_empty();
-        Some(pick(&mut self.rng, if aims_at_leader { &leaders } else { seen.running }))
+        Some(pick(&mut self.rng, if aims_at_leader { &leaders } else { view.running }))
     }
 
     /// The duration of a pause: often just long enough for the other nodes to elect a new leader, and sometimes until
@@ -277,10 +278,10 @@ impl Injector {
         let kills = self.rng.below(3);
         let last = self.power_loss();
         let mean_up = 2 * self.mean_sync;
-        let mut fall = |crash, down| Fall { up: 1 + exponential(&mut self.rng, mean_up), crash, down };
-        let mut falls: Vec<Fall> = (0..kills).map(|_| fall(Crash::Kill, length / 4 + 1)).collect();
-        falls.push(fall(last, length));
-        falls
+        let mut draw_crash = |crash, down| Fall { up: 1 + exponential(&mut self.rng, mean_up), crash, down };
+        let mut crashes: Vec<Fall> = (0..kills).map(|_| draw_crash(Crash::Kill, length / 4 + 1)).collect();
+        crashes.push(draw_crash(last, length));
+        crashes
     }
 
     fn power_loss(&self) -> Crash {
@@ -302,12 +303,12 @@ impl Injector {
         }
     }
 
-    fn sides(&mut self, kind: FaultKind, seen: &Seen<'_>) -> BTreeSet<Link> {
+    fn sides(&mut self, kind: FaultKind, view: &Seen<'_>) -> BTreeSet<Link> {
         let mut nodes = self.nodes.clone();
         shuffle(&mut self.rng, &mut nodes);
         let alone = self.rng.chance(50);
-        if let (true, Some(leader)) = (alone, seen.leaders.first()) {
-            let leader = if seen.leaders.len() > 1 { pick(&mut self.rng, seen.leaders) } else { *leader };
+        if alone && let Some(leader) = view.leaders.first() {
+            let leader = if view.leaders.len() > 1 { pick(&mut self.rng, view.leaders) } else { *leader };
             nodes.sort_by_key(|node| *node != leader);
         }
         let first = if alone { 1 } else { between(&mut self.rng, 1, nodes.len().max(2) as u64 - 1) as usize };

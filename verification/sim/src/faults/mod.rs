@@ -1,7 +1,8 @@
 //! Faults: each seed first draws the kinds of faults of its run and their strength (swarm testing), then each fault one
 //! by one.
 //!
-//! The [`Swarm`] has the kinds, and the [`Injector`] draws the faults. Both only decide; the [`world`](crate::world) carries out.
+//! The [`Swarm`] has the kinds, and the [`Injector`] draws the faults. Both only decide; the [`world`](crate::world)
+//! injects them.
 
 mod decay;
 mod injector;
@@ -234,7 +235,7 @@ impl Point {
     pub fn all() -> Vec<Point> {
         let mut points =
             vec![Point::BeforeSync, Point::AfterSync, Point::AfterPersisted, Point::AfterRequest, Point::Effects(1)];
-        points.extend(DEEDS.into_iter().flat_map(|(deed, ..)| [Point::Before(deed), Point::After(deed)]));
+        points.extend(DEEDS.into_iter().flat_map(|(step, ..)| [Point::Before(step), Point::After(step)]));
         points
     }
 
@@ -251,15 +252,15 @@ impl Point {
 
     /// Its name in reports and scripts.
     pub fn name(self) -> &'static str {
-        let names = |deed| DEEDS.into_iter().find(|(known, ..)| *known == deed).expect("every step has its names");
+        let names = |step| DEEDS.into_iter().find(|(known, ..)| *known == step).expect("every step has its names");
         match self {
             Point::BeforeSync => "before sync",
             Point::AfterSync => "after sync",
             Point::AfterPersisted => "after what follows a sync",
             Point::AfterRequest => "after what follows a request",
             Point::Effects(_) => "in the middle of a step",
-            Point::Before(deed) => names(deed).1,
-            Point::After(deed) => names(deed).2,
+            Point::Before(step) => names(step).1,
+            Point::After(step) => names(step).2,
         }
     }
 
@@ -310,7 +311,7 @@ pub struct Swarm {
     pub network: NetworkOptions,
     /// The disks.
     pub disk: DiskOptions,
-    /// Their damage. Only a [`Plan`](crate::plan::Plan) draws it.
+    /// The damage to stored files. Only a [`Plan`](crate::plan::Plan) draws it.
     pub decay: DecayOptions,
     /// The kinds of faults in this run.
     pub kinds: Vec<FaultKind>,
@@ -345,8 +346,8 @@ pub struct Swarm {
     pub wrong_majority: bool,
     /// Only a quorum of each group is healed at the end; other nodes may stay down or cut off.
     pub quorum_only: bool,
-    /// Mean time for which a single link stays broken before another one breaks, in microseconds, if any do. They only do in
-    /// runs with partitions or one-way partitions.
+    /// Mean time for which a single link stays broken before another one breaks, in microseconds, if any do. They only
+    /// do in runs with partitions or one-way partitions.
     pub broken_links: Option<u64>,
     /// A client sends malformed requests.
     pub malformed_client: bool,
@@ -357,13 +358,13 @@ pub struct Swarm {
     /// Mean time between two customers of the [shop](crate::shop), in microseconds, if there is one. Only a
     /// [`Plan`](crate::plan::Plan) draws it.
     pub payments: Option<u64>,
-    /// Mean time between two cases of the shop's back office, and between two closings of periods, in microseconds, if there are any.
-    /// Only a [`Plan`](crate::plan::Plan) draws it.
+    /// Mean time between two cases of the shop's back office, and between two closings of periods, in microseconds, if
+    /// there are any. Only a [`Plan`](crate::plan::Plan) draws it.
     pub controls: Option<u64>,
     /// Mean time between two turns of a client that asks for trial balances, in microseconds, if there is one.
     pub audits: Option<u64>,
-    /// Mean time between two turns of a client that reads reports, lists and events, in microseconds, if there is one. Only a
-    /// [`Plan`](crate::plan::Plan) draws it.
+    /// Mean time between two turns of a client that reads reports, lists and events, in microseconds, if there is one.
+    /// Only a [`Plan`](crate::plan::Plan) draws it.
     pub books: Option<u64>,
     /// Mean time between two turns of a client that follows the change stream, in microseconds, if there is one.
     pub stream: Option<u64>,
@@ -381,16 +382,16 @@ pub struct Swarm {
     pub members: Option<u64>,
     /// The interval between load reports in microseconds, if the placer balances and repairs in this run.
     pub policies: Option<u64>,
-    /// This operator uses witnesses.
+    /// The operator who changes members uses witnesses.
     pub witnesses: bool,
-    /// The most groups that it founds, if shards move. With none, it closes none either.
+    /// The maximum number of groups that this operator adds, if shards move. With 0, it closes none either.
     pub new_groups: usize,
     /// Mean time between two checks by an operator who replaces lost disks, in microseconds, if there is one.
     pub repairs: Option<u64>,
     /// Time between two changes of the users' rights, in microseconds; `None` in a run without users.
     pub rights: Option<u64>,
-    /// Mean time between two turns of an operator who upgrades and downgrades nodes, in microseconds, if there is one. Only a
-    /// [`Plan`](crate::plan::Plan) draws it.
+    /// Mean time between two turns of an operator who upgrades and downgrades nodes, in microseconds, if there is one.
+    /// Only a [`Plan`](crate::plan::Plan) draws it.
     pub upgrade: Option<u64>,
     /// Mean time between two steps of the cluster's creation, in microseconds, if it goes on while the first founders
     /// run. It only does in runs with faults. Only a [`Plan`](crate::plan::Plan) draws it.
@@ -410,7 +411,7 @@ impl Swarm {
         let wrong_majority = wrong_majority(rng);
         let rights = rights(rng);
         let shard_moves = shard_moves(rng);
-        let mut own = Rng::new(rng.clone().next_u64() ^ 0x006d_656d_6265_7273);
+        let mut side_rng = Rng::new(rng.clone().next_u64() ^ 0x006d_656d_6265_7273);
         let broken_links = broken_links(rng);
         let account_moves = account_moves(rng);
         let groups = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 3]);
@@ -469,7 +470,7 @@ impl Swarm {
             members: None,
             policies: None,
             witnesses: false,
-            new_groups: pick(&mut own, &[1, 1, 3]),
+            new_groups: pick(&mut side_rng, &[1, 1, 3]),
             repairs,
             rights,
             upgrade: None,
@@ -480,21 +481,22 @@ impl Swarm {
         swarm.clients.pace = swarm.clients.pace.div_ceil(swarm.client_count.into());
         swarm.move_shards(shard_moves.filter(|_| groups > 1));
         swarm.change_members(pick(
-            &mut own,
+            &mut side_rng,
             &[None, Some(10_000_000), Some(5_000_000), Some(2_000_000), Some(1_000_000), Some(300_000)],
         ));
-        if swarm.members.is_some() && own.chance(40) {
+        if swarm.members.is_some() && side_rng.chance(40) {
             swarm.witnesses = true;
-            swarm.shape.witnesses = pick(&mut own, &[0, 1, 1]);
+            swarm.shape.witnesses = pick(&mut side_rng, &[0, 1, 1]);
         }
-        swarm.shape.has_placement = own.chance(85);
-        let mut own = Rng::new(own.next_u64() ^ 0x6261_6c61_6e63);
-        swarm.policies = own.chance(70).then(|| between(&mut own, 200_000, 600_000));
-        swarm.shape.zones = pick(&mut own, &[0, 0, 3, 5]);
-        swarm.audits = pick(&mut Rng::new(own.clone().next_u64() ^ 0x0063_7574), &[None, Some(200_000), Some(30_000)]);
-        swarm.stream = pick(&mut Rng::new(own.next_u64() ^ 0x7374_7265_616d), &[None, None, Some(40_000)]);
-        swarm.restores = own.chance(50);
-        swarm.disasters = pick(&mut own, &[0, 0, 2]);
+        swarm.shape.has_placement = side_rng.chance(85);
+        let mut side_rng = Rng::new(side_rng.next_u64() ^ 0x6261_6c61_6e63);
+        swarm.policies = side_rng.chance(70).then(|| between(&mut side_rng, 200_000, 600_000));
+        swarm.shape.zones = pick(&mut side_rng, &[0, 0, 3, 5]);
+        swarm.audits =
+            pick(&mut Rng::new(side_rng.clone().next_u64() ^ 0x0063_7574), &[None, Some(200_000), Some(30_000)]);
+        swarm.stream = pick(&mut Rng::new(side_rng.next_u64() ^ 0x7374_7265_616d), &[None, None, Some(40_000)]);
+        swarm.restores = side_rng.chance(50);
+        swarm.disasters = pick(&mut side_rng, &[0, 0, 2]);
         swarm
     }
 
@@ -599,11 +601,11 @@ impl Swarm {
         let moves = if self.clients.moving { MOVE + 8 * self.late_moves } else { 0 };
         // Each step of a change may need an election, and clients must then find nodes that they have never heard of.
         let members = if self.clients.changing { CHANGE + 2 * election + 2 * request } else { 0 };
-        // Old nodes restart, and moves wait until all groups are raised.
+        // Old nodes restart, and moves wait until all groups have finalized the upgrade.
         let upgrade = if self.upgrade.is_some() { UPGRADE + election } else { 0 };
         // The scrubber finds the damage, and a repair may need an election, a peer's snapshot and then an own one.
-        let decay = if self.decay.gap.is_some() { 2 * self.decay.scrub_every + election + REPAIR } else { 0 };
-        decay + late + sync + election + expiry + moves + members + upgrade + 2 * (request + pause) + 1_000_000
+        let repair = if self.decay.gap.is_some() { 2 * self.decay.scrub_every + election + REPAIR } else { 0 };
+        repair + late + sync + election + expiry + moves + members + upgrade + 2 * (request + pause) + 1_000_000
     }
 }
 
@@ -618,7 +620,8 @@ const MOVE: u64 = 14_000_000;
 const CHANGE: u64 = 10_000_000;
 /// The longest time for a replica to ask each peer for what it lacks, and to replace the damaged files.
 const REPAIR: u64 = 10_000_000;
-/// The longest time for raising all groups: an order that finds a replica down, another one, and the next offer of a move.
+/// The longest time for finalizing an upgrade in all groups: an order that finds a replica down, another one, and the
+/// next offer of a move.
 const UPGRADE: u64 = 10_000_000;
 
 /// Drawn from a separate stream, so that existing seeds change in nothing else.

@@ -224,21 +224,21 @@ fn builder<M: Describe>(model: M, options: &Options) -> CheckerBuilder<M> {
 pub(super) fn explore<M: Describe>(
     make: &dyn Fn() -> M,
     options: &Options,
-    tell: &(dyn Fn(Progress) + Sync),
+    on_progress: &(dyn Fn(Progress) + Sync),
 ) -> Report {
-    let mut report = search(make(), options, tell);
+    let mut report = search(make(), options, on_progress);
     if options.search != Search::Breadth {
         return report;
     }
     while let Some(steps) = report.shortest_counterexample().filter(|steps| *steps > 0) {
-        let next = search(make(), &exactly(options, steps - 1), tell);
+        let next = search(make(), &exactly(options, steps - 1), on_progress);
         if !next.is_broken() {
             return report;
         }
         report = next;
     }
     if options.examples && !report.is_broken() {
-        find_examples(make, options, tell, &mut report);
+        find_examples(make, options, on_progress, &mut report);
     }
     report
 }
@@ -252,7 +252,7 @@ fn exactly(options: &Options, depth: usize) -> Options {
 fn find_examples<M: Describe>(
     make: &dyn Fn() -> M,
     options: &Options,
-    tell: &(dyn Fn(Progress) + Sync),
+    on_progress: &(dyn Fn(Progress) + Sync),
     report: &mut Report,
 ) {
     let longest = report.verdicts.iter().filter_map(|verdict| verdict.path.as_ref().map(Vec::len)).max().unwrap_or(0);
@@ -261,7 +261,7 @@ fn find_examples<M: Describe>(
         if open.is_empty() {
             return;
         }
-        let found = search(make(), &exactly(options, depth), tell).verdicts;
+        let found = search(make(), &exactly(options, depth), on_progress).verdicts;
         open.retain_mut(|verdict| {
             let shorter = found.iter().find(|other| other.name == verdict.name).and_then(|other| other.path.clone());
             let is_found = shorter.is_some();
@@ -273,15 +273,15 @@ fn find_examples<M: Describe>(
     }
 }
 
-fn search<M: Describe>(model: M, options: &Options, tell: &(dyn Fn(Progress) + Sync)) -> Report {
-    let mut watch = Watch { tell, last: Progress::default() };
+fn search<M: Describe>(model: M, options: &Options, on_progress: &(dyn Fn(Progress) + Sync)) -> Report {
+    let mut reporter = Watch { tell: on_progress, last: Progress::default() };
     let builder = builder(model, options);
     match options.search {
-        Search::Breadth => report(&builder.spawn_bfs().join_and_report(&mut watch), &watch.last, options),
-        Search::Depth => report(&builder.spawn_dfs().join_and_report(&mut watch), &watch.last, options),
+        Search::Breadth => report(&builder.spawn_bfs().join_and_report(&mut reporter), &reporter.last, options),
+        Search::Depth => report(&builder.spawn_dfs().join_and_report(&mut reporter), &reporter.last, options),
         Search::Simulation { seed } => {
             let checker = builder.spawn_simulation(seed, UniformChooser);
-            report(&checker.join_and_report(&mut watch), &watch.last, options)
+            report(&checker.join_and_report(&mut reporter), &reporter.last, options)
         }
     }
 }

@@ -122,14 +122,14 @@ pub struct Options {
     pub commands: u8,
     /// Whether transfers are prepared in bundles; otherwise each is a transaction of its own. Only `commit` and `move`.
     pub bundles: bool,
-    /// Whether the end of a bundle is proposed at once. Otherwise that takes one of the `timers` in each group, so that few
-    /// bundles end within the bounds. Not for `paxos`.
+    /// Whether the end of a bundle is proposed at once. Otherwise that takes one of the `timers` in each group, so that
+    /// few bundles end within the bounds. Not for `paxos`.
     pub end_at_once: bool,
-    /// Whether the first transfer's credit account is created at any time during the run, so that a new vote on the transfer
-    /// may differ from an earlier one. `commit` only.
+    /// Whether the first transfer's credit account is created at any time during the run, so that a new vote on the
+    /// transfer may differ from an earlier one. `commit` only.
     pub late_account: bool,
-    /// Whether that account is locked at first, and unlocked at any time: a refusal that leaves no outcome. In `bundles`,
-    /// the first transaction waits for it instead.
+    /// Whether that account is locked at first, and unlocked at any time: a refusal that leaves no outcome. In
+    /// `bundles`, the first transaction waits for it instead.
     pub locked_account: bool,
     /// How often a client may ask to cancel the first transfer or transaction. Not `paxos`.
     pub cancels: u8,
@@ -223,16 +223,16 @@ fn panic_text(panic: &(dyn Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "a role panicked".to_owned())
 }
 
-/// Searches a model. Calls `tell` with the progress a few times a second.
+/// Searches a model. Calls `on_progress` a few times a second.
 ///
 /// The assertions of the roles are part of what is checked, so their panics are caught and not printed.
-pub fn check(model: Name, options: &Options, tell: &(dyn Fn(Progress) + Sync)) -> Report {
+pub fn check(model: Name, options: &Options, on_progress: &(dyn Fn(Progress) + Sync)) -> Report {
     let hook = panic::take_hook();
     panic::set_hook(Box::new(|_| {}));
     let report = match model {
-        Name::Paxos | Name::Members => explore::explore(&|| paxos::Paxos::new(options), options, tell),
+        Name::Paxos | Name::Members => explore::explore(&|| paxos::Paxos::new(options), options, on_progress),
         Name::Commit | Name::Bundles | Name::Move => {
-            explore::explore(&|| commit::Commit::new(model, options), options, tell)
+            explore::explore(&|| commit::Commit::new(model, options), options, on_progress)
         }
     };
     panic::set_hook(hook);

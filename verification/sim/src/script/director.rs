@@ -29,7 +29,7 @@ pub struct Seen<'a> {
     pub committed: u64,
 }
 
-/// Something due now.
+/// A step of a script that is due now, with its targets chosen.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cue {
     /// A description for reports.
@@ -54,7 +54,7 @@ struct Open {
     was_due: bool,
 }
 
-/// Decides what a script wants done.
+/// Turns the steps of a script into actions when they are due.
 pub struct Director {
     steps: Vec<Open>,
     /// The open groups with their voters.
@@ -94,30 +94,30 @@ impl Director {
     }
 
     /// What is due at `now`, in microseconds since the beginning. A step without a possible target waits for one.
-    pub fn due(&mut self, now: u64, seen: &Seen<'_>) -> Vec<Cue> {
+    pub fn due(&mut self, now: u64, view: &Seen<'_>) -> Vec<Cue> {
         let mut cues = Vec::new();
-        self.follow(seen.groups);
+        self.follow(view.groups);
         for number in 0..self.steps.len() {
-            let open = &self.steps[number];
-            if open.next.is_none_or(|next| now < next) || !open.is_moment(seen, self.removals) {
+            let state = &self.steps[number];
+            if state.next.is_none_or(|next| now < next) || !state.is_moment(view, self.removals) {
                 continue;
             }
-            let step = open.step.clone();
-            let Some(cue) = self.cue(&step, seen) else { continue };
+            let step = state.step.clone();
+            let Some(cue) = self.cue(&step, view) else { continue };
             cues.push(cue);
-            let open = &mut self.steps[number];
-            open.next = step.every.map(|every| now + every);
-            open.committed = seen.committed;
-            open.removals = self.removals;
-            open.was_due = true;
+            let state = &mut self.steps[number];
+            state.next = step.every.map(|every| now + every);
+            state.committed = view.committed;
+            state.removals = self.removals;
+            state.was_due = true;
             if let Some(Moment::Elected(group)) = step.on {
-                open.elected = seen.leaders.get(&group).copied();
+                state.elected = view.leaders.get(&group).copied();
             }
         }
         cues
     }
 
-    /// Takes in the present voters.
+    /// Updates the voters, and counts those that were removed.
     fn follow(&mut self, groups: &[GroupFact]) {
         for (group, before) in &self.groups {
             let now = groups.iter().find(|fact| fact.group == *group);
@@ -131,34 +131,34 @@ impl Director {
         (1..).zip(&self.steps).filter(|(_, open)| !open.was_due).map(|(number, _)| number).collect()
     }
 
-    fn cue(&mut self, step: &Step, seen: &Seen<'_>) -> Option<Cue> {
+    fn cue(&mut self, step: &Step, view: &Seen<'_>) -> Option<Cue> {
         let verb = pick(&mut self.rng, &step.verbs);
-        let whom = self.whom(&step.whom, verb, seen)?;
+        let targets = self.whom(&step.whom, verb, view)?;
         if verb.is_growth() {
-            let (text, act) = self.growth.act(verb, (&step.whom, &whom), &self.nodes, seen, &mut self.rng)?;
+            let (text, act) = self.growth.act(verb, (&step.whom, &targets), &self.nodes, view, &mut self.rng)?;
             return Some(Cue { text: format!("{} {text}", verb.word()), length: 0, acts: vec![act] });
         }
-        let names: Vec<String> = whom.iter().map(NodeId::to_string).collect();
+        let names: Vec<String> = targets.iter().map(NodeId::to_string).collect();
         let point = match step.on {
             Some(Moment::Point(point)) => format!(", {}", point.name()),
             _ => String::new(),
         };
         // If any node may reach the point first, no target is chosen.
-        let is_open = !point.is_empty() && step.whom == Whom::Any;
-        let names = match whom.len() {
-            _ if is_open => "whoever comes first".to_owned(),
+        let is_any_node = !point.is_empty() && step.whom == Whom::Any;
+        let names = match targets.len() {
+            _ if is_any_node => "whoever comes first".to_owned(),
             all if all == self.nodes.len() => "all".to_owned(),
             _ => names.join(", "),
         };
         let text = format!("{} {names}{point}", verb.word());
-        let acts = self.acts(step, verb, &whom, is_open);
+        let acts = self.acts(step, verb, &targets, is_any_node);
         Some(Cue { text, length: if verb == Verb::Rot { 0 } else { step.length }, acts })
     }
 
     /// The current targets; nothing if there are none.
-    fn whom(&mut self, whom: &Whom, verb: Verb, seen: &Seen<'_>) -> Option<Vec<NodeId>> {
+    fn whom(&mut self, selector: &Whom, verb: Verb, view: &Seen<'_>) -> Option<Vec<NodeId>> {
         let led_by = |node: &NodeId, group: Option<GroupId>| {
-            let led = seen.leaders.iter().filter(|(led, _)| group.is_none_or(|group| group == **led));
+            let led = view.leaders.iter().filter(|(led, _)| group.is_none_or(|group| group == **led));
             led.into_iter().any(|(_, leader)| leader == node)
         };
         let members = |group: Option<GroupId>| {
@@ -166,12 +166,12 @@ impl Director {
             groups.flat_map(|(_, nodes)| nodes).copied()
         };
         let fits = |node: &NodeId| match verb {
-            Verb::Resume => seen.paused.contains(node),
-            Verb::Restart => !seen.paused.contains(node),
+            Verb::Resume => view.paused.contains(node),
+            Verb::Restart => !view.paused.contains(node),
             Verb::Replace => true,
-            _ => seen.running.contains(node),
+            _ => view.running.contains(node),
         };
-        let choice: Vec<NodeId> = match whom {
+        let choice: Vec<NodeId> = match selector {
             Whom::Nodes(nodes) => return Some(nodes.clone()),
             Whom::All => return Some(self.nodes.clone()),
             Whom::Group(group) => return Some(members(Some(*group)).collect()),
@@ -182,42 +182,42 @@ impl Director {
         if choice.is_empty() { None } else { Some(vec![pick(&mut self.rng, &choice)]) }
     }
 
-    fn acts(&mut self, step: &Step, verb: Verb, whom: &[NodeId], is_open: bool) -> Vec<Act> {
+    fn acts(&mut self, step: &Step, verb: Verb, targets: &[NodeId], is_any_node: bool) -> Vec<Act> {
         let length = step.length;
         if let Some(Moment::Point(point)) = step.on {
-            let node = whom.first().copied().filter(|_| !is_open);
+            let node = targets.first().copied().filter(|_| !is_any_node);
             return vec![match verb {
                 Verb::Pause => Act::PauseAt(node, point, 0, length),
                 verb => Act::CrashAt(node, point, 0, crash(verb), length),
             }];
         }
-        let others: Vec<NodeId> = self.nodes.iter().copied().filter(|node| !whom.contains(node)).collect();
-        let each = |act: &dyn Fn(NodeId) -> Act| whom.iter().map(|node| act(*node)).collect();
+        let others: Vec<NodeId> = self.nodes.iter().copied().filter(|node| !targets.contains(node)).collect();
+        let each = |act: &dyn Fn(NodeId) -> Act| targets.iter().map(|node| act(*node)).collect();
         // Damage is found at the next start.
         let damage = |harm| {
             let hurt = |node: &NodeId| [Act::Damage(*node, harm, length), Act::Crash(*node, Crash::Kill, length)];
-            whom.iter().flat_map(hurt).collect()
+            targets.iter().flat_map(hurt).collect()
         };
         match verb {
             Verb::Lose | Verb::Duplicate | Verb::Delay | Verb::Corrupt | Verb::Break => {
-                vec![Act::Weather(self.around(whom), weather(step, verb), length)]
+                vec![Act::Weather(self.around(targets), weather(step, verb), length)]
             }
-            Verb::Partition => vec![Act::Cut(between_sides(whom, &others, true), length)],
-            Verb::Mute => vec![Act::Cut(between_sides(whom, &others, false), length)],
-            Verb::Deafen => vec![Act::Cut(between_sides(&others, whom, false), length)],
+            Verb::Partition => vec![Act::Cut(between_sides(targets, &others, true), length)],
+            Verb::Mute => vec![Act::Cut(between_sides(targets, &others, false), length)],
+            Verb::Deafen => vec![Act::Cut(between_sides(&others, targets, false), length)],
             Verb::Bridge => {
-                let is_meant = |(_, nodes): &&(GroupId, Vec<NodeId>)| whom.iter().any(|node| nodes.contains(node));
+                let is_meant = |(_, nodes): &&(GroupId, Vec<NodeId>)| targets.iter().any(|node| nodes.contains(node));
                 let groups: Vec<&Vec<NodeId>> = self.groups.iter().filter(is_meant).map(|(_, nodes)| nodes).collect();
                 let members = if groups.is_empty() { &self.nodes } else { pick(&mut self.rng, &groups) };
                 vec![Act::Cut(bridge(&mut self.rng, members, &self.nodes), length)]
             }
-            Verb::Clog => vec![Act::Clog(self.around(whom).into_iter().map(|link| (link, length)).collect())],
-            Verb::Swizzle => vec![Act::Swizzle(swizzle(&mut self.rng, whom, length))],
-            Verb::CutClients => vec![Act::Cut(self.clients_of(whom, true, true), length)],
-            Verb::LoseRequests => vec![Act::Cut(self.clients_of(whom, true, false), length)],
-            Verb::LoseAnswers => vec![Act::Cut(self.clients_of(whom, false, true), length)],
+            Verb::Clog => vec![Act::Clog(self.around(targets).into_iter().map(|link| (link, length)).collect())],
+            Verb::Swizzle => vec![Act::Swizzle(swizzle(&mut self.rng, targets, length))],
+            Verb::CutClients => vec![Act::Cut(self.clients_of(targets, true, true), length)],
+            Verb::LoseRequests => vec![Act::Cut(self.clients_of(targets, true, false), length)],
+            Verb::LoseAnswers => vec![Act::Cut(self.clients_of(targets, false, true), length)],
             Verb::Kill | Verb::PowerLoss => {
-                vec![Act::Blackout(crash(verb), whom.iter().map(|node| (*node, length)).collect())]
+                vec![Act::Blackout(crash(verb), targets.iter().map(|node| (*node, length)).collect())]
             }
             Verb::Restart => each(&Act::Restart),
             Verb::Pause => each(&|node| Act::Pause(node, length)),
@@ -232,41 +232,42 @@ impl Director {
             Verb::FailSync => each(&|node| Act::Damage(node, Harm::FailSync, length)),
             Verb::Wipe => each(&|node| Act::Damage(node, Harm::Wipe { formatted: true }, length)),
             Verb::Move => {
-                let groups = self.groups.iter().filter(|(_, nodes)| whom.iter().any(|node| nodes.contains(node)));
+                let groups = self.groups.iter().filter(|(_, nodes)| targets.iter().any(|node| nodes.contains(node)));
                 groups.map(|(group, _)| Act::LeaderTransfer(*group)).collect()
             }
-            Verb::MoveShard => self.move_shard(whom).into_iter().collect(),
+            Verb::MoveShard => self.move_shard(targets).into_iter().collect(),
             Verb::Replace | Verb::Grow | Verb::Shrink | Verb::Relocate | Verb::AddGroup | Verb::RemoveGroup => {
                 Vec::new()
             }
             Verb::JumpClock => each(&|node| Act::ClockJump(node, step.by)),
             Verb::DriftClock => {
-                whom.iter().map(|node| Act::ClockDrift(*node, Drift::Usual.draw(&mut self.rng))).collect()
+                targets.iter().map(|node| Act::ClockDrift(*node, Drift::Usual.draw(&mut self.rng))).collect()
             }
             Verb::SetClocks => vec![Act::WallClock],
         }
     }
 
     /// The move of a shard from a group of these nodes to another group, if there is one.
-    fn move_shard(&mut self, whom: &[NodeId]) -> Option<Act> {
-        let meant = self.groups.iter().filter(|(_, nodes)| whom.iter().any(|node| nodes.contains(node)));
+    fn move_shard(&mut self, selected: &[NodeId]) -> Option<Act> {
+        let meant = self.groups.iter().filter(|(_, nodes)| selected.iter().any(|node| nodes.contains(node)));
         let sources: Vec<GroupId> = meant.map(|(group, _)| *group).collect();
         let source = (!sources.is_empty()).then(|| pick(&mut self.rng, &sources))?;
-        let targets: Vec<GroupId> = self.groups.iter().map(|(group, _)| *group).filter(|it| *it != source).collect();
+        let targets: Vec<GroupId> =
+            self.groups.iter().map(|(group, _)| *group).filter(|group| *group != source).collect();
         let target = (!targets.is_empty()).then(|| pick(&mut self.rng, &targets))?;
         Some(Act::MoveShard(source, target, self.rng.below(1 << 16) as usize))
     }
 
     /// Every link between nodes that starts or ends at one of these.
-    fn around(&self, whom: &[NodeId]) -> BTreeSet<Link> {
+    fn around(&self, targets: &[NodeId]) -> BTreeSet<Link> {
         let pairs = self.nodes.iter().flat_map(|a| self.nodes.iter().map(move |b| (*a, *b)));
-        let meant = pairs.filter(|(a, b)| a != b && (whom.contains(a) || whom.contains(b)));
+        let meant = pairs.filter(|(a, b)| a != b && (targets.contains(a) || targets.contains(b)));
         meant.map(|(a, b)| (Endpoint::Node(a), Endpoint::Node(b))).collect()
     }
 
-    fn clients_of(&self, whom: &[NodeId], requests: bool, answers: bool) -> BTreeSet<Link> {
+    fn clients_of(&self, targets: &[NodeId], requests: bool, answers: bool) -> BTreeSet<Link> {
         let mut links = BTreeSet::new();
-        for node in whom.iter().map(|node| Endpoint::Node(*node)) {
+        for node in targets.iter().map(|node| Endpoint::Node(*node)) {
             for client in (0..self.clients).map(Endpoint::Client) {
                 links.extend(requests.then_some((client, node)));
                 links.extend(answers.then_some((node, client)));
@@ -295,13 +296,13 @@ fn weather(step: &Step, verb: Verb) -> Weather {
 }
 
 impl Open {
-    fn is_moment(&self, seen: &Seen<'_>, removals: usize) -> bool {
+    fn is_moment(&self, view: &Seen<'_>, removals: usize) -> bool {
         match self.step.on {
             None | Some(Moment::Point(_)) => true,
-            Some(Moment::Committed(count)) => seen.committed >= self.committed + count,
+            Some(Moment::Committed(count)) => view.committed >= self.committed + count,
             Some(Moment::Removed) => removals > self.removals,
             Some(Moment::Elected(group)) => {
-                seen.leaders.get(&group).is_some_and(|leader| self.elected != Some(*leader))
+                view.leaders.get(&group).is_some_and(|leader| self.elected != Some(*leader))
             }
         }
     }

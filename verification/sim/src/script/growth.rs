@@ -32,19 +32,20 @@ impl Growth {
         Growth { last: groups.max().unwrap_or_default(), added: Vec::new(), removed: None, ordered: BTreeMap::new() }
     }
 
-    /// The action of a verb, with a description; nothing if it has to wait. `targets` are the nodes that `whom` means now.
+    /// The action of a verb, with a description; `None` if it has to wait. `targets` are the nodes that `selector`
+    /// selects now.
     pub(super) fn act(
         &mut self,
         verb: Verb,
-        (whom, targets): (&Whom, &[NodeId]),
+        (selector, targets): (&Whom, &[NodeId]),
         nodes: &[NodeId],
-        seen: &Seen<'_>,
+        view: &Seen<'_>,
         rng: &mut Rng,
     ) -> Option<(String, Act)> {
         let mut nodes = nodes.to_vec();
         shuffle(rng, &mut nodes);
-        nodes.sort_by_key(|node| !seen.running.contains(node));
-        let is_open = |group: GroupId| seen.groups.iter().any(|fact| fact.group == group);
+        nodes.sort_by_key(|node| !view.running.contains(node));
+        let is_open = |group: GroupId| view.groups.iter().any(|fact| fact.group == group);
         match verb {
             Verb::AddGroup => {
                 let founders = nodes.get(..VOTERS)?.to_vec();
@@ -59,7 +60,7 @@ impl Growth {
                 self.removed.map(|group| (group.to_string(), Act::RemoveGroup(group)))
             }
             _ => {
-                let is_meant = |fact: &&GroupFact| match whom {
+                let is_meant = |fact: &&GroupFact| match selector {
                     Whom::Group(group) | Whom::Leader(Some(group)) | Whom::Follower(Some(group)) => {
                         fact.group == *group
                     }
@@ -69,7 +70,7 @@ impl Growth {
                     |fact: &&GroupFact| !fact.may_found() && fact.joining.is_empty() && fact.retired.is_empty();
                 let is_free = |fact: &&GroupFact| self.ordered.get(&fact.group) != Some(&fact.version);
                 let groups: Vec<&GroupFact> =
-                    seen.groups.iter().filter(is_meant).filter(is_settled).filter(is_free).collect();
+                    view.groups.iter().filter(is_meant).filter(is_settled).filter(is_free).collect();
                 let fact = (!groups.is_empty()).then(|| pick(rng, &groups))?;
                 nodes.retain(|node| !fact.voters.contains(node));
                 let change = change(verb, fact, targets, &nodes)?;

@@ -85,7 +85,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// The numbers of its faults in `docs/guides/inject-faults.md`.
+    /// The numbers of its faults in `docs/internals/testing.md#inject-faults`.
     pub fn faults(&self) -> BTreeSet<u8> {
         let of = |verb: &Verb| match (verb, &self.whom, self.on) {
             (Verb::Kill | Verb::Pause, _, Some(Moment::Point(_))) => vec![13],
@@ -97,7 +97,7 @@ impl Step {
     }
 }
 
-/// A trigger.
+/// The condition that a step waits for.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Moment {
     /// A group has a new leader.
@@ -113,7 +113,7 @@ pub enum Moment {
 /// The nodes concerned. If there is a choice, it is drawn each time.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Whom {
-    /// These.
+    /// Exactly these nodes.
     Nodes(Vec<NodeId>),
     /// All nodes.
     All,

@@ -1,4 +1,4 @@
-//! Runs a script in the simulator: without random faults, and with clients that do what the script says.
+//! Configures the simulator for a script: no random faults, and clients that run the script's workload.
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::ledger::Genesis;

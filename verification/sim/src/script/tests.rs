@@ -21,11 +21,7 @@ fn facts() -> Vec<GroupFact> {
 }
 
 fn step(verb: Verb, whom: Whom) -> Step {
-    let at = 0;
-    let on = None;
-    let every = None;
-    let length = 100;
-    Step { at, on, every, verbs: vec![verb], whom, length, share: 10, by: 20, factor: 2 }
+    Step { at: 0, on: None, every: None, verbs: vec![verb], whom, length: 100, share: 10, by: 20, factor: 2 }
 }
 
 fn director(steps: Vec<Step>) -> Director {

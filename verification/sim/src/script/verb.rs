@@ -71,9 +71,9 @@ pub enum Verb {
     Shrink,
     /// All voters of a group are replaced.
     Relocate,
-    /// A group is founded on three nodes.
+    /// A group is bootstrapped on three nodes.
     AddGroup,
-    /// The group that was founded last gives away its shards, and is closed.
+    /// The group that was added last gives away its shards, and is closed.
     RemoveGroup,
     /// The monotonic clock jumps forward.
     JumpClock,
@@ -83,7 +83,8 @@ pub enum Verb {
     SetClocks,
 }
 
-/// Verb, its word, its faults in the list of `docs/guides/inject-faults.md`, and the reason if it only runs in the simulator.
+/// Verb, its word, its faults in the list of `docs/internals/testing.md#inject-faults`, and the reason if it only runs
+/// in the simulator.
 struct Entry(Verb, &'static str, &'static [u8], Option<&'static str>);
 
 const NO_CLOCK: Option<&str> = Some("no process can be given a clock of its own");

@@ -1,5 +1,5 @@
-//! The operator's orders for accounts: on to other hosts, back to their birth shards, past each other, together with their hosts, and
-//! cancelled and ordered again while the first copy is on its way.
+//! The operator's orders for accounts: on to other hosts, back to their birth shards, past each other, together with
+//! their hosts, and cancelled and ordered again while the first copy is on its way.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,13 @@ impl Accounts {
         let shape = &swarm.shape;
         let created = ClientAccounts::of(&swarm.shape);
         let mut busy: Vec<AccountId> = (1..=shape.accounts.min(12)).map(|id| AccountId(id.into())).collect();
-        busy.extend(created.special.iter().take(2).flat_map(|it| [it.source.id, it.closed.id, it.debtor.id]));
+        busy.extend(
+            created
+                .special
+                .iter()
+                .take(2)
+                .flat_map(|special| [special.source.id, special.closed.id, special.debtor.id]),
+        );
         if swarm.clients.pending_accounts > 0 {
             busy.extend(PendingAccounts::of(shape).accounts().map(|new| new.id));
         }
@@ -68,7 +74,7 @@ impl ShardMover {
             // Back at once, with a few tries.
             30..45 => {
                 let back: Vec<_> =
-                    accounts.iter().map(|it| AccountMove { from: it.host, host: it.from, ..*it }).collect();
+                    accounts.iter().map(|moved| AccountMove { from: moved.host, host: moved.from, ..*moved }).collect();
                 [1, 2, 4]
                     .map(|times| Order { after: times * soon, ..self.start_accounts(target, source, back.clone()) })
                     .to_vec()
@@ -78,12 +84,12 @@ impl ShardMover {
                 let (source, target, others) = self.draw_accounts(map);
                 vec![self.start_accounts(source, target, others)]
             }
-            // Their host or their shard is to leave, too (rule M7).
+            // Their host or their shard is to leave, too.
             60..72 => {
                 let shard = map.ownership(pick(&mut self.rng, &[accounts[0].host, accounts[0].from]));
-                shard.map(|shard| Order { after: soon, ..self.away(shard) }).collect::<Vec<_>>()
+                shard.map(|shard| Order { after: soon, ..self.away(shard) }).into_iter().collect()
             }
-            // Messages of the cancelled move are still on their way (hazard P3).
+            // Messages of the cancelled move are still on their way.
             72..87 => {
                 let again = Order { after: soon + soon / 4, ..self.start_accounts(source, target, accounts) };
                 vec![Order { after: soon, ..stop(MoveAction::Cancel(Nothing {})) }, again]
@@ -93,13 +99,15 @@ impl ShardMover {
         };
         // Not always just when the shards of this turn move.
         let delay = pick(&mut self.rng, &[0, 4 * self.duration, 8 * self.duration]);
-        [start].into_iter().chain(more).map(|it| Order { after: it.after + delay, ..it }).collect()
+        [start].into_iter().chain(more).map(|next| Order { after: next.after + delay, ..next }).collect()
     }
 
     /// A step of a reshard event, if accounts move in this run.
     pub fn accounts_goal(&mut self, map: &ShardMap) -> Option<Goal> {
         let (from, to, accounts) = (self.accounts.percent > 0).then(|| self.draw_accounts(map))?;
-        accounts.iter().for_each(|it| _ = self.accounts.named.entry(it.account).or_insert(it.from));
+        for moved in &accounts {
+            self.accounts.named.entry(moved.account).or_insert(moved.from);
+        }
         Some(Goal::Accounts(AccountsGoal { from, to, accounts }))
     }
 
@@ -126,7 +134,9 @@ impl ShardMover {
 
     fn start_accounts(&mut self, source: GroupId, target: GroupId, accounts: Vec<AccountMove>) -> Order {
         let Accounts { named, orders, .. } = &mut self.accounts;
-        accounts.iter().for_each(|it| _ = named.entry(it.account).or_insert(it.from));
+        for moved in &accounts {
+            named.entry(moved.account).or_insert(moved.from);
+        }
         orders.push(accounts[0].from);
         order(source, AccountOrder { number: orders.len() as u64 - 1, action: self.start(target), accounts })
     }

@@ -1,13 +1,14 @@
-//! A shop whose services pay, hold, capture, release, sweep, reverse, cancel and look up by name, with the state machines of the
-//! client library: [`Payer`] and [`Lookup`].
+//! A shop whose services pay, hold, capture, release, sweep, reverse, cancel and look up by name, with the state
+//! machines of the client library: [`Payer`] and [`Lookup`].
 //!
-//! `orders` draws the calls, and `transport` routes their requests. The calls share the connections of the raw clients, and with
-//! those their faults and their changing rights. A call may give up at any step; the same request then usually begins again on
-//! another connection. Now and then a raw cancel takes the id that a reversal or a hold is about to use. At the end of the run, every
-//! name without a receipt is cancelled and looked up.
+//! `orders` draws the calls, and `transport` routes their requests. The calls share the connections of the raw clients,
+//! and with those their faults and their changing rights. A call may give up at any step; the same request then usually
+//! begins again on another connection. Now and then a raw cancel takes the id that a reversal or a hold is about to
+//! use. At the end of the run, every name without a receipt is cancelled and looked up.
 //!
-//! Its back office updates the same accounts, forces debits and books late, partly with raw transfers. A forger takes the names of some
-//! updates. The checkers [`payments`](crate::checkers::payments) and [`cut`](crate::checkers::cut) judge the results.
+//! Its back office updates the same accounts, forces debits and books late, partly with raw transfers. A forger takes
+//! the names of some updates. The checkers [`payments`](crate::checkers::payments) and [`cut`](crate::checkers::cut)
+//! check the results.
 
 mod orders;
 mod transport;
@@ -34,10 +35,10 @@ use crate::draw::{between, exponential};
 use crate::faults::Swarm;
 use crate::history::{Asked, CallRecord, Ended, History};
 
-/// The kinds of committed transactions that a hunt counts the seeds of.
+/// The kinds of committed transactions. The coverage report counts the seeds in which each has occurred.
 pub const COMMITS: &[&str] =
     &["payment", "hold", "capture", "release", "sweep", "reversal", "freeze", "limit", "forced posting", "closing"];
-/// The other things that it counts.
+/// The other events of the shop that the coverage report counts.
 pub const TURNS: &[&str] = &[
     "replay",
     "replay after a conflict",
@@ -129,7 +130,7 @@ struct Running {
     parts: Vec<Option<Vec<Reply>>>,
 }
 
-/// See the module.
+/// A simulated application that uses named payments.
 pub struct Shop {
     /// Mean time between two customers, in microseconds; `None` once it has stopped.
     mean: Option<u64>,
@@ -246,10 +247,10 @@ impl Shop {
 
     /// Handles a node's response.
     pub fn on_response(&mut self, now: u64, from: (NodeId, u64), response: &Response, history: &mut History) {
-        let Some(((call, place), got)) = self.transport.on_response(now, from, response, history) else { return };
+        let Some(((call, index), result)) = self.transport.on_response(now, from, response, history) else { return };
         let Some(running) = self.calls.get_mut(&call) else { return };
         self.answers += 1;
-        let answer = match (got, running.machine.question()) {
+        let answer = match (result, running.machine.question()) {
             (Got::Settled(outcome), _) => return self.end(now, call, Ended::Settled(outcome.into()), history),
             // As in the client library, only a read turns its status into an error.
             (Got::Failed(status), Some(Question::Transact(_))) => {
@@ -261,7 +262,7 @@ impl Shop {
             (Got::Failed(status), _) => Err(status.into()),
             (Got::Replies(_), None) => unreachable!("a cancel reads nothing"),
             (Got::Replies(replies), Some(question)) => {
-                running.parts[place] = Some(replies);
+                running.parts[index] = Some(replies);
                 let Some(parts) = running.parts.iter().cloned().collect::<Option<Vec<_>>>() else { return };
                 Ok(answer_of(&question, parts.concat()))
             }
@@ -277,8 +278,8 @@ impl Shop {
         self.transport.actions.push(ShopAction::Wake { at, alarm });
     }
 
-    fn count(&mut self, what: &'static str) {
-        self.transport.actions.push(ShopAction::Count(what));
+    fn count(&mut self, event: &'static str) {
+        self.transport.actions.push(ShopAction::Count(event));
     }
 
     fn schedule(&mut self, now: u64, orders: impl IntoIterator<Item = Order>) {
@@ -290,7 +291,8 @@ impl Shop {
         }
     }
 
-    /// Some come again much later, when their period may be closed or their account frozen (hazard R11).
+    /// Sends a request without a name. Some are repeated much later, when their period may be closed or their account
+    /// frozen, and must still get their first outcome.
     fn send_raw(&mut self, now: u64, action: Action) {
         if self.rng.chance(30) {
             let at = now + exponential(&mut self.rng, 2_000_000);
@@ -298,11 +300,11 @@ impl Shop {
         }
         let txn = action.txn(&self.founding);
         let client = self.rng.below(self.clients.into()) as u32;
-        let wanted = match action {
+        let body = match action {
             Action::Transfer(transfer) => Wanted::Transfer(*transfer),
             other => Wanted::Transact(txn, other.transaction().expect("the shop sends no expiry").clone()),
         };
-        self.transport.ask(now, client, wanted, Some((RAW, 0)));
+        self.transport.ask(now, client, body, Some((RAW, 0)));
     }
 
     fn begin(&mut self, now: u64, Order { name, asked, .. }: Order, history: &mut History) {
@@ -328,8 +330,8 @@ impl Shop {
             is_forged: false,
             ended: None,
         });
-        let patience = if self.rng.chance(8) { between(&mut self.rng, 50, 20_000) } else { PATIENCE };
-        self.wake(now + patience, ShopAlarm::GiveUp(call));
+        let timeout = if self.rng.chance(8) { between(&mut self.rng, 50, 20_000) } else { PATIENCE };
+        self.wake(now + timeout, ShopAlarm::GiveUp(call));
         self.ask(now, call, history);
     }
 
@@ -337,7 +339,7 @@ impl Shop {
     fn ask(&mut self, now: u64, call: usize, history: &mut History) {
         let Some(Running { client, machine, parts }) = self.calls.get_mut(&call) else { return };
         let name = &history.calls[call].name;
-        let mut coveted = None;
+        let mut id_to_steal = None;
         let mut forged = None;
         let each = |ids: &[TxnId], read: fn(TxnId) -> Operation| {
             let reads = |ids: &[TxnId]| Wanted::Query(ids.iter().copied().map(read).collect());
@@ -352,14 +354,14 @@ impl Shop {
             }
             Some(Question::Accounts(ids)) => ids.iter().copied().map(Wanted::Read).collect(),
             Some(Question::Outcomes(ids)) => {
-                coveted = ids.first().copied().filter(|_| history.calls[call].asked != Asked::Lookup);
+                id_to_steal = ids.first().copied().filter(|_| history.calls[call].asked != Asked::Lookup);
                 each(ids, Operation::Outcome)
             }
             Some(Question::Holds(ids)) => each(ids, Operation::Hold),
             Some(Question::Titles(ids)) => each(ids, Operation::Record),
             Some(Question::Transact(transaction)) => {
-                coveted = transaction.operations.iter().find_map(Operation::named);
-                forged = forgery(transaction).map(|it| Wanted::Transact(name.txn(&self.founding), it));
+                id_to_steal = transaction.operations.iter().find_map(Operation::named);
+                forged = forgery(transaction).map(|fake| Wanted::Transact(name.txn(&self.founding), fake));
                 vec![Wanted::Transact(name.txn(&self.founding), (*transaction).clone())]
             }
             Some(Question::Pause) => {
@@ -372,7 +374,9 @@ impl Shop {
             let answer = answer_of(&question, Vec::new());
             return self.answer(now, call, Ok(answer), history);
         }
-        if let Some(id) = coveted.filter(|_| self.mean.is_some() && self.rng.chance(4)) {
+
+        // Now and then an attacker gets in first: it cancels an id that the call needs, or takes its name.
+        if let Some(id) = id_to_steal.filter(|_| self.mean.is_some() && self.rng.chance(4)) {
             self.transport.ask(now, *client, Wanted::Cancel(id, None), None);
         }
         if let Some(forged) = forged.filter(|_| self.mean.is_some() && self.rng.chance(4)) {
@@ -381,8 +385,8 @@ impl Shop {
             self.transport.ask(now, *client, forged, None);
         }
         *parts = vec![None; requests.len()];
-        for (place, wanted) in requests.into_iter().enumerate() {
-            self.transport.ask(now, *client, wanted, Some((call, place)));
+        for (index, body) in requests.into_iter().enumerate() {
+            self.transport.ask(now, *client, body, Some((call, index)));
         }
     }
 
@@ -399,8 +403,12 @@ impl Shop {
         }
         let has_record = matches!(answer, Ok(Answer::Record(_)));
         let ended = match &mut running.machine {
-            Machine::Pay(payer) => payer.on_answer(answer).map(|result| result.map(|it| Ended::Paid(Box::new(it)))),
-            Machine::Lookup(lookup) => lookup.on_answer(answer).map(|it| it.map(|it| Ended::Found(Box::new(it)))),
+            Machine::Pay(payer) => {
+                payer.on_answer(answer).map(|result| result.map(|receipt| Ended::Paid(Box::new(receipt))))
+            }
+            Machine::Lookup(lookup) => {
+                lookup.on_answer(answer).map(|result| result.map(|details| Ended::Found(Box::new(details))))
+            }
             Machine::Cancel => answer.err().map(Err),
         };
         if has_record && matches!(ended, Some(Ok(Ended::Paid(_)))) {
@@ -417,15 +425,15 @@ impl Shop {
         self.calls.remove(&call);
         self.transport.abandon(call);
         let CallRecord { name, asked, .. } = &history.calls[call];
-        for what in turn(&ended) {
-            self.count(what);
+        if let Some(event) = turn(&ended) {
+            self.count(event);
         }
         let again = |asked, after| Some(Order { after, name: name.clone(), asked });
         let next = match (&ended, ended.receipt()) {
             (_, Some(receipt)) => {
                 if self.names.insert(name.clone(), true) != Some(true) {
-                    for what in commit(receipt, asked) {
-                        self.count(what);
+                    if let Some(event) = commit(receipt, asked) {
+                        self.count(event);
                     }
                     let orders = self.orders.follow(receipt);
                     self.schedule(now, orders);
@@ -444,7 +452,7 @@ impl Shop {
     }
 }
 
-/// What a poster can send to take the name of an update: the same note, without any effect (hazard R27).
+/// What a poster can send to take the name of an update: the same note, without any effect.
 fn forgery(transaction: &Transaction) -> Option<Transaction> {
     let only_updates = transaction.updates().count() == transaction.operations.len();
     let is_update = only_updates && !transaction.operations.is_empty();
@@ -458,17 +466,17 @@ fn answer_of(question: &Question<'_>, replies: Vec<Reply>) -> Answer {
     match question {
         Question::Ledger(_) => Answer::Ledger(ledger()),
         Question::Record(_) | Question::Rival(_) => Answer::Record(replies.next().map_or(RecordReply::Absent, record)),
-        Question::Accounts(_) => {
-            Answer::Accounts(replies.map(|it| if let Reply::Account(it) = it { Some(it) } else { None }).collect())
-        }
-        Question::Outcomes(_) => {
-            Answer::Outcomes(replies.map(|it| if let Reply::Recorded(it) = it { Some(*it?) } else { None }).collect())
-        }
-        Question::Holds(_) => {
-            Answer::Holds(replies.map(|it| if let Reply::Hold(it) = it { Some(*it?) } else { None }).collect())
-        }
+        Question::Accounts(_) => Answer::Accounts(
+            replies.map(|reply| if let Reply::Account(account) = reply { Some(account) } else { None }).collect(),
+        ),
+        Question::Outcomes(_) => Answer::Outcomes(
+            replies.map(|reply| if let Reply::Recorded(recorded) = reply { Some(*recorded?) } else { None }).collect(),
+        ),
+        Question::Holds(_) => Answer::Holds(
+            replies.map(|reply| if let Reply::Hold(hold) = reply { Some(*hold?) } else { None }).collect(),
+        ),
         Question::Titles(ids) => Answer::Titles(
-            ids.iter().zip(replies).filter_map(|(id, it)| Some((*id, title(record(it))?))).collect::<Titles>(),
+            ids.iter().zip(replies).filter_map(|(id, reply)| Some((*id, title(record(reply))?))).collect::<Titles>(),
         ),
         Question::Transact(_) | Question::Pause => unreachable!("these are no reads"),
     }
@@ -481,8 +489,9 @@ fn commit(receipt: &Receipt, asked: &Asked) -> Option<&'static str> {
         return freeze.or(update.overdraft_limit.map(|_| "limit"));
     }
     let moved = receipt.transfers.iter().rfind(|line| line.amount.digits() > 0)?;
-    let is_sweep = matches!(asked, Asked::Pay(it) if it.transfers.iter().any(|leg| leg.amount == Quantity::Sweep));
-    let what = match receipt.kind {
+    let is_sweep =
+        matches!(asked, Asked::Pay(payment) if payment.transfers.iter().any(|leg| leg.amount == Quantity::Sweep));
+    let kind = match receipt.kind {
         Kind::Capture(_) => "capture",
         Kind::Release(_) => "release",
         Kind::Reversal(_) => "reversal",
@@ -491,7 +500,7 @@ fn commit(receipt: &Receipt, asked: &Asked) -> Option<&'static str> {
         _ if is_sweep && receipt.transfers.last() == Some(moved) => "sweep",
         _ => "payment",
     };
-    (receipt.outcome == Outcome::Committed).then_some(what)
+    (receipt.outcome == Outcome::Committed).then_some(kind)
 }
 
 /// Which of [`TURNS`] the result of a call is, if any.

@@ -43,7 +43,8 @@ fn account(name: &str) -> AccountRef {
 }
 
 fn creations() -> Vec<Create> {
-    let rules = [BANK, FEES].map(|it| (it, Rule::None)).into_iter().chain(WALLETS.map(|it| (it, Rule::NoOverdraft)));
+    let rules =
+        [BANK, FEES].map(|name| (name, Rule::None)).into_iter().chain(WALLETS.map(|name| (name, Rule::NoOverdraft)));
     rules.map(|(name, rule)| Create { rule, code: CODE, ..Create::new((&ledger()).into(), account(name)) }).collect()
 }
 
@@ -144,7 +145,7 @@ impl Orders {
         Payment::of(payees.map(|to| leg(from, to, cents(if rng.chance(10) { 0 } else { between(rng, 1, 30) }))))
     }
 
-    /// Empties an account, perhaps twice at once. A later retry finds another amount (hazard H10).
+    /// Empties an account, perhaps twice at once. A later retry finds another amount.
     fn sweep(&mut self) {
         let wallet = pick(&mut self.rng, &WALLETS);
         for _ in 0..pick(&mut self.rng, &[1, 1, 2]) {
@@ -195,7 +196,7 @@ impl Orders {
         }
     }
 
-    /// Reverses a payment several times at once, and perhaps again later. Together they often ask for too much (hazard H8).
+    /// Reverses a payment several times at once, and perhaps again later. Together they often ask for too much.
     fn refund(&mut self, of: &TxnName, posted: &[u64]) {
         let later = exponential(&mut self.rng, 500_000);
         for after in [0, 0, later, 0].into_iter().take(between(&mut self.rng, 1, 4) as usize) {
@@ -226,8 +227,8 @@ impl Orders {
         payment
     }
 
-    /// Adds what lists and reports go by. Some texts differ only in their case or after an `@`, so that they share a tag. An effective
-    /// date may be before the run, during it, or after it.
+    /// Adds what lists and reports go by. Some texts differ only in their case or after an `@`, so that they share a
+    /// tag. An effective date may be before the run, during it, or after it.
     fn describe(&mut self, mut payment: Payment) -> Payment {
         let rng = &mut self.rng;
         let text = |rng: &mut Rng| pick(rng, &["Aurora", "aurora", "dana@one", "dana@two", "stay-30"]).to_owned();

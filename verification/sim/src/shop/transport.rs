@@ -1,4 +1,5 @@
-//! Routes and retries the shop's requests, as the client library does. Each connection has its own idea of owners and leaders.
+//! Routes and retries the shop's requests, as the client library does. Each connection has its own idea of owners and
+//! leaders.
 
 use std::ops::Range;
 
@@ -25,7 +26,8 @@ use crate::history::History;
 
 /// The shop's correlation ids. The raw client on the same connection uses those below and above.
 pub(super) const CORRELATIONS: Range<u64> = 1 << 62..1 << 63;
-/// The low bits of a correlation id, which distinguish the copies of a request. The last is for its questions about the map.
+/// The low bits of a correlation id, which distinguish the copies of a request. The last is for its questions about the
+/// map.
 const COPIES: u64 = 1 << 24;
 /// Mean pause before a retry, in microseconds.
 const PAUSE: u64 = 30_000;
@@ -49,7 +51,7 @@ pub(super) enum Got {
     Failed(Status),
 }
 
-/// A call, and the place of a request among those of its question.
+/// A call, and the index of a request among those of its question.
 pub(super) type Part = (usize, usize);
 
 #[derive(Debug)]
@@ -70,7 +72,7 @@ struct Router {
     routes: Routes,
 }
 
-/// See the module.
+/// The shop's connections, with all requests sent on them.
 pub(super) struct Transport {
     options: ClientOptions,
     nodes: Vec<NodeId>,
@@ -92,7 +94,7 @@ impl Wanted {
             Wanted::Transact(_, transaction) => transaction.subjects().filter_map(Subject::anchor).collect(),
             Wanted::Transfer(transfer) => vec![transfer.debit, transfer.credit],
             Wanted::Read(account) | Wanted::Cancel(TxnId { first: account, .. }, _) => vec![*account],
-            Wanted::Query(reads) => reads.iter().take(1).filter_map(|it| it.subjects()[0]?.account()).collect(),
+            Wanted::Query(reads) => reads.iter().take(1).filter_map(|read| read.subjects()[0]?.account()).collect(),
         }
     }
 }
@@ -100,8 +102,8 @@ impl Wanted {
 impl Transport {
     pub(super) fn new(swarm: &Swarm, rng: Rng) -> Transport {
         let router = |_| {
-            let listed = Listed::new(&swarm.shape);
-            Router { map: Whereabouts::new(&swarm.shape.map), routes: listed.routes(), listed }
+            let known_groups = Listed::new(&swarm.shape);
+            Router { map: Whereabouts::new(&swarm.shape.map), routes: known_groups.routes(), listed: known_groups }
         };
         let routers = (0..swarm.client_count).map(router).collect();
         let nodes = swarm.shape.nodes();
@@ -110,8 +112,8 @@ impl Transport {
     }
 
     /// Sends a request until it has a final response; only once if it is no part of a call.
-    pub(super) fn ask(&mut self, now: u64, client: u32, wanted: Wanted, part: Option<Part>) {
-        self.exchanges.push(Exchange { client, wanted, part, invoked: now, copies: Vec::new() });
+    pub(super) fn ask(&mut self, now: u64, client: u32, body: Wanted, part: Option<Part>) {
+        self.exchanges.push(Exchange { client, wanted: body, part, invoked: now, copies: Vec::new() });
         for _ in 0..=u8::from(permille(&mut self.rng, self.options.second_copy)) {
             self.send(now, self.exchanges.len() - 1);
         }
@@ -181,13 +183,13 @@ impl Transport {
         if exchange.part.is_none() || exchange.copies.len() != copy + 1 {
             return;
         }
-        let Router { routes, listed, .. } = &mut self.routers[exchange.client as usize];
+        let Router { routes, listed: known_groups, .. } = &mut self.routers[exchange.client as usize];
         let (group, node) = exchange.copies[copy];
         // Otherwise several waiting requests would redirect each other past the leader.
         if is_silent && routes.target(group) == Some(node) {
             routes.unanswered(group);
         }
-        if self.options.changing && listed.is_due(now) {
+        if self.options.changing && known_groups.is_due(now) {
             let node = pick(&mut self.rng, &self.nodes);
             self.ask_for_map(number, node);
         }
@@ -195,8 +197,8 @@ impl Transport {
     }
 
     fn ask_for_map(&mut self, number: usize, node: NodeId) {
-        let Exchange { client, ref wanted, .. } = self.exchanges[number];
-        let call = Call::Map(MapCall { epoch: self.routers[client as usize].map.epoch, accounts: wanted.accounts() });
+        let Exchange { client, wanted: ref body, .. } = self.exchanges[number];
+        let call = Call::Map(MapCall { epoch: self.routers[client as usize].map.epoch, accounts: body.accounts() });
         let correlation = CORRELATIONS.start + (number as u64 + 1) * COPIES - 1;
         self.actions.push(ShopAction::Send {
             client,
@@ -216,10 +218,10 @@ impl Transport {
     ) -> Option<(Part, Got)> {
         let (number, copy) = split(correlation);
         let exchange = &self.exchanges[number];
-        let Router { map, listed, routes } = &mut self.routers[exchange.client as usize];
+        let Router { map, listed: known_groups, routes } = &mut self.routers[exchange.client as usize];
         if let Response::Map(done) = response {
             map.learn(&exchange.wanted.accounts(), done);
-            listed.learn(done, routes);
+            known_groups.learn(done, routes);
         }
         let (group, _) = *exchange.copies.get(copy)?;
         let mut after = 0;
@@ -233,8 +235,8 @@ impl Transport {
             _ => routes.confirm(group, from),
         }
         let request = (exchange.client.into(), correlation);
-        if let Some(got) = exchange.judge(now, response, request, history) {
-            return Some((self.exchanges[number].part.take()?, got));
+        if let Some(result) = exchange.judge(now, response, request, history) {
+            return Some((self.exchanges[number].part.take()?, result));
         }
         if says_moved(response) {
             self.ask_for_map(number, from);
@@ -262,7 +264,7 @@ fn settle_raw(txn: TxnId, outcome: Outcome, history: &mut History) {
 impl Exchange {
     /// Records a response; returns what it says, unless the request must be repeated.
     fn judge(&self, now: u64, response: &Response, request: (u64, u64), history: &mut History) -> Option<Got> {
-        // Another copy may have taken effect with other rights (hazard H26).
+        // Another copy may have taken effect with other rights.
         let is_in_doubt = self.copies.len() > 1 && matches!(self.wanted, Wanted::Transact(..) | Wanted::Cancel(..));
         let denied = Got::Failed(if is_in_doubt { Status::Unknown } else { Status::Denied });
         // A batch leaves out a transaction without a name that has simply committed.
@@ -308,8 +310,8 @@ impl Exchange {
                 (!replies.iter().any(|reply| matches!(reply, Reply::Later(_)))).then_some(Got::Replies(replies))
             }
             (Wanted::Cancel(..), Response::Outcome(done), _) => done.outcome.map(Got::Settled),
-            (wanted, ..) => {
-                history.surprises.push(format!("{wanted:?} was answered {response:?}"));
+            (body, ..) => {
+                history.surprises.push(format!("{body:?} was answered {response:?}"));
                 None
             }
         }

@@ -15,6 +15,7 @@ struct Change {
     left: Option<Left>,
 }
 
+/// What a transaction leaves in a key.
 enum Left {
     Value(String),
     With(String),
@@ -29,8 +30,8 @@ pub(super) fn steps(transaction: &Transaction, replies: &[Reply], keys: &BTreeSe
             changes.entry(&is.key).or_default().before = Some(held(is.value.as_ref()));
         }
     }
-    for (place, operation) in transaction.operations.iter().enumerate() {
-        let reply = replies.get(place);
+    for (index, operation) in transaction.operations.iter().enumerate() {
+        let reply = replies.get(index);
         match (operation, reply) {
             (Operation::Get(key), Some(Reply::Value(value))) => {
                 changes.entry(key).or_default().before = Some(held(value.as_ref()));

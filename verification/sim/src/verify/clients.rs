@@ -1,5 +1,5 @@
-//! Histories recorded by the client library (`docs/reference/histories.md`), split up so that each key and each account can be
-//! checked separately.
+//! Histories recorded by the client library (`docs/reference/file-formats.md#histories`), split up so that each key and
+//! each account can be checked separately.
 //!
 //! A transaction has one effect on a key: it reads the previous value, writes a new one, or both. Both values follow
 //! from its content and its replies; if those are unknown, any value is possible. All requests with the same id and
@@ -70,6 +70,7 @@ struct Asked {
     end: End,
 }
 
+/// How an operation has ended, as far as its client knows.
 #[derive(Clone, Debug, Eq, PartialEq)]
 enum End {
     Unknown,
@@ -116,7 +117,7 @@ impl Recorded {
     }
 
     /// Checks each key and each account separately, see [`judge`], and then all of them together.
-    pub fn judge(&self, is_over: IsOver<'_>) -> Verdict {
+    pub fn judge(&self, should_stop: IsOver<'_>) -> Verdict {
         let bad = |about: String, part: Vec<usize>| {
             let part = part.into_iter().map(|name| self.registers.sources[name].clone()).collect();
             Verdict::Bad { about, part, sources: Vec::new() }
@@ -132,7 +133,7 @@ impl Recorded {
                 return bad(format!("account {id}"), found);
             }
         }
-        let alone = judge(&self.registers, is_over);
+        let alone = judge(&self.registers, should_stop);
         if !matches!(alone, Verdict::Good | Verdict::NothingRead) {
             return alone;
         }
@@ -176,14 +177,14 @@ impl Reader {
             }
             (RecordedRequest::Cancel { content, .. }, _) => return Ok(Begun::Cancel(content)),
         };
-        let place = self.asked.len();
+        let index = self.asked.len();
         // Transactions that only read are executed for each request.
-        let place = if transaction.writes() {
-            *self.known.entry((function, to_vec(&transaction))).or_insert(place)
+        let index = if transaction.writes() {
+            *self.known.entry((function, to_vec(&transaction))).or_insert(index)
         } else {
-            place
+            index
         };
-        if place == self.asked.len() {
+        if index == self.asked.len() {
             let name = match transaction.id {
                 _ if let Some(name) = transaction.name() => format!("{function} {name}"),
                 TransferId(0) => function.to_owned(),
@@ -191,7 +192,7 @@ impl Reader {
             };
             self.asked.push(Asked { line, client, start, name, transaction, end: End::Unknown });
         }
-        Ok(Begun::Asked(place))
+        Ok(Begun::Asked(index))
     }
 
     fn end(&mut self, line: usize, recorded: HistoryLine, begun: &Begun) -> Result<(), String> {
@@ -202,7 +203,7 @@ impl Reader {
             _ => return Ok(()),
         };
         let name = match begun {
-            Begun::Asked(place) => self.asked[*place].transaction.name().map(|name| name.id()),
+            Begun::Asked(index) => self.asked[*index].transaction.name().map(|name| name.id()),
             Begun::Cancel(txn) => txn.first.is_name_home().then_some(txn.id),
             Begun::Weak => None,
         };
@@ -210,14 +211,14 @@ impl Reader {
         let is_outcome = !matches!(answer.reason.as_deref(), Some("id_conflict" | "too_large"));
         self.rejected.extend(name.filter(|_| end == End::Never && is_outcome));
         match begun {
-            Begun::Asked(place) => self.asked[*place].settle(end),
+            Begun::Asked(index) => self.asked[*index].settle(end),
             Begun::Cancel(txn) => self.cancel(*txn, end),
             Begun::Weak => {}
         }
         Ok(())
     }
 
-    /// Takes in the outcome of an id. If several contents may have had it, a commit does not say which.
+    /// Records the outcome of an id. If several contents may have had it, a commit does not say which.
     fn cancel(&mut self, txn: TxnId, end: End) {
         let mut meant: Vec<_> =
             self.asked.iter_mut().filter(|asked| asked.is(txn) && asked.end != End::Never).collect();
@@ -286,12 +287,12 @@ impl Reader {
 
     /// The amount reserved by each pending transfer.
     fn pending(&self) -> BTreeMap<TxnId, u128> {
-        let pends = self.asked.iter().flat_map(|asked| &asked.transaction.operations);
+        let operations = self.asked.iter().flat_map(|asked| &asked.transaction.operations);
         let amount = |operation: &Operation| match operation {
-            Operation::Pend(pend) => Some((TxnId::from(&pend.transfer), pend.transfer.amount)),
+            Operation::Pend(hold) => Some((TxnId::from(&hold.transfer), hold.transfer.amount)),
             _ => None,
         };
-        pends.filter_map(amount).collect()
+        operations.filter_map(amount).collect()
     }
 
     /// All keys in the history, to detect that a scan has missed one.
@@ -424,6 +425,8 @@ impl Recorded {
             let name = self.source(asked, &what.join(", "));
             self.joints.push(Joint { name, call: asked.start, returned, steps: all.clone(), turnover });
         }
+
+        // Each key is also checked alone, as a register.
         for (key, step) in all {
             if returned.is_none() && matches!(step, Step::Read(_)) {
                 continue;
@@ -433,6 +436,8 @@ impl Recorded {
             let key = key.as_bytes().escape_ascii().to_string();
             self.registers.keys.entry(key).or_default().push(operation);
         }
+
+        // Each account is checked by the amounts posted to it, and the totals read from it.
         for operation in &asked.transaction.operations {
             let Some((debit, credit, amount)) = moves(operation, pending) else { continue };
             self.moves.push(Moved { call: asked.start, returned, sides: [debit, credit], amount });
@@ -457,9 +462,7 @@ impl Recorded {
             }
         }
     }
-}
 
-impl Recorded {
     /// Records a query of several accounts. If it also writes, it may have seen its own changes.
     fn read_together(&mut self, asked: &Asked, returned: u64) {
         let accounts: BTreeMap<AccountId, &Account> = asked.accounts().map(|account| (account.id, account)).collect();
@@ -482,10 +485,10 @@ fn moves(operation: &Operation, pending: &BTreeMap<TxnId, u128>) -> Option<(Acco
     let exactly = |amount: u128| i128::try_from(amount).map_or((0, ANYTHING), |amount| (amount, amount));
     match operation {
         Operation::Transfer(transfer) => Some((transfer.debit, transfer.credit, exactly(transfer.amount))),
-        Operation::Post(post) => {
-            let reserved = pending.get(&TxnId { id: post.pending, first: post.debit }).copied();
-            let amount = post.amount.or(reserved).map_or((0, ANYTHING), exactly);
-            Some((post.debit, post.credit, amount))
+        Operation::Post(capture) => {
+            let reserved = pending.get(&TxnId { id: capture.pending, first: capture.debit }).copied();
+            let amount = capture.amount.or(reserved).map_or((0, ANYTHING), exactly);
+            Some((capture.debit, capture.credit, amount))
         }
         _ => None,
     }
@@ -579,13 +582,13 @@ mod tests {
             transaction.named(name.parse::<drachma_protocol::model::TxnName>().expect("a name"))
         };
         let judged = |first: &str, second: Transaction| {
-            let mut story = Story::default();
+            let mut history = Story::default();
             for (at, transaction, outcome) in [(10, pay("a", 7, 1, None), first), (20, second, "committed")] {
-                let number = story.begin(at, "transact", to_hex(&transaction));
-                story.end(number, at + 1, outcome, None);
+                let number = history.begin(at, "transact", to_hex(&transaction));
+                history.end(number, at + 1, outcome, None);
             }
-            story.query(30, vec![(Operation::Get(key("a")), found("1"))]);
-            story.judged().map(|(about, _)| about)
+            history.query(30, vec![(Operation::Get(key("a")), found("1"))]);
+            history.judged().map(|(about, _)| about)
         };
         assert_eq!(judged("committed", pay("a", 7, 1, None)), None);
         assert_eq!(judged("unknown", pay("a", 0, 2, None)), None);
@@ -599,72 +602,72 @@ mod tests {
 
     #[test]
     fn every_operation_on_keys_is_understood() {
-        let mut story = Story::default();
+        let mut history = Story::default();
         let a = key("p/a");
         let b = key("p/b");
-        story.query(10, vec![(Operation::Get(a.clone()), Reply::Value(None))]);
-        story.did(20, 1, vec![], vec![done(put("p/a", "x")), done(put("p/b", "7"))]);
+        history.query(10, vec![(Operation::Get(a.clone()), Reply::Value(None))]);
+        history.did(20, 1, vec![], vec![done(put("p/a", "x")), done(put("p/b", "7"))]);
         let swap = Operation::Swap(Swap { left: a.clone(), right: b.clone() });
         let held = Reply::Swapped(Swapped { left: Some(holds("x")), right: Some(holds("7")) });
-        story.did(30, 2, vec![], vec![(swap, held)]);
+        history.did(30, 2, vec![], vec![(swap, held)]);
         let append = Operation::Append(Put { key: b.clone(), value: holds("y") });
-        story.did(40, 3, vec![], vec![(append, Reply::Length(2))]);
-        story.did(50, 4, vec![], vec![(Operation::Add(Add { key: a.clone(), delta: 3 }), Reply::Number(10))]);
+        history.did(40, 3, vec![], vec![(append, Reply::Length(2))]);
+        history.did(50, 4, vec![], vec![(Operation::Add(Add { key: a.clone(), delta: 3 }), Reply::Number(10))]);
         let is = Condition::Is(KeyIs { key: b.clone(), value: Some(holds("xy")) });
-        story.did(60, 5, vec![is], vec![done(Operation::Delete(b.clone()))]);
+        history.did(60, 5, vec![is], vec![done(Operation::Delete(b.clone()))]);
         let scan = Operation::Scan(Scan { from: key("p/"), to: None, limit: 9 });
         let rows = |rows: Vec<(Key, Value)>| Reply::Rows(Rows { rows, next: None });
-        story.query(70, vec![(scan.clone(), rows(vec![(a.clone(), holds("10"))]))]);
-        assert_eq!(story.judged(), None);
-        story.query(80, vec![(scan.clone(), rows(vec![(a.clone(), holds("10")), (b, holds("xy"))]))]);
-        assert_eq!(story.judged(), Some(("key p/b".to_owned(), 2)), "it was deleted");
-        story.lines.truncate(14);
-        story.query(90, vec![(scan, rows(vec![]))]);
-        assert_eq!(story.judged(), Some(("key p/a".to_owned(), 2)), "a scan that misses a key");
+        history.query(70, vec![(scan.clone(), rows(vec![(a.clone(), holds("10"))]))]);
+        assert_eq!(history.judged(), None);
+        history.query(80, vec![(scan.clone(), rows(vec![(a.clone(), holds("10")), (b, holds("xy"))]))]);
+        assert_eq!(history.judged(), Some(("key p/b".to_owned(), 2)), "it was deleted");
+        history.lines.truncate(14);
+        history.query(90, vec![(scan, rows(vec![]))]);
+        assert_eq!(history.judged(), Some(("key p/a".to_owned(), 2)), "a scan that misses a key");
     }
 
     #[test]
     fn what_nobody_was_told_explains_what_is_read_later_and_what_was_rejected_nothing() {
         let unknown = |outcome: &str| {
-            let mut story = Story::default();
-            story.did(10, 1, vec![], vec![done(put("a", "1"))]);
+            let mut history = Story::default();
+            history.did(10, 1, vec![], vec![done(put("a", "1"))]);
             let transaction = Transaction::new(TransferId(2), vec![], vec![put("a", "2")]);
-            let number = story.begin(20, "transact", to_hex(&transaction));
-            story.end(number, 21, outcome, None);
-            story.query(30, vec![(Operation::Get(key("a")), found("2"))]);
-            story
+            let number = history.begin(20, "transact", to_hex(&transaction));
+            history.end(number, 21, outcome, None);
+            history.query(30, vec![(Operation::Get(key("a")), found("2"))]);
+            history
         };
         assert_eq!(unknown("unknown").judged(), None);
         assert_eq!(unknown("rejected").judged(), Some(("key a".to_owned(), 2)));
         // A cancel determines the outcome. A reserved account of some shard stands for the key.
-        let mut story = unknown("unknown");
-        let cancel = story.begin(40, "cancel", to_hex(&TxnId { id: TransferId(2), first: AccountId(u128::MAX - 2) }));
-        story.end(cancel, 41, "rejected", None);
-        assert_eq!(story.judged(), Some(("key a".to_owned(), 2)));
+        let mut history = unknown("unknown");
+        let cancel = history.begin(40, "cancel", to_hex(&TxnId { id: TransferId(2), first: AccountId(u128::MAX - 2) }));
+        history.end(cancel, 41, "rejected", None);
+        assert_eq!(history.judged(), Some(("key a".to_owned(), 2)));
         // A request sent again is the same operation, which took effect once.
-        let mut story = unknown("unknown");
-        story.did(40, 3, vec![], vec![done(put("a", "3"))]);
-        story.did(50, 2, vec![], vec![done(put("a", "2"))]);
-        story.query(60, vec![(Operation::Get(key("a")), found("3"))]);
-        assert_eq!(story.judged(), None);
+        let mut history = unknown("unknown");
+        history.did(40, 3, vec![], vec![done(put("a", "3"))]);
+        history.did(50, 2, vec![], vec![done(put("a", "2"))]);
+        history.query(60, vec![(Operation::Get(key("a")), found("3"))]);
+        assert_eq!(history.judged(), None);
     }
 
     #[test]
     fn accounts_are_judged_by_their_totals() {
-        let mut story = Story::default();
+        let mut history = Story::default();
         let read = |out: u128, came: u128| {
             let account = Account { id: AccountId(1), debits_posted: out, credits_posted: came, ..Account::default() };
             (Operation::Read(account.id), Reply::Account(account))
         };
         let transfer =
             Transfer { id: TransferId(9), debit: AccountId(1), credit: AccountId(2), amount: 3, ..Transfer::default() };
-        story.query(10, vec![read(0, 10)]);
-        let number = story.begin(20, "transfer", to_hex(&transfer));
-        story.end(number, 21, "committed", None);
-        story.query(30, vec![read(3, 10)]);
-        assert_eq!(story.judged(), None);
-        story.query(40, vec![read(0, 10)]);
-        assert_eq!(story.judged(), Some(("account 1".to_owned(), 2)));
+        history.query(10, vec![read(0, 10)]);
+        let number = history.begin(20, "transfer", to_hex(&transfer));
+        history.end(number, 21, "committed", None);
+        history.query(30, vec![read(3, 10)]);
+        assert_eq!(history.judged(), None);
+        history.query(40, vec![read(0, 10)]);
+        assert_eq!(history.judged(), Some(("account 1".to_owned(), 2)));
     }
 
     #[test]
@@ -674,9 +677,9 @@ mod tests {
             let id = AccountId(1);
             let account =
                 Account { id, flags, debits_pending, debits_posted: 4, credits_posted: 5, ..Account::default() };
-            let mut story = Story::default();
-            story.query(10, vec![(Operation::Read(id), Reply::Account(account))]);
-            story.judged()
+            let mut history = Story::default();
+            history.query(10, vec![(Operation::Read(id), Reply::Account(account))]);
+            history.judged()
         };
         assert_eq!(judged(1), None);
         assert_eq!(judged(2), Some(("the limits of account 1".to_owned(), 1)));
@@ -684,7 +687,7 @@ mod tests {
 
     /// 10,000 operations that always read and write all keys and accounts together.
     fn long_story() -> Story {
-        let mut story = Story::default();
+        let mut history = Story::default();
         let transfer = |id| Transfer {
             id: TransferId(id),
             debit: AccountId(1),
@@ -695,16 +698,16 @@ mod tests {
         for number in 0..2_500u64 {
             let at = number * 100;
             let value = number.to_string();
-            story.did(at, u128::from(number) + 1, vec![], vec![done(put("x", &value)), done(put("y", &value))]);
-            story.query(
+            history.did(at, u128::from(number) + 1, vec![], vec![done(put("x", &value)), done(put("y", &value))]);
+            history.query(
                 at + 10,
                 vec![(Operation::Get(key("x")), found(&value)), (Operation::Get(key("y")), found(&value))],
             );
-            let begun = story.begin(at + 20, "transfer", to_hex(&transfer(10_000 + u128::from(number))));
-            story.end(begun, at + 21, "committed", None);
-            story.query(at + 30, accounts(u128::from(number) + 1, u128::from(number) + 1));
+            let begun = history.begin(at + 20, "transfer", to_hex(&transfer(10_000 + u128::from(number))));
+            history.end(begun, at + 21, "committed", None);
+            history.query(at + 30, accounts(u128::from(number) + 1, u128::from(number) + 1));
         }
-        story
+        history
     }
 
     /// A read of two accounts: the debits of the first and the credits of the second.
@@ -720,38 +723,38 @@ mod tests {
         let at = 1_000_000;
         let get = |name: &str, value: &str| (Operation::Get(key(name)), found(value));
         let about = |plant: &dyn Fn(&mut Story)| {
-            let mut story = long_story();
-            plant(&mut story);
-            story.judged().map(|(about, _)| about)
+            let mut history = long_story();
+            plant(&mut history);
+            history.judged().map(|(about, _)| about)
         };
         assert_eq!(about(&|_| {}), None);
-        assert_eq!(about(&|story| story.query(at, vec![get("x", "7")])), Some("key x".to_owned()), "a stale read");
-        let lost_update = |story: &mut Story| {
+        assert_eq!(about(&|history| history.query(at, vec![get("x", "7")])), Some("key x".to_owned()), "a stale read");
+        let lost_update = |history: &mut Story| {
             for (id, value) in [(90_001, "a"), (90_002, "b")] {
                 let is = Condition::Is(KeyIs { key: key("x"), value: Some(holds("2499")) });
-                story.did(at, id, vec![is], vec![done(put("x", value))]);
+                history.did(at, id, vec![is], vec![done(put("x", value))]);
             }
         };
         assert_eq!(about(&lost_update), Some("key x".to_owned()), "a lost update");
-        let doubled = |story: &mut Story| story.query(at, accounts(2_501, 2_501));
+        let doubled = |history: &mut Story| history.query(at, accounts(2_501, 2_501));
         assert_eq!(about(&doubled), Some("account 1".to_owned()), "a transfer that took effect twice");
-        let aborted = |story: &mut Story| {
+        let aborted = |history: &mut Story| {
             let transaction = Transaction::new(TransferId(90_003), vec![], vec![put("x", "no")]);
-            let number = story.begin(at, "transact", to_hex(&transaction));
-            story.end(number, at + 1, "rejected", None);
-            story.query(at + 2, vec![get("x", "no")]);
+            let number = history.begin(at, "transact", to_hex(&transaction));
+            history.end(number, at + 1, "rejected", None);
+            history.query(at + 2, vec![get("x", "no")]);
         };
         assert_eq!(about(&aborted), Some("key x".to_owned()), "a read of an aborted write");
         // Each key on its own is possible, because the write is still in progress.
-        let fractured = |story: &mut Story| {
+        let fractured = |history: &mut Story| {
             let operations = vec![put("x", "new"), put("y", "new")];
             let transaction = Transaction::new(TransferId(90_004), vec![], operations);
-            let number = story.begin(at, "transact", to_hex(&transaction));
-            story.query(at + 10, vec![get("x", "new"), get("y", "2499")]);
-            story.end(number, at + 20, "committed", None);
+            let number = history.begin(at, "transact", to_hex(&transaction));
+            history.query(at + 10, vec![get("x", "new"), get("y", "2499")]);
+            history.end(number, at + 20, "committed", None);
         };
         assert_eq!(about(&fractured), Some("several keys or accounts".to_owned()), "a fractured multi-get");
-        let torn = |story: &mut Story| {
+        let torn = |history: &mut Story| {
             let transfer = Transfer {
                 id: TransferId(90_005),
                 debit: AccountId(1),
@@ -759,19 +762,19 @@ mod tests {
                 amount: 1,
                 ..Transfer::default()
             };
-            let number = story.begin(at, "transfer", to_hex(&transfer));
-            story.query(at + 10, accounts(2_501, 2_500));
-            story.end(number, at + 20, "committed", None);
+            let number = history.begin(at, "transfer", to_hex(&transfer));
+            history.query(at + 10, accounts(2_501, 2_500));
+            history.end(number, at + 20, "committed", None);
         };
         assert_eq!(about(&torn), Some("several accounts".to_owned()), "money that is on its way for a reader");
     }
 
     #[test]
     fn what_is_no_history_is_refused_with_its_line() {
-        let mut story = Story::default();
-        story.query(1, vec![(Operation::Get(key("a")), found("2"))]);
+        let mut history = Story::default();
+        history.query(1, vec![(Operation::Get(key("a")), found("2"))]);
         let line = |lines: &[&str]| read(&lines.join("\n")).err().map(|bad| bad.line);
-        let [begin, end] = [&story.lines[0][..], &story.lines[1][..]];
+        let [begin, end] = [&history.lines[0][..], &history.lines[1][..]];
         assert_eq!(line(&[begin, end]), None);
         assert_eq!(line(&[begin, begin]), Some(2));
         assert_eq!(line(&[end]), Some(1));
@@ -782,11 +785,11 @@ mod tests {
 
     #[test]
     fn writes_and_weak_reads_alone_prove_nothing() {
-        let mut story = Story::default();
-        story.did(10, 1, vec![], vec![done(put("a", "1"))]);
-        story.query(20, vec![(Operation::Get(key("a")), found("2"))]);
-        story.lines[2] = story.lines[2].replace("linearizable", "any");
-        let recorded = read(&story.lines.join("\n")).expect("a history");
+        let mut history = Story::default();
+        history.did(10, 1, vec![], vec![done(put("a", "1"))]);
+        history.query(20, vec![(Operation::Get(key("a")), found("2"))]);
+        history.lines[2] = history.lines[2].replace("linearizable", "any");
+        let recorded = read(&history.lines.join("\n")).expect("a history");
         assert_eq!(recorded.judge(&|| false), Verdict::NothingRead);
         assert_eq!(recorded.left_out()["reads at weaker consistency levels"], 1);
     }

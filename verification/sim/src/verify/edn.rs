@@ -81,7 +81,8 @@ pub struct BadEdn {
     pub what: String,
 }
 
-/// Reads all values of a text, or the elements if the text is a single vector or list, each with its line number from 1.
+/// Reads all values of a text, or the elements if the text is a single vector or list, each with its line number
+/// from 1.
 ///
 /// # Errors
 /// At the first position where the text is not valid EDN.
@@ -124,8 +125,8 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    fn bad<T>(&self, what: impl Into<String>) -> Result<T, BadEdn> {
-        Err(BadEdn { line: self.line, what: what.into() })
+    fn bad<T>(&self, message: impl Into<String>) -> Result<T, BadEdn> {
+        Err(BadEdn { line: self.line, what: message.into() })
     }
 
     fn next(&mut self) -> Option<char> {
@@ -333,7 +334,7 @@ mod tests {
         assert!(
             [r#""\u12""#, "\"\\u12\u{e9}\u{e9}\"", r#""\400""#, "##Nan", "(1", "(1]"]
                 .iter()
-                .all(|it| read(it).is_err())
+                .all(|invalid| read(invalid).is_err())
         );
     }
 

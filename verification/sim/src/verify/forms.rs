@@ -124,11 +124,11 @@ impl Events {
                 Some("") => false,
                 Some(field) => fields.insert(field, value).is_some(),
                 None => {
-                    let what = format!(
+                    let message = format!(
                         "`{name}` is not understood: an event has :process, :type, :f, :value, and :key if it has keys; \
                          remove the field if it does not matter"
                     );
-                    return Err(BadEdn { line, what });
+                    return Err(BadEdn { line, what: message });
                 }
             };
             if twice {
@@ -139,7 +139,7 @@ impl Events {
     }
 
     fn take(&mut self, line: usize, fields: &BTreeMap<&'static str, &Edn>) -> Result<(), BadEdn> {
-        let bad = |what: String| BadEdn { line, what };
+        let bad = |message: String| BadEdn { line, what: message };
         let field = |name: &str| {
             fields.get(name).copied().ok_or_else(|| bad(format!("the event has no :{name}; one looks like {EXAMPLE}")))
         };
@@ -231,8 +231,8 @@ impl Cursor<'_> {
         is_next
     }
 
-    fn bad<T>(&self, what: &str) -> Result<T, BadEdn> {
-        Err(BadEdn { line: self.line, what: what.to_owned() })
+    fn bad<T>(&self, message: &str) -> Result<T, BadEdn> {
+        Err(BadEdn { line: self.line, what: message.to_owned() })
     }
 }
 
@@ -266,9 +266,9 @@ fn table(text: &str, events: &mut Events) -> Result<(), BadEdn> {
             };
             row = event.trim();
         }
-        let columns = columns(row).map_err(|what| BadEdn { line, what })?;
+        let columns = columns(row).map_err(|message| BadEdn { line, what: message })?;
         if names.is_none() {
-            let header = header(&columns).map_err(|what| BadEdn { line, what })?;
+            let header = header(&columns).map_err(|message| BadEdn { line, what: message })?;
             let is_header = header.is_some();
             names = Some(header.unwrap_or_else(|| vec!["process", "type", "f", "value", ""]));
             if is_header {
@@ -277,12 +277,12 @@ fn table(text: &str, events: &mut Events) -> Result<(), BadEdn> {
         }
         let names = names.as_deref().unwrap_or_default();
         if columns.len() > names.len() || columns.len() < 3 {
-            let what = format!(
+            let message = format!(
                 "{} columns: expected process, type, operation and value, between tabs or commas, or a first line that names \
                  the columns",
                 columns.len()
             );
-            return Err(BadEdn { line, what });
+            return Err(BadEdn { line, what: message });
         }
         let fields = names.iter().copied().zip(&columns).filter(|(name, _)| !name.is_empty()).collect();
         events.take(line, &fields)?;

@@ -131,11 +131,14 @@ impl Model {
     /// The model that has these operations.
     fn of(events: &[Event]) -> Result<Model, BadEdn> {
         let uses = |word: &str| events.iter().any(|event| event.function == word);
-        let (model, allowed) = match () {
-            () if uses("txn") => Model::ALLOWED[0],
-            () if uses("transfer") => Model::ALLOWED[1],
-            () if uses("append") || uses("get") || uses("put") => Model::ALLOWED[2],
-            () => Model::ALLOWED[3],
+        let (model, allowed) = if uses("txn") {
+            Model::ALLOWED[0]
+        } else if uses("transfer") {
+            Model::ALLOWED[1]
+        } else if uses("append") || uses("get") || uses("put") {
+            Model::ALLOWED[2]
+        } else {
+            Model::ALLOWED[3]
         };
         match events.iter().find(|event| !allowed.contains(&event.function.as_str())) {
             None => Ok(model),
@@ -172,7 +175,7 @@ impl Content {
     fn of(events: &[Event], model: Model, is_keyed: bool) -> Result<Content, BadEdn> {
         let appends = |event: &Event| match &event.value {
             Some(Edn::List(steps)) if model == Model::Txn => {
-                steps.iter().any(|step| micro(step).is_some_and(|it| it.0 == "append"))
+                steps.iter().any(|step| micro(step).is_some_and(|(function, ..)| function == "append"))
             }
             _ => event.function == "append",
         };
@@ -346,16 +349,16 @@ impl<'a> Reader<'a> {
 
     fn single(&mut self, called: &Event, returned: Option<&Event>) -> Result<Vec<(u32, Option<Step>)>, String> {
         let function = called.function.as_str();
-        let asked = called.value.as_ref();
-        let (key, asked) = match (&called.key, asked) {
-            (Some(key), _) => (key.plain(), asked),
+        let argument = called.value.as_ref();
+        let (key, argument) = match (&called.key, argument) {
+            (Some(key), _) => (key.plain(), argument),
             (None, Some(value)) if self.is_keyed => {
                 let (key, value) = pair(value).expect("every call has a pair");
                 (key.plain(), Some(value))
             }
-            _ => (String::new(), asked),
+            _ => (String::new(), argument),
         };
-        let told = match returned {
+        let result = match returned {
             None => None,
             Some(event) => self.told_value(event, &key, called)?,
         };
@@ -364,9 +367,9 @@ impl<'a> Reader<'a> {
         let step = match function {
             "read" | "get" => {
                 let Some(event) = returned else { return Ok(vec![(number, None)]) };
-                let found = told
+                let found = result
                     .ok_or_else(|| format!("the :ok of a :{function} needs its :value, `nil` if there was nothing"))?;
-                if asked.is_some_and(|asked| *asked != Edn::Nil && asked != found) {
+                if argument.is_some_and(|argument| *argument != Edn::Nil && argument != found) {
                     return Err(format!(
                         "the :{function} was called with a value and returned another one: which was read?"
                     ));
@@ -374,17 +377,17 @@ impl<'a> Reader<'a> {
                 Some(Step::Read(self.held(found, event.line)?))
             }
             _ => {
-                let asked = asked.ok_or_else(|| format!("the :{function} needs a :value"))?;
+                let argument = argument.ok_or_else(|| format!("the :{function} needs a :value"))?;
                 if returned.is_some() {
-                    repeats(function, asked, told)?;
+                    repeats(function, argument, result)?;
                 }
-                Some(match (function, asked) {
-                    ("append", _) => Step::Append(self.appended(asked, line)?),
+                Some(match (function, argument) {
+                    ("append", _) => Step::Append(self.appended(argument, line)?),
                     ("cas", Edn::List(pair)) if pair.len() == 2 => {
                         Step::Cas(self.text(&pair[0], line)?, self.text(&pair[1], line)?)
                     }
                     ("cas", other) => return Err(format!("`{other}` is no pair of an old and a new value")),
-                    _ => Step::Write(self.held(asked, line)?),
+                    _ => Step::Write(self.held(argument, line)?),
                 })
             }
         };
@@ -454,32 +457,32 @@ impl<'a> Reader<'a> {
 
     fn transaction(&mut self, called: &Event, returned: Option<&Event>) -> Result<Vec<(u32, Option<Step>)>, String> {
         let expected = "a transaction is a list like [[:r 1 nil] [:append 2 3]]";
-        let Some(Edn::List(asked)) = &called.value else { return Err(format!("no list of steps: {expected}")) };
-        let (told, line) = match returned {
+        let Some(Edn::List(requested)) = &called.value else { return Err(format!("no list of steps: {expected}")) };
+        let (result, line) = match returned {
             None => (None, called.line),
             Some(event) => match &event.value {
-                Some(Edn::List(told)) if told.len() == asked.len() => (Some(told), event.line),
+                Some(Edn::List(result)) if result.len() == requested.len() => (Some(result), event.line),
                 _ => return Err(format!("the transaction returned other steps than line {} has called", called.line)),
             },
         };
         let mut steps = Vec::new();
-        for (place, step) in asked.iter().enumerate() {
+        for (index, step) in requested.iter().enumerate() {
             let (function, key, value) = micro(step).ok_or_else(|| format!("`{step}` is no step: {expected}"))?;
-            let told = match told.map(|told| &told[place]) {
+            let result = match result.map(|result| &result[index]) {
                 None => None,
-                Some(told) => match micro(told) {
+                Some(result) => match micro(result) {
                     Some((other, same, value)) if other == function && same == key => Some(value),
-                    _ => return Err(format!("`{told}` returned, and `{step}` was called on line {}", called.line)),
+                    _ => return Err(format!("`{result}` returned, and `{step}` was called on line {}", called.line)),
                 },
             };
             let number = self.number(&key.plain());
             let step = match function {
-                "r" | "read" => told.map(|told| self.held(told, line).map(Step::Read)).transpose()?,
+                "r" | "read" => result.map(|result| self.held(result, line).map(Step::Read)).transpose()?,
                 "w" | "write" if self.content == Content::List => {
                     return Err("a register and a list: :w and :append do not go together".to_owned());
                 }
                 "w" | "write" | "append" => {
-                    repeats(function, value, told)?;
+                    repeats(function, value, result)?;
                     let is_append = function == "append";
                     Some(if is_append {
                         Step::Append(self.appended(value, line)?)
@@ -512,7 +515,9 @@ impl<'a> Reader<'a> {
         let balances: Vec<(String, &Edn)> = match &event.value {
             Some(Edn::Map(balances)) => balances.iter().map(|(account, balance)| (account.plain(), balance)).collect(),
             // Accounts are counted from 0.
-            Some(Edn::List(balances)) => balances.iter().enumerate().map(|(at, it)| (at.to_string(), it)).collect(),
+            Some(Edn::List(balances)) => {
+                balances.iter().enumerate().map(|(at, balance)| (at.to_string(), balance)).collect()
+            }
             _ => return Err("the :ok of a :read needs the balances of all accounts, like {1 10, 2 15}".to_owned()),
         };
         let mut steps = Vec::new();
@@ -633,13 +638,13 @@ fn pair(value: &Edn) -> Option<(&Edn, &Edn)> {
 }
 
 /// Checks that the end of a write does not contradict its beginning: it may have the same value, `true`, or nothing.
-fn repeats(function: &str, asked: &Edn, told: Option<&Edn>) -> Result<(), String> {
-    match told {
+fn repeats(function: &str, argument: &Edn, result: Option<&Edn>) -> Result<(), String> {
+    match result {
         None | Some(Edn::Nil | Edn::Bool(true)) => Ok(()),
-        Some(told) if told == asked || matches!(told.plain().as_str(), "ok" | "OK") => Ok(()),
+        Some(result) if result == argument || matches!(result.plain().as_str(), "ok" | "OK") => Ok(()),
         Some(Edn::Bool(false)) => {
             Err(format!("a :{function} that returned false: has it taken effect? Write :fail if it has not"))
         }
-        Some(told) => Err(format!("the :{function} of `{asked}` returned `{told}`: which was written?")),
+        Some(result) => Err(format!("the :{function} of `{argument}` returned `{result}`: which was written?")),
     }
 }

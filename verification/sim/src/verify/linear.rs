@@ -122,9 +122,7 @@ impl Step {
             Step::Write(value) | Step::Cas(_, value) | Step::Append(value) => Some(value),
         }
     }
-}
 
-impl Step {
     /// Whether a value may be the one that this step has written.
     pub(super) fn leaves_at_the_end_of(&self, value: &str) -> bool {
         match self {
@@ -175,8 +173,8 @@ pub struct Budget<'a> {
 
 impl<'a> Budget<'a> {
     /// At most this many steps, and only until `is_over` returns true; it is called now and then.
-    pub fn new(steps: u64, is_over: IsOver<'a>) -> Budget<'a> {
-        Budget { steps, is_over }
+    pub fn new(steps: u64, should_stop: IsOver<'a>) -> Budget<'a> {
+        Budget { steps, is_over: should_stop }
     }
 
     /// Uses one step; false if none is left.
@@ -200,8 +198,9 @@ fn relevant(operations: &[Operation]) -> Vec<&Operation> {
     let mut seen: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
     for operation in operations {
         // What an operation of unknown outcome has read may be evidence that it took effect.
-        let told = operation.returned.is_some() || operation.steps.iter().any(|(_, step)| step.leaves().is_some());
-        for (key, step) in operation.steps.iter().filter(|_| told) {
+        let has_evidence =
+            operation.returned.is_some() || operation.steps.iter().any(|(_, step)| step.leaves().is_some());
+        for (key, step) in operation.steps.iter().filter(|_| has_evidence) {
             seen.entry(*key).or_default().extend(step.observes().map(|value| &**value));
         }
     }
@@ -221,13 +220,13 @@ fn relevant(operations: &[Operation]) -> Vec<&Operation> {
 
 /// For operations without a valid order up to the return at `at`: a small subset that already has none, whatever the
 /// others did. Returns their names, in the order of their calls.
-pub fn smallest(operations: &[Operation], initial: &State, at: u64, is_over: IsOver<'_>) -> Vec<usize> {
+pub fn smallest(operations: &[Operation], initial: &State, at: u64, should_stop: IsOver<'_>) -> Vec<usize> {
     let mut part: Vec<Operation> = operations
         .iter()
         .filter(|operation| operation.call < at)
         .map(|operation| Operation { returned: operation.returned.filter(|end| *end <= at), ..operation.clone() })
         .collect();
-    let mut tries = Tries { initial: initial.clone(), left: EFFORT, is_over };
+    let mut tries = Tries { initial: initial.clone(), left: EFFORT, is_over: should_stop };
     tries.end_early(&mut part);
     tries.begin_late(&mut part);
     tries.thin_out(&mut part);
@@ -247,16 +246,19 @@ impl Tries<'_> {
     fn is_bad(&mut self, part: &[Operation], initial: &State) -> bool {
         let allowed = self.left.min(TRY);
         let mut budget = Budget::new(allowed, self.is_over);
-        let judged = judge(part, initial, &mut budget);
+        let result = judge(part, initial, &mut budget);
         self.left -= allowed - budget.steps;
-        matches!(judged, Judgement::Bad(_))
+        matches!(result, Judgement::Bad(_))
     }
 
     /// Ignores all returns after the earliest one up to which there is no valid order.
     fn end_early(&mut self, part: &mut Vec<Operation>) {
         let until = |part: &[Operation], time: u64| -> Vec<Operation> {
             let called = part.iter().filter(|operation| operation.call < time);
-            let cut = |it: &Operation| Operation { returned: it.returned.filter(|end| *end <= time), ..it.clone() };
+            let cut = |operation: &Operation| Operation {
+                returned: operation.returned.filter(|end| *end <= time),
+                ..operation.clone()
+            };
             called.map(cut).collect()
         };
         let mut times: Vec<u64> = part.iter().filter_map(|operation| operation.returned).collect();
@@ -293,12 +295,13 @@ impl Tries<'_> {
         while size > 0 {
             for first in (0..part.len()).step_by(size).rev() {
                 let last = part.len().min(first + size);
-                let told: Vec<Option<u64>> = part[first..last].iter_mut().map(|it| it.returned.take()).collect();
-                let has_changed = told.iter().any(Option::is_some);
+                let returned: Vec<Option<u64>> =
+                    part[first..last].iter_mut().map(|operation| operation.returned.take()).collect();
+                let has_changed = returned.iter().any(Option::is_some);
                 let initial = self.initial.clone();
                 if has_changed && !self.is_bad(part, &initial) {
-                    for (operation, told) in part[first..last].iter_mut().zip(told) {
-                        operation.returned = told;
+                    for (operation, returned) in part[first..last].iter_mut().zip(returned) {
+                        operation.returned = returned;
                     }
                 }
             }
@@ -344,8 +347,8 @@ mod tests {
     fn core(lines: &[&str]) -> Vec<usize> {
         let operations = operations(lines);
         let initial = State::known("0");
-        let judged = judge(&operations, &initial, &mut Budget::new(u64::MAX, &|| false));
-        let Judgement::Bad(at) = judged else { panic!("{judged:?}") };
+        let result = judge(&operations, &initial, &mut Budget::new(u64::MAX, &|| false));
+        let Judgement::Bad(at) = result else { panic!("{result:?}") };
         smallest(&operations, &initial, at, &|| false)
     }
 
@@ -382,8 +385,8 @@ mod tests {
     #[test]
     fn who_has_no_time_left_does_not_say_good() {
         let lines = ["w 1: 0 9", "w 2: 0 9", "w 3: 0 9", "r 2: 10 11"];
-        let judged = judge(&operations(&lines), &State::known("0"), &mut Budget::new(3, &|| false));
-        assert_eq!(judged, Judgement::Undecided);
+        let result = judge(&operations(&lines), &State::known("0"), &mut Budget::new(3, &|| false));
+        assert_eq!(result, Judgement::Undecided);
         let many: Vec<Operation> = (0..=super::super::search::OPEN)
             .map(|name| Operation::one(name, 0, Some(1), Step::Write("1".into())))
             .collect();

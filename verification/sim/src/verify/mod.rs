@@ -34,7 +34,7 @@ pub enum Verdict {
     Good,
     /// It has none. Comes with a small part that already has none, whatever the rest was.
     Bad {
-        /// The key or account concerned, with that word; "" for a single register.
+        /// What is concerned, such as "key x" or "account 1"; empty for a single register.
         about: String,
         /// The operations of that part, in the order of their calls.
         part: Vec<SourceOperation>,
@@ -69,7 +69,7 @@ impl Part<'_> {
 /// 3.3), and then the operations on several keys. All processors are used, and the keys take turns, so that a wrong one
 /// is found while others are still being searched. Stops when `is_over` returns true; what has no result by then is
 /// undecided, never good.
-pub fn judge(registers: &Registers, is_over: IsOver<'_>) -> Verdict {
+pub fn judge(registers: &Registers, should_stop: IsOver<'_>) -> Verdict {
     let has_accounts = registers.counts.1 > 0;
     let alone = registers.keys.iter().map(|(key, operations)| Part {
         about: if key.is_empty() || has_accounts { key.clone() } else { format!("key {key}") },
@@ -81,29 +81,30 @@ pub fn judge(registers: &Registers, is_over: IsOver<'_>) -> Verdict {
     let (initial, is_sure) = match initial(registers) {
         Ok(found) => found,
         // It may be wrong for any initial values.
-        Err(unclear) => match rounds(&parts, &State::any(), is_over) {
+        Err(unclear) => match rounds(&parts, &State::any(), should_stop) {
             Ok(_) => return Verdict::Unclear(unclear),
-            Err(bad) => return tell(registers, &parts[bad.0], &State::any(), bad.1, is_over),
+            Err(bad) => return tell(registers, &parts[bad.0], &State::any(), bad.1, should_stop),
         },
     };
-    match rounds(&parts, &initial, is_over) {
+    match rounds(&parts, &initial, should_stop) {
         Ok(_) if !parts.iter().any(Part::has_read) => Verdict::NothingRead,
         Ok(undecided) if undecided.is_empty() => Verdict::Good,
         Ok(undecided) => {
             Verdict::Undecided { keys: undecided.into_iter().map(|index| parts[index].about.clone()).collect() }
         }
         Err((index, at)) => {
-            let other = if is_sure { None } else { other_initial(registers, &parts[index], &initial, is_over) };
+            let other = if is_sure { None } else { other_initial(registers, &parts[index], &initial, should_stop) };
             match other {
                 Some(unclear) => Verdict::Unclear(unclear),
-                None => tell(registers, &parts[index], &initial, at, is_over),
+                None => tell(registers, &parts[index], &initial, at, should_stop),
             }
         }
     }
 }
 
-fn tell(registers: &Registers, part: &Part<'_>, initial: &State, at: u64, is_over: IsOver<'_>) -> Verdict {
-    let smallest = linear::smallest(part.operations, initial, at, is_over);
+/// Shrinks a sub-history that is not linearizable to a small counterexample.
+fn tell(registers: &Registers, part: &Part<'_>, initial: &State, at: u64, should_stop: IsOver<'_>) -> Verdict {
+    let smallest = linear::smallest(part.operations, initial, at, should_stop);
     let sources = sources(part.operations, &smallest);
     let sources_of = |names: Vec<usize>| names.into_iter().map(|name| registers.sources[name].clone()).collect();
     Verdict::Bad { about: part.about.clone(), part: sources_of(smallest), sources: sources_of(sources) }
@@ -128,15 +129,15 @@ fn sources(operations: &[Operation], readers: &[usize]) -> Vec<usize> {
 /// Checks all parts in rounds of growing length. Returns the parts that stay undecided, or the first wrong one of the
 /// first round that finds any, with the time of the return that has no explanation. So the result does not depend on
 /// the number of threads.
-fn rounds(parts: &[Part<'_>], initial: &State, is_over: IsOver<'_>) -> Result<Vec<usize>, (usize, u64)> {
+fn rounds(parts: &[Part<'_>], initial: &State, should_stop: IsOver<'_>) -> Result<Vec<usize>, (usize, u64)> {
     let mut open: Vec<usize> = (0..parts.len()).collect();
     let mut given_up: Vec<usize> = Vec::new();
     let mut steps = FIRST_ROUND;
-    while !open.is_empty() && !is_over() {
-        let judged = side_by_side(&open, |index| {
-            linear::judge(parts[index].operations, initial, &mut Budget::new(steps, is_over))
+    while !open.is_empty() && !should_stop() {
+        let results = side_by_side(&open, |index| {
+            linear::judge(parts[index].operations, initial, &mut Budget::new(steps, should_stop))
         });
-        let bad = judged.iter().filter_map(|(index, judgement)| match judgement {
+        let bad = results.iter().filter_map(|(index, result)| match result {
             Judgement::Bad(at) => Some((*index, *at)),
             _ => None,
         });
@@ -144,8 +145,8 @@ fn rounds(parts: &[Part<'_>], initial: &State, is_over: IsOver<'_>) -> Result<Ve
             return Err(first);
         }
         open.clear();
-        for (index, judgement) in judged {
-            match judgement {
+        for (index, result) in results {
+            match result {
                 Judgement::Undecided => open.push(index),
                 Judgement::TooMany => given_up.push(index),
                 Judgement::Good | Judgement::Bad(_) => {}
@@ -192,7 +193,9 @@ fn initial(registers: &Registers) -> Result<(State, bool), String> {
     for (key, operations) in &registers.keys {
         let first_write = tried.get(key).map_or(u64::MAX, |tried| tried.first);
         let mut early = operations.iter().filter(|operation| operation.returned.is_some_and(|end| end < first_write));
-        let Some((value, name)) = early.find_map(|it| Some((it.steps.first()?.1.observes()?, it.name))) else {
+        let Some((value, name)) =
+            early.find_map(|operation| Some((operation.steps.first()?.1.observes()?, operation.name)))
+        else {
             continue;
         };
         let (other, other_key, line) = *found.get_or_insert((value, key, registers.sources[name].call));
@@ -211,13 +214,14 @@ fn initial(registers: &Registers) -> Result<(State, bool), String> {
 
 /// Whether operations that are wrong would be correct if the key had begun with a value other than the usual one, of
 /// which the history has no write.
-fn other_initial(registers: &Registers, part: &Part<'_>, usual: &State, is_over: IsOver<'_>) -> Option<String> {
+fn other_initial(registers: &Registers, part: &Part<'_>, usual: &State, should_stop: IsOver<'_>) -> Option<String> {
     let (key, Initial::Usual { tried, .. }) = (part.about.strip_prefix("key ").unwrap_or_default(), &registers.initial)
     else {
         return None;
     };
     // It may be read until a write has ended.
-    let writes = part.operations.iter().filter(|it| it.steps.iter().any(|(_, step)| step.leaves().is_some()));
+    let writes =
+        part.operations.iter().filter(|operation| operation.steps.iter().any(|(_, step)| step.leaves().is_some()));
     let end = writes.filter_map(|operation| operation.returned).min().unwrap_or(u64::MAX);
     let early = part.operations.iter().filter(|operation| operation.call < end);
     let found: BTreeSet<&Arc<str>> = early.filter_map(|operation| operation.steps.first()?.1.observes()).collect();
@@ -225,7 +229,7 @@ fn other_initial(registers: &Registers, part: &Part<'_>, usual: &State, is_over:
     let mut possible = found.into_iter().filter(|value| failed.is_none_or(|failed| !failed.contains(*value)));
     let value = possible.find(|value| {
         let initial = State::Known((*value).clone());
-        linear::judge(part.operations, &initial, &mut Budget::new(FIRST_ROUND, is_over)) == Judgement::Good
+        linear::judge(part.operations, &initial, &mut Budget::new(FIRST_ROUND, should_stop)) == Judgement::Good
     })?;
     let State::Known(usual) = usual else { return None };
     let value = shown(value);

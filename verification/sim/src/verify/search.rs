@@ -96,8 +96,8 @@ struct Traffic {
 impl Traffic {
     /// Whether an operation has read a value that begins with this one.
     fn has_found(&self, beginning: &str) -> bool {
-        let place = self.found.partition_point(|(found, _)| **found < *beginning);
-        self.found.get(place).is_some_and(|(found, _)| found.starts_with(beginning))
+        let index = self.found.partition_point(|(found, _)| **found < *beginning);
+        self.found.get(index).is_some_and(|(found, _)| found.starts_with(beginning))
     }
 }
 
@@ -167,7 +167,7 @@ impl<'a> Plan<'a> {
             .into_iter()
             .map(|operation| {
                 let uses = uses(&operation.steps);
-                let only_reads = uses.values().all(|it| it.change == Change::Nothing);
+                let only_reads = uses.values().all(|access| access.change == Change::Nothing);
                 first_step += operation.steps.len() as u32;
                 let first_step = first_step - operation.steps.len() as u32;
                 Asked { operation, uses, only_reads, hidden: None, found_by: None, bit: 0, place: None, first_step }
@@ -175,14 +175,14 @@ impl<'a> Plan<'a> {
             .collect();
         let returns = returns(&mut asked)?;
         let mut keys: BTreeMap<u32, Traffic> = BTreeMap::new();
-        for (index, it) in asked.iter().enumerate() {
-            for (key, how) in &it.uses {
+        for (index, prepared) in asked.iter().enumerate() {
+            for (key, how) in &prepared.uses {
                 let traffic = keys.entry(*key).or_default();
-                let is_known = it.place.is_some();
+                let is_known = prepared.place.is_some();
                 if how.reads {
                     if is_known { &mut traffic.readers } else { &mut traffic.lost_readers }.push(index);
                 }
-                match (&how.change, it.operation.returned) {
+                match (&how.change, prepared.operation.returned) {
                     (Change::Nothing, _) => {}
                     (_, Some(end)) => traffic.writers.push((index, end)),
                     (_, None) => traffic.lost_writers.push(index),
@@ -248,33 +248,33 @@ impl<'a> Plan<'a> {
         let mut seen = Seen::default();
         let mut deepest = 0;
         let mut stack = vec![Place { next: 0, held: Rc::from([]), taken: 0 }];
-        while let Some(place) = stack.pop() {
-            let place = match self.go_on(place, &mut values) {
-                Ok(Some(place)) => place,
+        while let Some(node) = stack.pop() {
+            let node = match self.go_on(node, &mut values) {
+                Ok(Some(node)) => node,
                 Ok(None) => return Judgement::Good,
                 Err(hopeless) => {
                     deepest = deepest.max(hopeless);
                     continue;
                 }
             };
-            deepest = deepest.max(place.next);
-            let next = &self.returns[place.next];
-            if !seen.insert(&place, next.unknown) {
+            deepest = deepest.max(node.next);
+            let next = &self.returns[node.next];
+            if !seen.insert(&node, next.unknown) {
                 continue;
             }
             if seen.count > PLACES {
                 return Judgement::TooMany;
             }
             for index in next.open.iter().map(|index| *index as usize) {
-                if place.taken & self.asked[index].bit != 0 {
+                if node.taken & self.asked[index].bit != 0 {
                     continue;
                 }
                 if !budget.take() {
                     return Judgement::Undecided;
                 }
-                let taken = place.taken | self.asked[index].bit | self.hidden_by(index, next);
-                match self.after(&place.held, index, place.next, taken, &mut values) {
-                    Ok(Some(held)) => stack.push(Place { held, taken, ..place }),
+                let taken = node.taken | self.asked[index].bit | self.hidden_by(index, next);
+                match self.after(&node.held, index, node.next, taken, &mut values) {
+                    Ok(Some(held)) => stack.push(Place { held, taken, ..node }),
                     Ok(None) => {}
                     Err(hopeless) => deepest = deepest.max(hopeless),
                 }
@@ -297,35 +297,35 @@ impl<'a> Plan<'a> {
 
     /// Passes the returns of operations that have taken effect, and lets matching reads take effect. Nothing if no
     /// return is left; an error as from [`Plan::after`].
-    fn go_on(&self, mut place: Place, values: &mut Values) -> Result<Option<Place>, usize> {
+    fn go_on(&self, mut node: Place, values: &mut Values) -> Result<Option<Place>, usize> {
         loop {
-            let Some(next) = self.returns.get(place.next) else { return Ok(None) };
+            let Some(next) = self.returns.get(node.next) else { return Ok(None) };
             let bit = self.asked[next.asked].bit;
-            if place.taken & bit != 0 {
-                place.taken &= !bit;
-                place.next += 1;
+            if node.taken & bit != 0 {
+                node.taken &= !bit;
+                node.next += 1;
                 continue;
             }
             let fits = next.open.iter().map(|index| *index as usize).find(|index| {
                 let asked = &self.asked[*index];
-                if place.taken & asked.bit != 0 || asked.place.is_none() {
+                if node.taken & asked.bit != 0 || asked.place.is_none() {
                     return false;
                 }
-                if asked.hidden.is_some_and(|key| place.value(key) == Values::UNSEEN) {
+                if asked.hidden.is_some_and(|key| node.value(key) == Values::UNSEEN) {
                     return true;
                 }
                 if !asked.only_reads {
                     return false;
                 }
                 let changes_nothing = |(at, (key, _)): (usize, &(u32, Step))| {
-                    let value = place.value(*key);
+                    let value = node.value(*key);
                     values.after(value, asked.first_step + at as u32, &asked.operation.steps[at].1) == Some(value)
                 };
                 asked.operation.steps.iter().enumerate().all(changes_nothing)
             });
-            let Some(index) = fits else { return Ok(Some(place)) };
-            place.taken |= self.asked[index].bit;
-            place.held = self.after(&place.held, index, place.next, place.taken, values)?.expect("it matches");
+            let Some(index) = fits else { return Ok(Some(node)) };
+            node.taken |= self.asked[index].bit;
+            node.held = self.after(&node.held, index, node.next, node.taken, values)?.expect("it matches");
         }
     }
 
@@ -342,12 +342,12 @@ impl<'a> Plan<'a> {
         let asked = &self.asked[index];
         let mut after = held.to_vec();
         for ((key, step), number) in asked.operation.steps.iter().zip(asked.first_step..) {
-            let place = after.binary_search_by_key(key, |(key, _)| *key);
-            let before = place.map_or(0, |place| after[place].1);
+            let position = after.binary_search_by_key(key, |(key, _)| *key);
+            let before = position.map_or(0, |position| after[position].1);
             let Some(value) = values.after(before, number, step) else { return Ok(None) };
-            match place {
-                Ok(place) => after[place].1 = value,
-                Err(place) => after.insert(place, (*key, value)),
+            match position {
+                Ok(position) => after[position].1 = value,
+                Err(position) => after.insert(position, (*key, value)),
             }
         }
         let mut hopeless = None;
@@ -367,8 +367,8 @@ impl<'a> Plan<'a> {
             match self.outlook(*key, &values.known[*value as usize], next, taken) {
                 Outlook::Open => true,
                 Outlook::Forgotten => false,
-                Outlook::Hopeless(place) => {
-                    hopeless = hopeless.max(Some(place));
+                Outlook::Hopeless(position) => {
+                    hopeless = hopeless.max(Some(position));
                     true
                 }
             }
@@ -380,8 +380,8 @@ impl<'a> Plan<'a> {
     fn outlook(&self, key: u32, value: &State, next: usize, taken: u128) -> Outlook {
         let now = self.returns[next].at;
         let is_taken = |index: usize| {
-            let Asked { operation, bit, place, .. } = &self.asked[index];
-            place.is_some_and(|place| place < next) || operation.call <= now && taken & bit != 0
+            let Asked { operation, bit, place: return_index, .. } = &self.asked[index];
+            return_index.is_some_and(|return_index| return_index < next) || operation.call <= now && taken & bit != 0
         };
         let traffic = &self.keys[&key];
         let from = traffic.readers.partition_point(|index| self.asked[*index].place < Some(next));
@@ -389,11 +389,13 @@ impl<'a> Plan<'a> {
         if readers.peek().is_none() && traffic.lost_readers.iter().all(|index| is_taken(*index)) {
             return Outlook::Forgotten;
         }
+
+        // Each of the next reads must be reachable from this value, by the writes that may still come before it.
         let from = traffic.writers.partition_point(|(_, latest)| *latest < now);
         let hopeless = readers.take(NEXT_READS).find_map(|reader| {
-            let place = self.asked[reader].place.expect("readers have returned");
+            let return_index = self.asked[reader].place.expect("readers have returned");
             let found = self.asked[reader].uses[&key].finds.as_ref()?;
-            let end = self.returns[place].at;
+            let end = self.returns[return_index].at;
             let writers = traffic.writers[from..].iter().map(|(index, _)| *index);
             let writers = writers.take_while(|index| self.asked[*index].operation.call <= end);
             let changes = writers
@@ -417,7 +419,7 @@ impl<'a> Plan<'a> {
             let leads = writes
                 || sums != (0, 0) && value.may_move_to(found, sums)
                 || if appends { value.may_grow_to(found) } else { value.may_be(found) };
-            (!leads).then_some(place)
+            (!leads).then_some(return_index)
         });
         hopeless.map_or(Outlook::Open, Outlook::Hopeless)
     }
@@ -491,7 +493,7 @@ struct Place {
 
 impl Place {
     fn value(&self, key: u32) -> u32 {
-        self.held.binary_search_by_key(&key, |(key, _)| *key).map_or(0, |place| self.held[place].1)
+        self.held.binary_search_by_key(&key, |(key, _)| *key).map_or(0, |index| self.held[index].1)
     }
 }
 
@@ -507,9 +509,9 @@ struct Seen {
 
 impl Seen {
     /// Adds a node, unless there is one that can reach everything that it can.
-    fn insert(&mut self, place: &Place, unknown: u128) -> bool {
-        let rivals = self.places.entry((place.next, place.held.clone(), place.taken & !unknown)).or_default();
-        let spent = place.taken & unknown;
+    fn insert(&mut self, node: &Place, unknown: u128) -> bool {
+        let rivals = self.places.entry((node.next, node.held.clone(), node.taken & !unknown)).or_default();
+        let spent = node.taken & unknown;
         if rivals.iter().any(|other| other & !spent == 0) {
             return false;
         }

@@ -57,8 +57,8 @@ fn registers(seed: u64, count: usize, clients: u64, keys: u64) -> Story {
     Story { lines }
 }
 
-fn judged(story: &Story) -> Verdict {
-    judge(&jepsen::read(&story.lines.join("\n"), None).expect("a history"), &|| false)
+fn judged(builder: &Story) -> Verdict {
+    judge(&jepsen::read(&builder.lines.join("\n"), None).expect("a history"), &|| false)
 }
 
 #[test]
@@ -70,17 +70,17 @@ fn ten_thousand_good_operations_are_good() {
 
 /// Inserts these events, of a process of their own, after a line.
 fn planted(behind: usize, events: &[(u64, &str, &str, &str)]) -> Story {
-    let mut story = registers(7, 10_000, 10, 10);
+    let mut builder = registers(7, 10_000, 10, 10);
     let lines = events.iter().map(|(process, kind, function, value)| {
         format!("{{:process {process}, :type :{kind}, :f :{function}, :value [3 {value}]}}")
     });
-    let behind = behind.min(story.lines.len());
-    story.lines.splice(behind..behind, lines.collect::<Vec<_>>());
-    story
+    let behind = behind.min(builder.lines.len());
+    builder.lines.splice(behind..behind, lines.collect::<Vec<_>>());
+    builder
 }
 
-fn part(story: &Story) -> Vec<String> {
-    match judged(story) {
+fn part(builder: &Story) -> Vec<String> {
+    match judged(builder) {
         Verdict::Bad { about, part, .. } => {
             assert_eq!(about, "key 3");
             part.into_iter().map(|told| told.what).collect()
@@ -91,7 +91,7 @@ fn part(story: &Story) -> Vec<String> {
 
 #[test]
 fn a_stale_read_is_found() {
-    let story = planted(
+    let builder = planted(
         9_000,
         &[
             (90, "invoke", "write", "77"),
@@ -102,12 +102,12 @@ fn a_stale_read_is_found() {
             (91, "ok", "read", "77"),
         ],
     );
-    assert_eq!(part(&story), [":write 3 78", ":read 3 77"]);
+    assert_eq!(part(&builder), [":write 3 78", ":read 3 77"]);
 }
 
 #[test]
 fn a_lost_update_is_found() {
-    let story = planted(
+    let builder = planted(
         9_000,
         &[
             (90, "invoke", "write", "77"),
@@ -118,12 +118,12 @@ fn a_lost_update_is_found() {
             (91, "ok", "cas", "[77 79]"),
         ],
     );
-    assert_eq!(part(&story), [":cas 3 [77 78]", ":cas 3 [77 79]"], "nobody has written 77 in between");
+    assert_eq!(part(&builder), [":cas 3 [77 78]", ":cas 3 [77 79]"], "nobody has written 77 in between");
 }
 
 #[test]
 fn a_write_that_comes_back_is_found() {
-    let story = planted(
+    let builder = planted(
         9_000,
         &[
             (90, "invoke", "write", "77"),
@@ -136,12 +136,12 @@ fn a_write_that_comes_back_is_found() {
             (93, "ok", "read", "77"),
         ],
     );
-    assert_eq!(part(&story), [":read 3 78", ":read 3 77"], "nobody has written 77 in between");
+    assert_eq!(part(&builder), [":read 3 78", ":read 3 77"], "nobody has written 77 in between");
 }
 
 #[test]
 fn a_read_of_what_failed_is_found() {
-    let story = planted(
+    let builder = planted(
         9_000,
         &[
             (90, "invoke", "write", "77"),
@@ -150,13 +150,13 @@ fn a_read_of_what_failed_is_found() {
             (90, "fail", "write", "77"),
         ],
     );
-    let part = part(&story);
+    let part = part(&builder);
     assert!(part.len() <= 2 && part.contains(&":read 3 77".to_owned()), "{part:?}");
 }
 
 #[test]
 fn an_unknown_write_explains_what_is_read_and_excuses_nothing_else() {
-    let story = planted(
+    let builder = planted(
         usize::MAX,
         &[
             (90, "invoke", "write", "77"),
@@ -165,9 +165,9 @@ fn an_unknown_write_explains_what_is_read_and_excuses_nothing_else() {
             (91, "ok", "read", "77"),
         ],
     );
-    assert_eq!(judged(&story), Verdict::Good);
-    let story = planted(usize::MAX, &[(91, "invoke", "read", "nil"), (91, "ok", "read", "77")]);
-    assert!(part(&story).contains(&":read 3 77".to_owned()));
+    assert_eq!(judged(&builder), Verdict::Good);
+    let builder = planted(usize::MAX, &[(91, "invoke", "read", "nil"), (91, "ok", "read", "77")]);
+    assert!(part(&builder).contains(&":read 3 77".to_owned()));
 }
 
 #[test]
@@ -185,16 +185,16 @@ fn a_store_is_judged_key_by_key() {
         line(2, "invoke", "get", "b", "nil"),
         line(2, "ok", "get", "b", "\"\""),
     ];
-    let mut story = Story { lines: good.to_vec() };
-    assert_eq!(judged(&story), Verdict::Good);
-    story.lines.extend([line(2, "invoke", "get", "a", "nil"), line(2, "ok", "get", "a", "\"xy\"")]);
-    assert!(matches!(judged(&story), Verdict::Bad { about, .. } if about == "key a"));
+    let mut builder = Story { lines: good.to_vec() };
+    assert_eq!(judged(&builder), Verdict::Good);
+    builder.lines.extend([line(2, "invoke", "get", "a", "nil"), line(2, "ok", "get", "a", "\"xy\"")]);
+    assert!(matches!(judged(&builder), Verdict::Bad { about, .. } if about == "key a"));
 }
 
 #[test]
 fn who_is_out_of_time_is_undecided() {
-    let story = registers(1, 20_000, 10, 1);
-    let registers = jepsen::read(&story.lines.join("\n"), None).expect("a history");
+    let builder = registers(1, 20_000, 10, 1);
+    let registers = jepsen::read(&builder.lines.join("\n"), None).expect("a history");
     assert_eq!(judge(&registers, &|| true), Verdict::Undecided { keys: vec!["key 0".into()] });
 }
 
@@ -216,8 +216,8 @@ fn store(seed: u64, count: usize, clients: u64, keys: u64, lost: usize) -> Story
     let mut called = 0;
     while called < count || open.iter().any(Option::is_some) {
         let client = rng.below(clients) as usize;
-        let mut tell = |kind: &str, it: &Open, value: &str| {
-            let Open { function, key, .. } = it;
+        let mut emit = |kind: &str, pending: &Open, value: &str| {
+            let Open { function, key, .. } = pending;
             lines.push(format!("{{:process {client}, :type :{kind}, :f :{function}, :key \"{key}\", :value {value}}}"));
         };
         match &mut open[client] {
@@ -227,22 +227,26 @@ fn store(seed: u64, count: usize, clients: u64, keys: u64, lost: usize) -> Story
                 let key = rng.below(keys) as usize;
                 let is_lost = function == "append" && lost.take_if(|lost| called >= *lost).is_some();
                 let value = format!("x {client} {called} y");
-                let it = Open { function, key, value, has_taken_effect: is_lost };
-                tell("invoke", &it, &if function == "get" { "nil".to_owned() } else { format!("{:?}", it.value) });
-                open[client] = Some(it);
+                let pending = Open { function, key, value, has_taken_effect: is_lost };
+                emit(
+                    "invoke",
+                    &pending,
+                    &if function == "get" { "nil".to_owned() } else { format!("{:?}", pending.value) },
+                );
+                open[client] = Some(pending);
                 called += 1;
             }
             None => {}
-            Some(it) if !it.has_taken_effect => {
-                it.has_taken_effect = true;
-                match it.function {
-                    "get" => it.value.clone_from(&values[it.key]),
-                    "put" => values[it.key].clone_from(&it.value),
-                    _ => values[it.key] += &it.value,
+            Some(pending) if !pending.has_taken_effect => {
+                pending.has_taken_effect = true;
+                match pending.function {
+                    "get" => pending.value.clone_from(&values[pending.key]),
+                    "put" => values[pending.key].clone_from(&pending.value),
+                    _ => values[pending.key] += &pending.value,
                 }
             }
-            Some(it) => {
-                tell("ok", it, &format!("{:?}", it.value));
+            Some(pending) => {
+                emit("ok", pending, &format!("{:?}", pending.value));
                 open[client] = None;
             }
         }

@@ -106,8 +106,8 @@ fn grow(reads: &BTreeMap<i128, Vec<Node>>, graph: &mut Graph) {
     for nodes in reads.values() {
         let after = graph.helper();
         for node in nodes {
-            for before in before.iter() {
-                graph.order(*before, *node, Why::FoundLess);
+            if let Some(before) = before {
+                graph.order(before, *node, Why::FoundLess);
             }
             graph.order(*node, after, Why::FoundLess);
         }
@@ -131,14 +131,15 @@ impl History {
         }
     }
 
+    /// Orders each read after the write that it saw, and before the writes that began after that one had ended.
     fn demand(&self, graph: &mut Graph) {
         // A write without a known end may never have happened.
         let mut done: Vec<(Write, u64)> = self.writes.values().filter_map(|w| Some((*w, w.returned?))).collect();
         done.sort_by_key(|(write, _)| write.call);
         // For each index, the earliest end from there on.
         let mut ends = vec![u64::MAX; done.len() + 1];
-        for place in (0..done.len()).rev() {
-            ends[place] = ends[place + 1].min(done[place].1);
+        for index in (0..done.len()).rev() {
+            ends[index] = ends[index + 1].min(done[index].1);
         }
         for (value, reader) in &self.reads {
             let seen = self.writes.get(value);

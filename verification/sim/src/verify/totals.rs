@@ -57,20 +57,22 @@ impl Sums {
 
 /// One or two reads without an explanation; none if all are correct.
 pub fn judge(posted: &[Posted], reads: &[Read]) -> Option<Vec<usize>> {
-    let certain = Sums::new(posted.iter().filter_map(|it| Some((it.returned?, it.amount.0))));
-    let possible = Sums::new(posted.iter().map(|it| (it.call, it.amount.1)));
+    let certain = Sums::new(posted.iter().filter_map(|transfer| Some((transfer.returned?, transfer.amount.0))));
+    let possible = Sums::new(posted.iter().map(|transfer| (transfer.call, transfer.amount.1)));
+
+    // Each read bounds the initial total from both sides. These are the tightest bounds, each with its read.
     let least = reads
         .iter()
         .map(|read| (read.total.saturating_sub(possible.before(read.returned.saturating_add(1))), read.name))
         .max();
     let most = reads.iter().map(|read| (read.total.saturating_sub(certain.before(read.call)), read.name)).min();
-    let (least, much) = least?;
-    let (most, little) = most?;
+    let (least, highest_read) = least?;
+    let (most, lowest_read) = most?;
     if least > most {
-        return Some(vec![much, little]);
+        return Some(vec![highest_read, lowest_read]);
     }
     if most < 0 {
-        return Some(vec![little]);
+        return Some(vec![lowest_read]);
     }
     went_back(reads)
 }

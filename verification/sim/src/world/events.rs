@@ -5,7 +5,6 @@ use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 use bytes::Bytes;
-
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::message::address::Address;
@@ -21,7 +20,7 @@ use crate::shop::ShopAlarm;
 
 /// An event at a point in simulated time. Those with a `boot` are void after that run of the process.
 #[derive(Debug)]
-pub(super) enum Event {
+pub(crate) enum Event {
     /// The bytes that arrive of a frame, with any damage already applied.
     Frame {
         link: Link,
@@ -30,39 +29,43 @@ pub(super) enum Event {
         bytes: Bytes,
     },
     /// The rest of a frame has not arrived for a long time.
-    Stall {
+    FrameTimeout {
         link: Link,
-        life: u32,
+        connection: u32,
     },
+    /// A client's timer expires.
     Alarm {
         client: u32,
         alarm: Alarm,
     },
+    /// A timer of the shop expires.
     Shop(ShopAlarm),
+    /// A role's deadline may have passed.
     Timer {
         node: usize,
         boot: u32,
         role_slot: usize,
     },
-    Again {
+    /// A role continues work that it has interrupted.
+    Continue {
         node: usize,
         boot: u32,
         role_slot: usize,
     },
     /// An input from within a role's node: a repeated message of another role, or something left in a socket. Boxed
     /// because it is rare, and every event in the queue takes the space of the largest.
-    Echo {
+    LocalInput {
         node: usize,
         boot: u32,
         to: Address,
         input: Box<Input>,
     },
     /// A delayed Begin arrives at its leader, if the coordinator's node still leads under the same ballot.
-    Late {
+    DelayedProposal {
         number: u64,
     },
     /// A step that took time is complete.
-    Go {
+    StepDone {
         node: usize,
         boot: u32,
     },
@@ -99,28 +102,32 @@ pub(super) enum Event {
         role_slot: usize,
         task: StorageTask,
     },
+    /// A node notices a change of its link to a peer.
     Link {
         node: usize,
         boot: u32,
         peer: NodeId,
-        change: Change,
+        change: LinkChange,
     },
     /// The creation of the cluster takes a step.
     Creation,
+    /// The injector draws the next fault.
     Fault,
-    /// Disks are damaged.
-    Decay,
-    /// Their damage is checked.
-    Inspect,
-    /// Their scrubbers read.
+    /// Files on disks are damaged.
+    BitRot,
+    /// The repairs of damaged files are checked.
+    InspectDisks,
+    /// The scrubbers take their steps.
     Scrub,
     /// The logs take a step of erasure.
     Erase,
     /// Another single link breaks.
     BreakLink,
-    Mend(BTreeSet<Link>),
-    /// The weather on these links ends.
-    Clear(BTreeSet<Link>, Weather),
+    /// A partition ends.
+    HealLinks(BTreeSet<Link>),
+    /// Temporary faults of these links end.
+    EndLinkFaults(BTreeSet<Link>, Weather),
+    /// All links of a node stall.
     Clog {
         node: NodeId,
         until: u64,
@@ -130,34 +137,36 @@ pub(super) enum Event {
         boot: u32,
     },
     /// A node that has started recently goes down again.
-    Relapse {
+    CrashAgain {
         node: usize,
         boot: u32,
-        falls: Vec<Fall>,
+        crashes: Vec<Fall>,
     },
     Resume {
         node: usize,
         boot: u32,
     },
-    Hasten {
+    /// A slow node returns to its normal speed.
+    EndSlowdown {
         node: usize,
         slow: u64,
     },
     /// A client sends malformed requests.
-    Strange,
+    HostileTurn,
     /// An operator transfers a leadership.
-    Move,
+    LeaderTransfer,
     /// An operator decides which shards to move.
     ShardTurn,
-    /// It sends an order.
-    Order {
+    /// That operator sends an order.
+    MoveOrder {
         group: GroupId,
         call: OperatorCall,
     },
     /// An operator decides how to change members or groups.
     MemberTurn,
-    /// It continues its unfinished work.
+    /// That operator continues its unfinished work.
     FollowUp,
+    /// An operator submits or controls events of the placement group.
     Submit,
     /// The auditor asks about a cut.
     Audit,
@@ -167,13 +176,13 @@ pub(super) enum Event {
     Books,
     /// The turn of the client that closes periods.
     Periods,
-    /// Disks may be lost in pretence, to try a recovery.
+    /// A loss of disks may be pretended, to try a recovery.
     Disaster,
     /// An operator restores a backup.
     Restore,
-    /// An operator restarts a node with another version, or orders a raise.
+    /// An operator restarts a node with another version, or finalizes the upgrade of a group.
     Upgrade,
-    /// A node goes back to the old version while a raise is on its way.
+    /// A node goes back to the old version while the upgrade is being finalized.
     Downgrade {
         node: usize,
     },
@@ -183,32 +192,57 @@ pub(super) enum Event {
         boot: u32,
         map: Arc<ClusterMap>,
     },
-    /// A message of another node's keeper arrives.
+    /// A message about cluster maps arrives from another node.
     Map {
         node: usize,
         from: NodeId,
         message: MapMessage,
     },
-    /// The keeper of each node begins a round.
+    /// Each node begins a round of syncing its cluster map.
     ExchangeMaps,
     /// An operator checks for lost disks.
     Repair,
     /// The operator puts back a disk that was taken out of a node.
-    PutBack {
+    PutBackDisk {
         node: usize,
     },
+    /// The checkers see the accounts of all replicas.
     Sample,
+    /// The faults end.
     Heal,
-    Rest,
+    /// The run ends if the cluster has recovered, or its time is up.
+    CheckRecovery,
     /// A leader is lost, to measure the failover.
-    Strike,
+    KillLeader,
     /// The director of a script checks the cluster.
-    Look,
+    PollScript,
+}
+
+impl Event {
+    /// The node and boot of the process that this event belongs to. It is dropped if that process has ended.
+    pub(crate) fn process(&self) -> Option<(usize, u32)> {
+        match self {
+            Event::Timer { node, boot, .. }
+            | Event::Continue { node, boot, .. }
+            | Event::LocalInput { node, boot, .. }
+            | Event::StepDone { node, boot }
+            | Event::Synced { node, boot }
+            | Event::Fetched { node, boot, .. }
+            | Event::Snapshotted { node, boot, .. }
+            | Event::SnapshotRead { node, boot, .. }
+            | Event::TaskDone { node, boot, .. }
+            | Event::MapSaved { node, boot, .. }
+            | Event::Link { node, boot, .. }
+            | Event::CrashAgain { node, boot, .. }
+            | Event::Resume { node, boot } => Some((*node, *boot)),
+            _ => None,
+        }
+    }
 }
 
 /// What a node learns about its connection to another one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Change {
+pub(crate) enum LinkChange {
     /// It can be reached.
     Up,
     /// It cannot be reached.
@@ -219,7 +253,7 @@ pub(super) enum Change {
 
 /// The pending events. Events at the same time run in the order in which they were added.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
+pub(crate) struct EventQueue {
     sequence: u64,
     // Time, sequence number, and index into `events`: a heap moves its elements, and events are large.
     heap: BinaryHeap<Reverse<(u64, u64, usize)>>,
@@ -227,24 +261,24 @@ pub(super) struct Queue {
     free: Vec<usize>,
 }
 
-impl Queue {
-    pub(super) fn push(&mut self, at: u64, event: Event) {
+impl EventQueue {
+    pub(crate) fn push(&mut self, at: u64, event: Event) {
         self.sequence += 1;
-        let place = self.free.pop().unwrap_or(self.events.len());
-        if place == self.events.len() {
+        let index = self.free.pop().unwrap_or(self.events.len());
+        if index == self.events.len() {
             self.events.push(None);
         }
-        self.events[place] = Some(event);
-        self.heap.push(Reverse((at, self.sequence, place)));
+        self.events[index] = Some(event);
+        self.heap.push(Reverse((at, self.sequence, index)));
     }
 
-    pub(super) fn pop(&mut self) -> Option<(u64, Event)> {
-        let Reverse((at, _, place)) = self.heap.pop()?;
-        self.free.push(place);
-        Some((at, self.events[place].take()?))
+    pub(crate) fn pop(&mut self) -> Option<(u64, Event)> {
+        let Reverse((at, _, index)) = self.heap.pop()?;
+        self.free.push(index);
+        Some((at, self.events[index].take()?))
     }
 
-    pub(super) fn next_at(&self) -> Option<u64> {
+    pub(crate) fn next_at(&self) -> Option<u64> {
         self.heap.peek().map(|Reverse((at, ..))| *at)
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::rng::Rng;
 
+use super::checks::recovery;
 use super::{Outcome, World};
 use crate::checkers::Checkers;
 use crate::disk::{Crash, Disk};
@@ -48,11 +48,11 @@ impl<'a> World<'a> {
         (absent, damaged): (&BTreeSet<NodeId>, Option<NodeId>),
     ) -> World<'a> {
         let mut world = World::new(swarm, assembly, checkers, rng, 0);
-        world.now = past.now;
-        world.history = past.history;
-        world.patient = true;
+        world.ctx.now = past.now;
+        world.ctx.history = past.history;
+        world.watchdog.is_recovery_optional = true;
         let mut disks = past.disks;
-        for node in &mut world.nodes {
+        for node in world.cluster.nodes.iter_mut() {
             if let Some(disk) = disks.remove(&node.id) {
                 node.disk = disk;
             }
@@ -64,10 +64,10 @@ impl<'a> World<'a> {
 
     /// Runs to the end and returns the final state, too.
     pub fn run_and_keep(mut self) -> (Outcome, Past) {
-        self.go();
-        let rested = self.unrest().is_none();
+        self.run_events();
+        let rested = recovery::pending_work(&self.ctx, &self.cluster, &self.runtime, &self.clients).is_none();
         let mut applied: BTreeMap<GroupId, Vec<Bytes>> = BTreeMap::new();
-        for (node, ledger, group) in self.replicas() {
+        for (node, ledger, group) in self.cluster.replicas() {
             let log = node.disk.appended(group, Slot(0), ledger.applied()).to_vec();
             let longest = applied.entry(group).or_default();
             if log.len() > longest.len() {
@@ -75,11 +75,11 @@ impl<'a> World<'a> {
             }
         }
         let mut disks = BTreeMap::new();
-        for mut node in std::mem::take(&mut self.nodes) {
+        for mut node in self.cluster.nodes.take_all() {
             node.disk.crash(Crash::Kill, &mut node.rng);
             disks.insert(node.id, node.disk);
         }
-        let now = self.now;
+        let now = self.ctx.now;
         let mut outcome = self.outcome();
         let history = std::mem::take(&mut outcome.history);
         (outcome, Past { now, disks, history, applied, rested })

@@ -4,26 +4,33 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::ids::{Ballot, GroupId, ReplicaId, Slot};
+use drachma_protocol::ids::{Ballot, GroupId, NodeId, ReplicaId, Slot};
 use drachma_protocol::ledger::Genesis;
-use drachma_protocol::message::address::RoleKind;
+use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Request;
 use drachma_protocol::message::paxos::FetchChosen;
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::{Member, Members};
-use drachma_protocol::role::{Effect, Role};
+use drachma_protocol::rng::Rng;
+use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wal::record::{Record, Recovered};
 
-use super::*;
+use super::cluster::traps::Trap;
+use super::events::Event;
+use super::{Outcome, World, faults};
+use crate::checkers::Checkers;
 use crate::clock::Drift;
 use crate::coverage::Kind;
-use crate::faults::{Fall, FaultKind, FaultPoint};
+use crate::disk::Crash;
+use crate::faults::{Fall, FaultKind, FaultPoint, Point, Swarm};
 use crate::network::NetworkOptions;
-use crate::node::{Hosted, RoleInit};
+use crate::node::{Assembly, Hosted, Node, RoleInit};
+use crate::shape::Shape;
 
 /// How a fake role reacts to its inputs. All roles of a test have the same `diary`.
 type Script = Rc<dyn Fn(&mut Fake, Time, Input, &mut Effects)>;
+
 type Diary = Rc<RefCell<Vec<String>>>;
 
 struct Fake {
@@ -208,7 +215,8 @@ fn crash_at(point: Point, crash: Crash, seed: u64) -> Vec<String> {
     let swarm = one_node();
     let fakes = persister();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(seed), 0);
-    world.trap = Some(Trap { node: 0, anyone: false, point, skip: 0, crash: Some(crash), length: 10_000 });
+    world.cluster.traps.armed =
+        Some(Trap { node: 0, anyone: false, point, skip: 0, crash: Some(crash), length: 10_000 });
     world.run();
     fakes.diary.take()
 }
@@ -239,7 +247,7 @@ fn a_crash_in_the_middle_of_effects_leaves_the_rest_undone() {
 }
 
 #[test]
-fn a_crash_before_a_deed_leaves_it_undone_and_one_after_it_does_not() {
+fn a_crash_before_a_step_leaves_it_undone_and_one_after_it_does_not() {
     let lost = crash_at(Point::Before(FaultPoint::Append), Crash::Kill, 1);
     assert_eq!(lost, ["n1 found 0", "n1 found 0", "n1 persisted 1"]);
     // Appended data is on its way to the page cache, and a killed process has written all of it or nothing.
@@ -255,8 +263,8 @@ fn a_pause_at_a_point_leaves_nothing_undone_and_ends() {
     let fakes = persister();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
     let point = Point::Before(FaultPoint::Append);
-    world.trap = Some(Trap { node: 0, anyone: false, point, skip: 0, crash: None, length: 1_000_000 });
-    world.start(0);
+    world.cluster.traps.armed = Some(Trap { node: 0, anyone: false, point, skip: 0, crash: None, length: 1_000_000 });
+    world.runtime.start(&mut world.ctx, &mut world.cluster, 0);
     until(&mut world, 900_000);
     assert_eq!(*fakes.diary.borrow(), ["n1 found 0"]);
     until(&mut world, 1_100_000);
@@ -265,12 +273,12 @@ fn a_pause_at_a_point_leaves_nothing_undone_and_ends() {
 
 /// Runs the world up to a time.
 fn until(world: &mut World<'_>, end: u64) {
-    while world.queue.next_at().is_some_and(|at| at <= end) {
-        let Some((at, event)) = world.queue.pop() else { return };
-        world.now = at;
-        world.happen(event);
+    while world.ctx.queue.next_at().is_some_and(|at| at <= end) {
+        let Some((at, event)) = world.ctx.queue.pop() else { return };
+        world.ctx.now = at;
+        world.dispatch(event);
     }
-    world.now = end;
+    world.ctx.now = end;
 }
 
 /// Logs a timer each millisecond of its own clock.
@@ -288,9 +296,9 @@ fn a_restarted_node_begins_at_time_zero() {
     let swarm = one_node();
     let fakes = clock();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
-    world.start(0);
+    world.runtime.start(&mut world.ctx, &mut world.cluster, 0);
     until(&mut world, 2_500);
-    world.crash(0, Crash::Kill, 1_000);
+    world.cluster.crash(&mut world.ctx, 0, Crash::Kill, 1_000);
     until(&mut world, 5_000);
     assert_eq!(*fakes.diary.borrow(), ["1", "1001", "2001", "1", "1001"]);
 }
@@ -300,10 +308,10 @@ fn a_crash_loop_ends_with_its_last_fall() {
     let swarm = one_node();
     let fakes = clock();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
-    world.start(0);
+    world.runtime.start(&mut world.ctx, &mut world.cluster, 0);
     until(&mut world, 2_500);
     let fall = Fall { up: 1_500, crash: Crash::Kill, down: 1_000 };
-    world.relapse(0, vec![fall, fall]);
+    world.cluster.crash_again(&mut world.ctx, 0, vec![fall, fall]);
     until(&mut world, 8_500);
     assert_eq!(*fakes.diary.borrow(), ["1", "1001", "2001", "1", "1001", "1", "1001", "2001"]);
 }
@@ -313,9 +321,9 @@ fn a_paused_node_stands_still_and_its_clock_does_not() {
     let swarm = one_node();
     let fakes = clock();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
-    world.start(0);
+    world.runtime.start(&mut world.ctx, &mut world.cluster, 0);
     until(&mut world, 1_500);
-    world.pause(0, 3_000);
+    world.cluster.nodes.pause(&mut world.ctx, 0, 3_000);
     until(&mut world, 6_000);
     assert_eq!(*fakes.diary.borrow(), ["1", "1001", "4501", "5501"]);
 }
@@ -325,16 +333,16 @@ fn a_clock_that_goes_twice_as_fast_or_jumps_brings_timers_sooner() {
     let swarm = one_node();
     let fakes = clock();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
-    world.start(0);
+    world.runtime.start(&mut world.ctx, &mut world.cluster, 0);
     until(&mut world, 500);
-    world.nodes[0].clocks.set_rate(500, 2_000_000);
-    world.arm_all(0);
+    world.cluster.nodes[0].clocks.set_rate(500, 2_000_000);
+    world.cluster.nodes.arm_timers(&mut world.ctx, 0);
     until(&mut world, 800);
-    world.nodes[0].clocks.jump(800, 3_600_000_000);
-    world.arm_all(0);
+    world.cluster.nodes[0].clocks.jump(800, 3_600_000_000);
+    world.cluster.nodes.arm_timers(&mut world.ctx, 0);
     until(&mut world, 1_500);
-    let told: Vec<u64> = fakes.diary.borrow().iter().map(|line| line.parse().unwrap()).collect();
-    assert_eq!(told, [1, 1_002, 3_600_001_102, 3_600_002_102]);
+    let times: Vec<u64> = fakes.diary.borrow().iter().map(|line| line.parse().unwrap()).collect();
+    assert_eq!(times, [1, 1_002, 3_600_001_102, 3_600_002_102]);
 }
 
 #[test]
@@ -342,11 +350,11 @@ fn a_slow_node_does_one_thing_after_the_other() {
     let swarm = one_node();
     let fakes = clock();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
-    world.nodes[0].slow = 3_000;
-    world.start(0);
+    world.cluster.nodes[0].slow = 3_000;
+    world.runtime.start(&mut world.ctx, &mut world.cluster, 0);
     until(&mut world, 20_000);
-    let told: Vec<u64> = fakes.diary.borrow().iter().map(|line| line.parse().unwrap()).collect();
-    assert!(told.len() < 8 && told.windows(2).all(|pair| pair[1] >= pair[0] + 3_000), "{told:?}");
+    let times: Vec<u64> = fakes.diary.borrow().iter().map(|line| line.parse().unwrap()).collect();
+    assert!(times.len() < 8 && times.windows(2).all(|pair| pair[1] >= pair[0] + 3_000), "{times:?}");
 }
 
 #[test]
@@ -381,15 +389,15 @@ fn faults_come_and_go_and_the_end_finds_every_node_up_whose_disk_can_be_used() {
     for seed in 0..20 {
         let fakes = ping_pong();
         let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(seed), 0);
-        for node in 0..world.nodes.len() {
-            world.start(node);
+        for node in 0..world.cluster.nodes.len() {
+            world.runtime.start(&mut world.ctx, &mut world.cluster, node);
         }
-        world.at(swarm.safety, Event::Heal);
-        world.schedule_fault();
+        world.ctx.schedule_at(swarm.safety, Event::Heal);
+        faults::schedule_next(&mut world.ctx, &mut world.injector);
         until(&mut world, swarm.safety + 1_000_000);
-        assert!(world.nodes.iter().all(|node| node.lost || (node.is_up() && !node.paused)), "seed {seed}");
-        let happened = world.coverage.iter().filter(|(kind, _, count)| *kind == Kind::Fault && *count > 0).count();
-        assert!(happened > 8, "seed {seed}: {}", world.coverage);
+        assert!(world.cluster.nodes.iter().all(|node| node.lost || (node.is_up() && !node.paused)), "seed {seed}");
+        let happened = world.ctx.coverage.iter().filter(|(kind, _, count)| *kind == Kind::Fault && *count > 0).count();
+        assert!(happened > 8, "seed {seed}: {}", world.ctx.coverage);
     }
 }
 
@@ -401,18 +409,22 @@ fn only_replicas_that_may_vote_make_a_healed_quorum() {
     for seed in 0..20 {
         let fakes = Fakes { abstains: Some(nodes[0]), ..ping_pong() };
         let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(seed), 0);
-        for node in 0..world.nodes.len() {
-            world.start(node);
+        for node in 0..world.cluster.nodes.len() {
+            world.runtime.start(&mut world.ctx, &mut world.cluster, node);
         }
         let member = |host: &Node| Member {
             replica: ReplicaId(host.id.0.into()),
             node: host.id,
             incarnation: host.disk.incarnation(group).unwrap(),
         };
-        let members = Members::first(world.nodes.iter().map(member).collect());
-        world.census.get_mut(group).unwrap().apply(members);
+        let members = Members::first(world.cluster.nodes.iter().map(member).collect());
+        world.cluster.memberships.get_mut(group).unwrap().apply(members);
         world.heal();
-        assert!(!world.healthy.contains(&nodes[0]) && world.healthy.len() * 2 > nodes.len(), "{:?}", world.healthy);
+        assert!(
+            !world.cluster.healthy.contains(&nodes[0]) && world.cluster.healthy.len() * 2 > nodes.len(),
+            "{:?}",
+            world.cluster.healthy
+        );
     }
 }
 

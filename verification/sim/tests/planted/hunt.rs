@@ -43,7 +43,8 @@ fn a_hostile_client_finds_the_derived_id_and_the_date() {
         (Bug::TwinRowsUnpaired, &["Unpaired", "out of order"]),
     ] {
         let found = look(&REAL, bug, seeds(0, FEW));
-        let is_found = found.as_ref().is_some_and(|(_, it)| parts.iter().any(|part| it.text.contains(part)));
+        let is_found =
+            found.as_ref().is_some_and(|(_, violation)| parts.iter().any(|part| violation.text.contains(part)));
         assert!(is_found, "{}: {found:?}", bug.name());
     }
 }
@@ -145,7 +146,10 @@ fn what_never_resolves_is_found_as_liveness() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn an_entry_heals_from_a_copy_that_is_only_accepted() {
     let found = hunt(&REAL, Bug::AcceptedCopyRefused, seeds(0, FEW)).found;
-    assert!(found.as_ref().is_some_and(|(_, it)| it.text.contains("as lost, but there is a good copy")), "{found:?}");
+    assert!(
+        found.as_ref().is_some_and(|(_, violation)| violation.text.contains("as lost, but there is a good copy")),
+        "{found:?}"
+    );
 }
 
 #[test]

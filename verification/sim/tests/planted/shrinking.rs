@@ -116,8 +116,9 @@ impl Assembly for Mutants {
     }
 }
 
-/// The runs for bugs with which clusters get stuck. Their clients retry for minutes before that counts as a failure, and shrinking
-/// repeats that wait for each step that it keeps. So these runs are small from the start, which only makes a tenth harder to reach.
+/// The runs for bugs with which clusters get stuck. Their clients retry for minutes before that counts as a failure,
+/// and shrinking repeats that wait for each step that it keeps. So these runs are small from the start, which only
+/// makes a tenth harder to reach.
 const SMALL: &str = "groups=2,clients=2,operations=10,batch=2,safety=5s,books=0,payments=0,stream=0,audits=0";
 
 /// Finds a failing seed and shrinks it; returns the number of events left, and before.

@@ -1,4 +1,4 @@
-//! Runs that end with moves which wait for a format level must reach their final checks, like any other run.
+//! Runs that end with moves which wait for a format version must reach their final checks, like any other run.
 
 use drachma_sim::checkers::conservation::Conservation;
 use drachma_sim::checkers::{Checker, Checkers, End, Verdict};

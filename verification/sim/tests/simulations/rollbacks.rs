@@ -1,5 +1,6 @@
-//! A majority of one group is set back to old copies of its disks, and the other group knows better. The first must stop before it
-//! chooses an entry, stay stopped without the second, and lose nothing once newer disks return. The second must never stop.
+//! A majority of one group is set back to old copies of its disks, and the other group knows better. The first must
+//! stop before it chooses an entry, stay stopped without the second, and lose nothing once newer disks return. The
+//! second must never stop.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

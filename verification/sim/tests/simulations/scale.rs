@@ -12,6 +12,6 @@ fn a_move_costs_a_few_messages_for_each_node_and_an_idle_node_the_same_in_any_cl
         assert!((nodes - 1..=6 * nodes).contains(&announced.messages), "{announced:?}");
         assert!(announced.maps <= nodes / 4 && announced.all <= 20 * nodes, "{announced:?}");
         assert!(lost.messages <= 12 * nodes && links <= 16 + 8 + 4, "{lost:?} {links}");
-        assert!([announced, lost].iter().all(|it| it.time.is_some_and(|time| time < 3_000_000)), "{lost:?}");
+        assert!([announced, lost].iter().all(|spread| spread.time.is_some_and(|time| time < 3_000_000)), "{lost:?}");
     }
 }

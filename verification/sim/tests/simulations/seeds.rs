@@ -79,7 +79,8 @@ fn the_change_stream_is_followed_backed_up_and_restored() {
         readings += outcome.coverage.count(Kind::Books, "read after a restore");
         let windows = || outcome.history.windows.iter().map(|record| &record.window);
         rows += windows().map(|window| window.rows.len()).sum::<usize>();
-        checks += outcome.history.checks.iter().filter(|check| windows().any(|it| it.until >= check.cut)).count();
+        checks +=
+            outcome.history.checks.iter().filter(|check| windows().any(|window| window.until >= check.cut)).count();
     }
     assert!(rows > 20 && checks > 0 && readings > 0, "{rows} rows, {checks} checks, {readings} readings");
 }

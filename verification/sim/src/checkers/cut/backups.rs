@@ -1,5 +1,5 @@
-//! Judges the backup at the end of a run: `backup verify` accepts it, it has the whole order, and its books are the cluster's at
-//! every cut that it calls restorable.
+//! Checks the backup at the end of a run: `backup verify` accepts it, it has all changes in order, and its books equal
+//! the cluster's at every cut that it calls restorable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,15 +18,18 @@ use crate::history::WindowRecord;
 
 /// `all` is the order of all changes, and `last` the state of the cluster.
 pub(super) fn judge(all: &[Change], last: &State, end: &End<'_>) -> Verdict {
-    let (founding, mut parts) = end.history.backup.read().map_err(|flaw| format!("an object {flaw}"))?;
-    let origin = &founding.origin;
-    let tips = backup::tips(&founding.origin, &parts)?;
+    let (header, mut parts) = end.history.backup.read().map_err(|corruption| format!("an object {corruption}"))?;
+    let origin = &header.origin;
+    let tips = backup::tips(&header.origin, &parts)?;
     verify(origin, &parts, &tips)?;
     let rows = backup::rows(&parts).filter(|row| !matches!(row.what, Changed::Key(_))).cloned().collect();
     let window = Window { since: FIRST, until: Timestamp(u64::MAX), rows, ..Window::default() };
     is_exact(all, &WindowRecord { filter: ChangeFilter::LEDGER, window })?;
     let books = keep_books(all, origin, parts.iter().zip(&tips), &end.history.checks)?;
-    State { accounts: books.accounts().map(|it| (it.id, *it)).collect(), keys: books.keys }.equals(last)?;
+    State { accounts: books.accounts().map(|account| (account.id, *account)).collect(), keys: books.keys }
+        .equals(last)?;
+
+    // The verifier must also notice a loss that changes no sum.
     match parts.iter_mut().find_map(lose_rejection) {
         Some(lost) if verify(origin, &parts, &tips).is_ok() => Err(format!("it is accepted without {lost:?}")),
         _ => Ok(()),
@@ -43,11 +46,12 @@ pub(super) fn verify(origin: &StreamOrigin, parts: &[Part], tips: &[Tip]) -> Ver
     decided.into_iter().find(|id| !seen.insert(*id)).map_or(Ok(()), |id| Err(format!("{id} has two outcomes")))
 }
 
-/// Removes a rejection, which changes no sum (hazard B22).
+/// Removes a rejection, which changes no sum.
 fn lose_rejection(part: &mut Part) -> Option<Change> {
-    let Part::Changes(stretch) = part else { return None };
-    let is_rejection = |row: &Change| matches!(&row.what, Changed::Outcome(it) if it.outcome != Outcome::Committed);
-    stretch.rows.iter().position(is_rejection).map(|place| stretch.rows.remove(place))
+    let Part::Changes(batch) = part else { return None };
+    let is_rejection =
+        |row: &Change| matches!(&row.what, Changed::Outcome(decided) if decided.outcome != Outcome::Committed);
+    batch.rows.iter().position(is_rejection).map(|index| batch.rows.remove(index))
 }
 
 /// What the cluster had at cuts, which are visited in ascending order.
@@ -67,7 +71,7 @@ impl Truth<'_> {
         Ok(())
     }
 
-    /// Checks the keys at a cut: a scan must neither undo a change nor keep a deleted key (hazards B11 and B24). In a
+    /// Checks the keys at a cut: a scan must neither undo a change nor keep a deleted key. In a
     /// gap, only the keys that it does not concern count.
     fn has_keys(&mut self, books: &Replay, cut: Timestamp, is_in_gap: bool) -> Verdict {
         let (below, rest) = self.rest.split_at(self.rest.partition_point(|row| row.at.timestamp < cut));

@@ -4,10 +4,10 @@
 //! - By effective dates, a report is complete once its closing is acknowledged, and never without one.
 //! - A page of sorted accounts lacks none that was created below its cut.
 //! - The pages of a list are the filtered stream, reversed.
-//! - Events tell each transaction once, with the money that it has posted, and an id means one event.
+//! - Events report each transaction once, with the money that it has posted, and no two events share an id.
 //!
-//! It has its own rules for lines, filters and rights. With the product it shares only the rendering of a record as a receipt, which
-//! [`payments`](crate::checkers::payments) checks.
+//! It has its own rules for lines, filters and rights. With the product it shares only the rendering of a record as a
+//! receipt, which [`payments`](crate::checkers::payments) checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -56,18 +56,23 @@ pub(super) fn judge(all: &[Change], opening: &State, history: &History) -> Verdi
     let mut ids = BTreeMap::new();
     for BooksRecord { invoked, rights, reading } in &history.books {
         let found = match reading {
-            Reading::Report(request, sums) => books.report(request, sums).map_err(|it| format!("{request:?}: {it}")),
-            Reading::Accounts(request, page) => books.sorted(request, page).map_err(|it| format!("{request:?}: {it}")),
+            Reading::Report(request, sums) => {
+                books.report(request, sums).map_err(|error| format!("{request:?}: {error}"))
+            }
+            Reading::Accounts(request, page) => {
+                books.sorted(request, page).map_err(|error| format!("{request:?}: {error}"))
+            }
             Reading::Transactions { filter, limit, cut, pages } => {
-                books.list((filter, rights), (*limit, *cut), pages).map_err(|it| format!("{filter:?}: {it}"))
+                books.list((filter, rights), (*limit, *cut), pages).map_err(|error| format!("{filter:?}: {error}"))
             }
             Reading::Period { request, chart, report } => {
-                let mut known = history.closings.iter().filter(|it| it.closed.is_some_and(|at| at < *invoked));
-                let is_due = known.any(|it| request.until <= Some(it.before));
-                books.period(request, chart.as_ref(), report, is_due).map_err(|it| format!("{request:?}: {it}"))
+                let mut known =
+                    history.closings.iter().filter(|closing| closing.closed.is_some_and(|at| at < *invoked));
+                let is_due = known.any(|closing| request.until <= Some(closing.before));
+                books.period(request, chart.as_ref(), report, is_due).map_err(|error| format!("{request:?}: {error}"))
             }
             Reading::Events(span, events) => {
-                books.events(span, rights, events, &mut ids).map_err(|it| format!("the events of {span:?}: {it}"))
+                books.events(span, rights, events, &mut ids).map_err(|error| format!("the events of {span:?}: {error}"))
             }
         };
         found.map_err(|text| format!("asked by {} at {invoked} us, {text}", rights.user))?;
@@ -141,17 +146,19 @@ fn selects(filter: &TransactionFilter, (record, receipt): &(Record, Receipt)) ->
     let ledger = if let Some(LedgerRef::Number(number)) = filter.ledger { Some(number) } else { None };
     let operations = || record.operations.iter().map(|(_, operation)| operation);
     let effective = operations().find_map(|operation| match operation {
-        Operation::Transfer(it) | Operation::Pend(Pend { transfer: it, .. }) if it.effective_at > Date(0) => {
-            Some(it.effective_at)
+        Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) if transfer.effective_at > Date(0) => {
+            Some(transfer.effective_at)
         }
         _ => None,
     });
     let date = effective.or(receipt.effective_at).filter(|_| filter.effective).unwrap_or(receipt.at);
     let has_account = |wanted: AccountId| {
-        let mut used = operations().flat_map(|it| it.subjects()).flatten().filter_map(|it| it.account());
-        used.any(|it| it == wanted) || receipt.transfers.iter().map(movement).any(|it| [it.0, it.1].contains(&wanted))
+        let mut used =
+            operations().flat_map(|operation| operation.subjects()).flatten().filter_map(|subject| subject.account());
+        used.any(|account| account == wanted)
+            || receipt.transfers.iter().map(movement).any(|(debit, credit, _)| [debit, credit].contains(&wanted))
     };
-    let [least, most] = [filter.min_amount, filter.max_amount].map(|amount| amount.map(|it| it.digits()));
+    let [least, most] = [filter.min_amount, filter.max_amount].map(|amount| amount.map(|amount| amount.digits()));
     let amounts = least.unwrap_or(0)..=most.unwrap_or(u128::MAX);
     let has_amount = |line: &Line| Some(line.ledger.number) == ledger && amounts.contains(&line.amount.digits());
     let is_committed = receipt.outcome == Outcome::Committed;
@@ -208,8 +215,8 @@ fn told(event: &Event) -> Told {
         Happened::Switched { ledger, name, .. } => Told::Switched(name.id(ledger.number)),
         Happened::PeriodClosed { ledger, before, .. } => Told::Closed(ledger.number, *before),
         Happened::Updated { ledger, name, change } => {
-            let terms = [change.before, change.after].map(|it| (it.frozen, it.overdraft_limit.digits()));
-            Told::Updated(name.id(ledger.number), terms)
+            let controls = [change.before, change.after].map(|state| (state.frozen, state.overdraft_limit.digits()));
+            Told::Updated(name.id(ledger.number), controls)
         }
     }
 }
@@ -218,9 +225,10 @@ impl<'a> Books<'a> {
     fn of(all: &'a [Change], opening: &State) -> Books<'a> {
         let mut accounts = BTreeMap::<AccountId, Account>::new();
         let mut records = BTreeMap::new();
-        for (id, it) in &opening.accounts {
-            let postings = vec![(Moment::default(), Date(0), turnover(it.debits_posted, it.credits_posted))];
-            accounts.insert(*id, Account { ledger: it.ledger, code: it.code, postings, ..Account::default() });
+        for (id, account) in &opening.accounts {
+            let postings = vec![(Moment::default(), Date(0), turnover(account.debits_posted, account.credits_posted))];
+            accounts
+                .insert(*id, Account { ledger: account.ledger, code: account.code, postings, ..Account::default() });
         }
         for Change { at, txn, what, .. } in all {
             if let Some(Transition::Created((new, label))) = transition(what) {
@@ -230,12 +238,12 @@ impl<'a> Books<'a> {
                 account.created = at.timestamp;
                 account.name =
                     if let Some(Label::Account { name, .. }) = label { Some(name.to_string()) } else { None };
-            } else if let Changed::Posted(Posting { transfer: it, sides, .. }) = what {
+            } else if let Changed::Posted(Posting { transfer, sides, .. }) = what {
                 let (id, amounts) = match sides {
-                    Sides::Debit => (it.debit, turnover(it.amount, 0)),
-                    _ => (it.credit, turnover(0, it.amount)),
+                    Sides::Debit => (transfer.debit, turnover(transfer.amount, 0)),
+                    _ => (transfer.credit, turnover(0, transfer.amount)),
                 };
-                let effective = if it.effective_at > Date(0) { it.effective_at } else { at.date };
+                let effective = if transfer.effective_at > Date(0) { transfer.effective_at } else { at.date };
                 accounts.entry(id).or_default().postings.push((*at, effective, amounts));
             } else if let Changed::Outcome(decided) = what
                 && let Some(record) = decided.decoded()
@@ -247,13 +255,13 @@ impl<'a> Books<'a> {
         Books { all, accounts, records }
     }
 
-    /// Hazards R5 to R8.
+    /// Checks that a report equals a replay of the postings below its cut.
     fn report(&self, request: &SumsRequest, sums: &Summed) -> Verdict {
         let lines = self.lines(request, sums.cut, sums.is_complete)?;
         if lines == sums.lines { Ok(()) } else { Err(format!("it has {sums:?}, but a replay gives {lines:?}")) }
     }
 
-    /// A complete report has every posting that its period ever gets (hazard R35). It `is_due` if its closing was known.
+    /// A complete report has every posting that its period ever gets. It `is_due` if its closing was known.
     fn period(&self, request: &ReportRequest, chart: Option<&Chart>, report: &Report, is_due: bool) -> Verdict {
         if !report.complete {
             return if is_due { Err("its period is closed, but it is not complete".to_owned()) } else { Ok(()) };
@@ -261,7 +269,7 @@ impl<'a> Books<'a> {
         let ReportRequest { since, until, dates: dated, balances, .. } = request.clone();
         let ledger = report.ledger.number;
         let mut updates = self.all.iter().filter_map(|row| row.what.updated());
-        if !updates.any(|it| it.ledger == ledger && until <= Some(it.after.closed_before)) {
+        if !updates.any(|update| update.ledger == ledger && until <= Some(update.after.closed_before)) {
             return Err("it is complete, but its period was never closed".to_owned());
         }
         let grouping = request.grouping(chart).map_err(|error| error.to_string())?;
@@ -279,7 +287,7 @@ impl<'a> Books<'a> {
         is_complete: bool,
     ) -> Result<BTreeMap<LineKey, LineSums>, String> {
         let mut lines = BTreeMap::<LineKey, LineSums>::new();
-        for (id, account) in self.accounts.iter().filter(|(_, it)| it.ledger == request.ledger) {
+        for (id, account) in self.accounts.iter().filter(|(_, account)| account.ledger == request.ledger) {
             let mut own = LineSums::default();
             for (at, effective, amounts) in &account.postings {
                 let date = if request.dated == Dated::Effective { *effective } else { at.date };
@@ -301,10 +309,11 @@ impl<'a> Books<'a> {
 
     fn sorted(&self, request: &SortedRequest, page: &Sorted) -> Verdict {
         let after = request.after.as_ref().map(ToString::to_string);
-        let is_wanted =
-            |it: &Account| it.ledger == request.ledger && it.is_selected(&request.selector) && it.name > after;
-        let wanted = self.accounts.iter().filter(|(_, it)| is_wanted(it));
-        let wanted: BTreeMap<_, _> = wanted.map(|(id, it)| (&it.name, (id, it))).into_iter().collect();
+        let is_wanted = |account: &Account| {
+            account.ledger == request.ledger && account.is_selected(&request.selector) && account.name > after
+        };
+        let wanted = self.accounts.iter().filter(|(_, account)| is_wanted(account));
+        let wanted: BTreeMap<_, _> = wanted.map(|(id, account)| (&account.name, (id, account))).into_iter().collect();
         let mut rows = page.accounts.iter().peekable();
         let mut has_more = false;
         for (name, (id, account)) in wanted {
@@ -328,24 +337,30 @@ impl<'a> Books<'a> {
         if is_right { Ok(()) } else { Err(format!("{page:?} has other accounts, or the wrong length")) }
     }
 
-    /// Hazards R1, R2 and R29.
+    /// Checks that the pages of a list have exactly the records that its filter selects and its user may see, newest
+    /// first.
     fn list(
         &self,
         (filter, rights): (&TransactionFilter, &Rights),
         (limit, cut): (u32, Timestamp),
         pages: &[ListedPage],
     ) -> Verdict {
-        let visible = self.records.range(..(cut, TxnId::default())).rev().filter(|(_, it)| may_see(rights, &it.0));
-        let mut rest = visible.map(|(place, it)| (place, &it.1, selects(filter, it))).filter(|it| it.2 != Some(false));
+        let visible =
+            self.records.range(..(cut, TxnId::default())).rev().filter(|(_, (record, _))| may_see(rights, record));
+        let mut rest = visible
+            .map(|(position, entry)| (position, &entry.1, selects(filter, entry)))
+            .filter(|(_, _, is_selected)| *is_selected != Some(false));
         for (number, page) in pages.iter().enumerate() {
-            for (place, receipt) in &page.rows {
-                let next = rest.find(|(own, _, is_selected)| is_selected.is_some() || *own == place);
-                if next.is_none_or(|(own, expected, _)| (own, expected) != (place, receipt)) {
-                    return Err(format!("page {number} has {receipt:?} at {place:?}, but the stream has {next:?}"));
+            for (position, receipt) in &page.rows {
+                let next = rest.find(|(own, _, is_selected)| is_selected.is_some() || *own == position);
+                if next.is_none_or(|(own, expected, _)| (own, expected) != (position, receipt)) {
+                    return Err(format!("page {number} has {receipt:?} at {position:?}, but the stream has {next:?}"));
                 }
             }
             let is_missed = |at: Date| !page.has_next || page.searched_to.is_none_or(|searched| at > searched);
-            if let Some(missed) = rest.clone().find(|(_, it, is_selected)| is_selected.is_some() && is_missed(it.at)) {
+            if let Some(missed) =
+                rest.clone().find(|(_, receipt, is_selected)| is_selected.is_some() && is_missed(receipt.at))
+            {
                 return Err(format!("page {number} has searched to {:?}, but lacks {missed:?}", page.searched_to));
             }
             if page.rows.len() > limit as usize {
@@ -362,21 +377,26 @@ impl<'a> Books<'a> {
         let mut postings = Vec::new();
         let mut moves = false;
         for row in rows {
-            match (&row.what, transition(&row.what).filter(|it| is_own(it.ledger()))) {
-                (Changed::Posted(Posting { transfer: it, sides: Sides::Debit, .. }), _) if is_own(it.ledger) => {
-                    postings.push((it.debit, it.credit, it.amount));
+            match (&row.what, transition(&row.what).filter(|change| is_own(change.ledger()))) {
+                (Changed::Posted(Posting { transfer, sides: Sides::Debit, .. }), _) if is_own(transfer.ledger) => {
+                    postings.push((transfer.debit, transfer.credit, transfer.amount));
                 }
                 (_, Some(Transition::Created((new, _)))) if !new.id.is_definition() => {
                     events.insert(Told::Created(new.id));
                 }
                 (_, Some(Transition::Switched(switch))) => _ = events.insert(Told::Switched(switch.account)),
-                (_, Some(Transition::Updated(it))) if it.account.is_definition() => {
-                    events.extend((it.before != it.after).then_some(Told::Closed(it.ledger, it.after.closed_before)));
+                (_, Some(Transition::Updated(update))) if update.account.is_definition() => {
+                    events.extend(
+                        (update.before != update.after)
+                            .then_some(Told::Closed(update.ledger, update.after.closed_before)),
+                    );
                 }
-                (_, Some(Transition::Updated(it))) if !it.forced || it.metadata || it.before != it.after => {
+                (_, Some(Transition::Updated(update)))
+                    if !update.forced || update.metadata || update.before != update.after =>
+                {
                     events.insert(Told::Updated(
-                        it.account,
-                        [it.before, it.after].map(|it| (it.frozen, it.overdraft_limit)),
+                        update.account,
+                        [update.before, update.after].map(|controls| (controls.frozen, controls.overdraft_limit)),
                     ));
                 }
                 (_, Some(Transition::Hold(hold))) if hold.state == PendingState::Expired => {
@@ -389,15 +409,17 @@ impl<'a> Books<'a> {
         let moves = moves || !postings.is_empty();
         let postings = sorted(postings.into_iter());
         events.extend(
-            match self.records.get(&(rows[0].at.timestamp, rows[0].txn)).filter(|it| may_see(rights, &it.0)) {
-                Some((_, it)) => Some(Told::Named(it.name.to_string(), (it.kind != Kind::Other).then_some(postings))),
+            match self.records.get(&(rows[0].at.timestamp, rows[0].txn)).filter(|(record, _)| may_see(rights, record)) {
+                Some((_, receipt)) => {
+                    Some(Told::Named(receipt.name.to_string(), (receipt.kind != Kind::Other).then_some(postings)))
+                }
                 None => moves.then_some(Told::Raw(rows[0].txn, postings)),
             },
         );
         events
     }
 
-    /// `ids` has the place of each event so far, by its id (hazard R21).
+    /// Checks the events of a span of timestamps. `ids` has the stream position of each event so far, by its id.
     fn events(
         &self,
         span: &Range<Timestamp>,
@@ -406,11 +428,12 @@ impl<'a> Books<'a> {
         ids: &mut BTreeMap<EventId, Place>,
     ) -> Verdict {
         let index = |at: Timestamp| self.all.partition_point(|row| row.at.timestamp < at);
-        let place = |row: &Change| (row.at.timestamp, row.txn);
+        let position = |row: &Change| (row.at.timestamp, row.txn);
         let mut rest = events;
-        for rows in self.all[index(span.start)..index(span.end)].chunk_by(|one, other| place(one) == place(other)) {
+        for rows in self.all[index(span.start)..index(span.end)].chunk_by(|one, other| position(one) == position(other))
+        {
             let expected = self.expected(rows, rights);
-            let here = place(&rows[0]);
+            let here = position(&rows[0]);
             let (own, later) = rest.split_at(expected.len().min(rest.len()));
             if own.iter().map(told).collect::<BTreeSet<Told>>() != expected {
                 return Err(format!("{here:?} must give {expected:?}, but the next ones are {own:?}"));

@@ -1,13 +1,13 @@
-//! Judges what `recover` makes of a disaster, by the rows that the checker's own ledgers have written.
+//! Checks the result of `recover` after a disaster, against the rows that the checker's own ledgers have written.
 //!
-//! The run goes on after a disaster, so there are three kinds of true rows:
+//! A disaster is only pretended and the run continues, so there are three kinds of true rows:
 //!
 //! - *Applied* before it, on any replica. The promises are about these.
 //! - Written by the *tail* of a healthy group: the entries of its best collected log that no replica had applied. An
 //!   election could have chosen them, so the recovery must keep them, even if the run discards them later.
 //! - *Future* rows. They show what a transaction that was in doubt really does. A healthy group that writes one for a
 //!   transaction of the result had prepared it, so the recovery had all that it needs to derive the row. That is why
-//!   most is judged at the end.
+//!   most checks run at the end.
 //!
 //! Each transaction of the result is whole and has happened, every other one with a trace is listed, and with current
 //! survivors none is missing. The keys are those that the kept requests give when they run in order. `resend` then
@@ -129,7 +129,7 @@ struct Healthy {
 struct Recovered {
     at: u64,
     plan: Plan,
-    /// The number of facts before the disaster.
+    /// The number of rows written before the disaster.
     applied: usize,
     healthy: Healthy,
     origin: StreamOrigin,
@@ -168,8 +168,8 @@ fn is_same(one: &Changed, other: &Changed) -> bool {
 /// own date, which is unknown until it applies the commit.
 fn with_whole_timeout(row: &Change) -> Change {
     let mut row = row.clone();
-    if let Changed::Transition(it) = &mut row.what
-        && let Transition::Hold(hold) = &mut **it
+    if let Changed::Transition(change) = &mut row.what
+        && let Transition::Hold(hold) = &mut **change
     {
         hold.expires_at = hold.expires_at.and(hold.timeout.map(|timeout| hold.made_at + timeout));
     }
@@ -244,15 +244,19 @@ impl Stream {
     /// The date before which a ledger is closed.
     fn closed_before(&self, ledger: u32) -> Date {
         let updates = self.transactions.values().flat_map(|(_, rows)| rows).filter_map(Changed::updated);
-        updates.filter(|it| it.ledger == ledger).map(|it| it.after.closed_before).max().unwrap_or_default()
+        updates
+            .filter(|update| update.ledger == ledger)
+            .map(|update| update.after.closed_before)
+            .max()
+            .unwrap_or_default()
     }
 
-    /// It has the outcome that a row gives, if any, and the row itself unless `may_differ`.
+    /// Checks that the stream has the outcome that a row gives, if any, and the row itself unless `may_differ`.
     fn has(&self, row: &Change, may_differ: bool, why: &str) -> Verdict {
         let found = self.rows(place(row));
         let is_there = |side: &Changed| {
             decided(row.txn, side).is_none_or(|(id, outcome)| self.outcomes.get(&id) == Some(&outcome))
-                && (may_differ || found.iter().any(|it| is_same(it, side)))
+                && (may_differ || found.iter().any(|own| is_same(own, side)))
         };
         if sides(&row.what).iter().all(is_there) {
             return Ok(());
@@ -267,7 +271,7 @@ impl Cut {
         let mut healthy = Healthy::default();
         let mut votes = BTreeMap::new();
         let mut scratch = Cut { key_changes: self.key_changes.clone(), ..Cut::default() };
-        for &Used { group, log, .. } in used.iter().filter(|it| it.is_healthy) {
+        for &Used { group, log, .. } in used.iter().filter(|survivor| survivor.is_healthy) {
             // A new group that has applied nothing has no shard.
             let Some(mut ledger) = self.ledgers.get(&group).cloned() else { continue };
             while let Some(bytes) = log.get(ledger.applied().0 as usize) {
@@ -278,14 +282,16 @@ impl Cut {
             for open in [true, false].into_iter().flat_map(|own| ledger.bundles().prepared(group, own)) {
                 let Some(other) = votes.insert(open.bundle.id, open.vote.at.timestamp) else { continue };
                 let transfers: Vec<Transfer> = from_slice(&open.bundle.body).map_err(|error| error.to_string())?;
-                healthy.voted.extend(transfers.iter().map(|it| (other.max(open.vote.at.timestamp), TxnId::from(it))));
+                healthy.voted.extend(
+                    transfers.iter().map(|transfer| (other.max(open.vote.at.timestamp), TxnId::from(transfer))),
+                );
             }
             healthy.groups.insert(group);
         }
         Ok(healthy)
     }
 
-    /// Judges what can be judged at once, and keeps the result for the end.
+    /// Runs the checks that need no future rows, and keeps the result for the end of the run.
     pub(super) fn judge_disaster(&mut self, disaster: &Disaster<'_>) -> Verdict {
         let Disaster { at, plan, origin, parts, .. } = *disaster;
         let tips = backup::tips(origin, parts)?;
@@ -293,6 +299,8 @@ impl Cut {
         if !tips.last().is_some_and(|tip| tip.has_keys_at(tip.end)) {
             return Err("its end cannot be restored with keys".to_owned());
         }
+
+        // Collect the requests in the survivors' logs, to compare the result with them.
         let healthy = self.healthy(&disaster.used)?;
         let Some(recoveries) = &mut self.recoveries else { return Ok(()) };
         let pages = parts.iter().filter_map(|part| if let Part::Keys(page) = part { Some(page) } else { None });
@@ -326,8 +334,7 @@ impl Cut {
 }
 
 impl Recoveries {
-    /// Takes in the rows of an entry. `has_moved` if the group has got or lost anything with it, or is copying
-    /// something out.
+    /// Records the rows of an entry. `has_moved` if the group has gained or lost data with it, or is copying data out.
     pub(super) fn note(&mut self, &Chosen { group, slot, entry }: &Chosen<'_>, rows: &[Change], has_moved: bool) {
         self.note_requests(entry);
         self.facts.extend(rows.iter().map(|row| Fact { group, slot, row: row.clone() }));
@@ -392,10 +399,10 @@ impl Recoveries {
         tails.try_for_each(|row| result.stream.has(row, false, "which a healthy group has"))
     }
 
-    /// The first commands of an entry that panics are kept, and nothing after them is applied (hazard B18).
+    /// The first commands of an entry that panics are kept, and nothing after them is applied.
     fn has_stopped(&self, result: &Recovered, disaster: &Disaster<'_>, stop: &Stop) -> Verdict {
         let Stop { group, slot, rows } = stop;
-        if !result.plan.groups.iter().any(|it| (it.group, it.stopped) == (*group, Some(*slot))) {
+        if !result.plan.groups.iter().any(|plan| (plan.group, plan.stopped) == (*group, Some(*slot))) {
             return Err(format!("{group} does not stop at {slot}"));
         }
         if !self.has_stayed(*group, *slot) {
@@ -407,15 +414,18 @@ impl Recoveries {
         let is_private = |row: &Change| {
             matches!(row.what, Changed::Posted(Posting { sides: Sides::Both, kind: PostingKind::Alone, .. }))
         };
-        let later = self.facts.iter().filter(|it| it.group == *group && it.slot >= *slot && !disaster.has_backup);
-        let mut later = later.map(|it| &it.row).filter(|row| is_private(row) && !rows.contains(row));
+        let later = self
+            .facts
+            .iter()
+            .filter(|written| written.group == *group && written.slot >= *slot && !disaster.has_backup);
+        let mut later = later.map(|written| &written.row).filter(|row| is_private(row) && !rows.contains(row));
         match later.find(|row| !result.stream.rows(place(row)).is_empty()) {
             Some(row) => Err(format!("it has {row:?}, which {group} has only written after the panic")),
             None => Ok(()),
         }
     }
 
-    /// Judges all results by the whole run.
+    /// Checks all results against the rows of the whole run.
     pub(super) fn judge(&self, end: &End<'_>) -> Verdict {
         let truth = Stream::of(self.facts.iter().map(|fact| &fact.row));
         self.results.iter().try_for_each(|result| {
@@ -597,8 +607,8 @@ impl Recovered {
             && (self.healthy.voted.contains(&(row.at.timestamp, row.txn)) || !self.stream.rows(place(row)).is_empty())
     }
 
-    /// Below the cut, what healthy groups had in doubt is whole if it is there at all (hazard B17), and their bundles
-    /// are there (hazard B25).
+    /// Below the cut, what healthy groups had in doubt is whole if it is there at all, and their bundles
+    /// are there.
     fn has_future(&self, future: &[Fact]) -> Verdict {
         future.iter().filter(|fact| self.is_due(fact)).try_for_each(|Fact { row, .. }| {
             // A posting may stand for its outcome, and an account that is closed and opened again needs no row.
@@ -609,33 +619,39 @@ impl Recovered {
         })
     }
 
-    /// A period that stays closed has every posting that it ever had, and only such a period keeps its totals (hazard
-    /// R12).
+    /// A period that stays closed has every posting that it ever had, and only such a period keeps its totals.
     fn has_closed_periods(&self, facts: &[Fact]) -> Verdict {
         let closed = self.stream.closed_before(LEDGER);
-        if let Some(key) = self.keys.keys().find(|key| KeptTotals::closing_of(key).is_some_and(|it| it.before > closed))
+        if let Some(key) =
+            self.keys.keys().find(|key| KeptTotals::closing_of(key).is_some_and(|closing| closing.before > closed))
         {
             return Err(format!("it keeps {key:?}, but is only closed before {closed:?}"));
         }
         let is_closed = |row: &&Change| {
-            posted(&row.what).is_some_and(|it| it.ledger == LEDGER && it.effective_date(row.at.date) < closed)
+            posted(&row.what)
+                .is_some_and(|transfer| transfer.ledger == LEDGER && transfer.effective_date(row.at.date) < closed)
         };
         let mut rows = facts.iter().map(|fact| &fact.row).filter(is_closed);
         rows.try_for_each(|row| self.stream.has(row, false, "which is in a closed period"))
     }
 
-    /// Before any loss, it has every outcome that a client had been told. Some rejections are not recorded.
+    /// Checks that the result has every outcome from before the cut that a client had received. Some rejections are not
+    /// recorded.
     fn has_answers(&self, truth: &Stream, End { history, .. }: &End<'_>) -> Verdict {
-        let transfers = history.transfers.iter().map(|(txn, it)| (txn, it.answers.first().copied()));
+        let transfers = history.transfers.iter().map(|(txn, record)| (txn, record.answers.first().copied()));
         let transactions = history.all_transactions();
-        let transactions = transactions.filter(|(_, it)| it.transaction.writes()).map(|(txn, it)| (txn, it.outcome()));
+        let transactions =
+            transactions.filter(|(_, record)| record.transaction.writes()).map(|(txn, record)| (txn, record.outcome()));
         let late = truth.transactions.iter().filter(|((at, _), _)| !self.is_exact(*at));
         let late = late.flat_map(|((_, txn), (_, rows))| rows.iter().filter_map(|row| decided(*txn, row)));
         let late: BTreeMap<_, _> = late.into_iter().collect();
         for (txn, answer) in transfers.chain(transactions).filter(|(txn, _)| !late.contains_key(*txn)) {
-            let Some((_, told)) = answer.filter(|(at, _)| *at < self.at) else { continue };
-            if truth.outcomes.get(txn) == Some(&told) && self.stream.outcomes.get(txn) != Some(&told) {
-                return Err(format!("{txn} was answered with {told:?}, and has {:?}", self.stream.outcomes.get(txn)));
+            let Some((_, outcome)) = answer.filter(|(at, _)| *at < self.at) else { continue };
+            if truth.outcomes.get(txn) == Some(&outcome) && self.stream.outcomes.get(txn) != Some(&outcome) {
+                return Err(format!(
+                    "{txn} was answered with {outcome:?}, and has {:?}",
+                    self.stream.outcomes.get(txn)
+                ));
             }
         }
         Ok(())

@@ -1,7 +1,8 @@
 //! Replays the changes of all groups in the order of their timestamps.
 //!
-//! Every prefix must be a state that a single ledger could have had: whole transactions, and no broken rule. Reads and trial balances
-//! must have seen the prefix that their timestamps name, and the last prefix is the state of the cluster.
+//! Every prefix must be a state that a single ledger could have had: whole transactions, and no broken rule. Reads and
+//! trial balances must have seen the prefix that their timestamps name, and the last prefix is the state of the
+//! cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -113,7 +114,9 @@ impl Order {
         for ((timestamp, txn), (_, rows)) in &self.0 {
             for row in rows {
                 let Some((id, outcome)) = decided(*txn, row) else { continue };
-                if let Some(other) = outcomes.insert(id, (*timestamp, outcome)).filter(|it| it.0 != *timestamp) {
+                if let Some(other) =
+                    outcomes.insert(id, (*timestamp, outcome)).filter(|earlier| earlier.0 != *timestamp)
+                {
                     return Err(format!("{id} has an outcome at {:?}, and one at {timestamp:?}", other.0));
                 }
             }
@@ -127,10 +130,13 @@ impl Order {
         let outcomes = self.outcomes()?;
         let mut audits: Vec<_> = history.audits.iter().collect();
         audits.sort_by_key(|audit| std::cmp::Reverse(audit.balance.cut));
-        let cuts = audits.iter().map(|it| (it.invoked, it.balance.cut)).chain(history.backup.checked.iter().copied());
-        let of_books = history.books.iter().filter_map(|it| Some((it.invoked, it.reading.cut()?)));
+        let cuts =
+            audits.iter().map(|audit| (audit.invoked, audit.balance.cut)).chain(history.backup.checked.iter().copied());
+        let of_books = history.books.iter().filter_map(|record| Some((record.invoked, record.reading.cut()?)));
         have_acknowledged(cuts.chain(of_books), history, &outcomes)?;
-        let mut lives = Lives::new(history);
+
+        // Apply each transaction in turn, and check each trial balance when the replay reaches its cut.
+        let mut histories = Lives::new(history);
         for ((timestamp, txn), (date, rows)) in &self.0 {
             while let Some(audit) = audits.pop_if(|audit| audit.balance.cut <= *timestamp) {
                 state.has_sums(audit, end)?;
@@ -139,16 +145,16 @@ impl Order {
             is_whole((*timestamp, *txn), rows, &outcomes)
                 .and_then(|()| record.map_or(Ok(()), |record| state.was_read(*txn, record, rows)))
                 .and_then(|()| state.apply(rows, *date))
-                .and_then(|changed| lives.add(*txn, rows, &changed))
+                .and_then(|changed| histories.add(*txn, rows, &changed))
                 .map_err(|text| format!("{txn} at {timestamp:?}: {text}"))?;
         }
         audits.iter().try_for_each(|audit| state.has_sums(audit, end))?;
-        lives.judge()?;
+        histories.judge()?;
         Ok(state)
     }
 }
 
-/// All rows of a transaction have its timestamp (rule C4), and the outcome of an operation names the transaction (hazard B21).
+/// All rows of a transaction have its timestamp, and the outcome of an operation names the transaction.
 fn is_whole(
     (timestamp, txn): (Timestamp, TxnId),
     rows: &[Changed],
@@ -157,7 +163,7 @@ fn is_whole(
     for row in rows {
         if let Some((transfer, sides)) = row.sided() {
             let other = if sides == Sides::Debit { Sides::Credit } else { Sides::Debit };
-            if !rows.iter().any(|it| it.sided() == Some((transfer, other))) {
+            if !rows.iter().any(|candidate| candidate.sided() == Some((transfer, other))) {
                 return Err(format!("the other side of {row:?} is elsewhere"));
             }
         }
@@ -181,7 +187,8 @@ fn have_acknowledged(
 ) -> Verdict {
     let transfers = history.transfers.iter().map(|(txn, record)| (txn, record.answers.first().copied()));
     let transactions = history.all_transactions();
-    let transactions = transactions.filter(|(_, it)| it.transaction.writes()).map(|(txn, it)| (txn, it.outcome()));
+    let transactions =
+        transactions.filter(|(_, record)| record.transaction.writes()).map(|(txn, record)| (txn, record.outcome()));
     let committed: Vec<_> = transfers
         .chain(transactions)
         .filter_map(|(txn, answer)| {
@@ -252,11 +259,12 @@ impl State {
         Ok(before.keys().map(|id| self.accounts[id]).collect())
     }
 
-    /// No posting follows the closing of its period (hazards R9 to R11).
+    /// No posting follows the closing of its period.
     fn is_in_open_period(&self, row: &Changed, date: Date) -> Verdict {
         let Changed::Posted(Posting { transfer, .. }) = row else { return Ok(()) };
         let effective = if transfer.effective_at > Date(0) { transfer.effective_at } else { date };
-        match self.accounts.get(&AccountId::of_ledger(transfer.ledger)).map(|it| it.terms.closed_before) {
+        match self.accounts.get(&AccountId::of_ledger(transfer.ledger)).map(|definition| definition.terms.closed_before)
+        {
             Some(closed) if effective < closed => Err(format!("{row:?} follows the closing before {closed:?}")),
             _ => Ok(()),
         }
@@ -280,7 +288,7 @@ impl State {
         Ok(())
     }
 
-    /// What a transaction has read, and not changed, is as the changes before it have left it (hazard B4).
+    /// What a transaction has read, and not changed, is as the changes before it have left it.
     fn was_read(&self, txn: TxnId, record: &TransactionRecord, rows: &[Changed]) -> Verdict {
         let first = record.answers.iter().filter(|answer| !answer.replayed).find_map(|answer| answer.replies.as_ref());
         let is_decided_here = record.is_recorded() && commits(txn, rows, txn);
@@ -303,10 +311,12 @@ impl State {
         Ok(())
     }
 
-    /// This is the state at the cut of a trial balance.
+    /// Checks a trial balance against this state, which is the one at its cut.
     fn has_sums(&self, audit: &AuditRecord, end: &End<'_>) -> Verdict {
         let mut codes: BTreeMap<u16, CodeTotals> = BTreeMap::new();
-        for account in self.accounts.values().filter(|it| it.ledger == audit.ledger && !it.id.is_definition()) {
+        for account in
+            self.accounts.values().filter(|account| account.ledger == audit.ledger && !account.id.is_definition())
+        {
             let sum = codes.entry(account.code).or_insert(CodeTotals { code: account.code, ..CodeTotals::default() });
             sum.accounts += u64::from(!end.map.layout.is_reserved(account.id));
             sum.debits += account.debits_posted;

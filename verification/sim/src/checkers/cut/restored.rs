@@ -1,5 +1,6 @@
-//! Judges a restored cluster by its rows. Below the cut they are those of the backup; all of them replay to its state; and each id has
-//! the outcome that its retries were told. Only the keys come from the product's books, and `backups` has judged those.
+//! Checks a restored cluster by its rows. Below the cut they are those of the backup, all of them replay to its state,
+//! and each id has the outcome that its retries received. Only the keys come from the product's own replay, which
+//! `backups` has checked.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,8 @@ impl Restored {
         keys: BTreeMap<Key, Value>,
         cut: Timestamp,
     ) -> Result<Restored, String> {
-        let order = order_of(rows.filter(|it| it.at.timestamp < cut && !matches!(it.what, Changed::Key(_))).cloned())?;
+        let order =
+            order_of(rows.filter(|row| row.at.timestamp < cut && !matches!(row.what, Changed::Key(_))).cloned())?;
         Ok(Restored { cut, outcomes: order.outcomes()?, order, keys })
     }
 
@@ -43,7 +45,8 @@ impl Restored {
         self.outcomes.get(&id).map(|(_, outcome)| *outcome)
     }
 
-    /// Judges a ledger of each group of the new cluster at rest, the answers to retries, and what the bookkeeper has read there.
+    /// Checks a ledger of each group of the new cluster at rest, the answers to retries, and what the bookkeeper has
+    /// read there.
     ///
     /// # Errors
     /// The first difference.
@@ -58,8 +61,8 @@ impl Restored {
         let mut last = State::default();
         let mut all = Vec::new();
         for (group, ledger) in ledgers {
-            let founded = Ledger::with_parts(0, &Genesis { ancestors: Vec::new(), ..shape.genesis(*group) }, 16);
-            opening.accounts.extend(accounts(&founded));
+            let initial = Ledger::with_parts(0, &Genesis { ancestors: Vec::new(), ..shape.genesis(*group) }, 16);
+            opening.accounts.extend(accounts(&initial));
             last.accounts.extend(accounts(ledger));
             last.keys.extend(keys(ledger));
             let own = ledger.timeline().changes(HistoryCursor::default());
@@ -71,8 +74,8 @@ impl Restored {
         let groups = BTreeMap::new();
         books::judge(&order.changes(), &opening, history)?;
         order.replay(opening, &End::new(shape, history, &groups, None))?.equals(&last)?;
-        let definitions = last.accounts.values().filter(|it| it.id == AccountId::of_ledger(it.ledger));
-        let closed = definitions.map(|it| (it.ledger, it.terms.closed_before)).collect();
+        let definitions = last.accounts.values().filter(|account| account.id == AccountId::of_ledger(account.ledger));
+        let closed = definitions.map(|account| (account.ledger, account.terms.closed_before)).collect();
         ledgers.iter().try_for_each(|(group, ledger)| has_fences(*group, ledger, &closed))?;
         let outcomes = order.outcomes()?;
         for (id, (_, outcome)) in &outcomes {
@@ -97,15 +100,16 @@ impl Restored {
     }
 }
 
-/// The stored balances of an account begin at zero, and rise by one of its postings at a time. `own` are the rows of the group.
+/// The stored balances of an account begin at zero, and rise by one of its postings at a time. `own` are the rows of
+/// the group.
 fn has_running_balances(ledger: &Ledger, own: &[Change]) -> Verdict {
     let mut postings = BTreeMap::<AccountId, Vec<(u128, u128)>>::new();
     for row in own {
         let Changed::Posted(posting) = &row.what else { continue };
-        let it = posting.transfer;
+        let transfer = posting.transfer;
         let sides = posting.sides;
-        postings.entry(it.debit).or_default().extend((sides != Sides::Credit).then_some((it.amount, 0)));
-        postings.entry(it.credit).or_default().extend((sides != Sides::Debit).then_some((0, it.amount)));
+        postings.entry(transfer.debit).or_default().extend((sides != Sides::Credit).then_some((transfer.amount, 0)));
+        postings.entry(transfer.credit).or_default().extend((sides != Sides::Debit).then_some((0, transfer.amount)));
     }
     for (id, _) in accounts(ledger).into_iter().filter(|(_, account)| account.flags.has(Flags::HISTORY)) {
         let mut before = (0, 0);
@@ -116,7 +120,7 @@ fn has_running_balances(ledger: &Ledger, own: &[Change]) -> Verdict {
         }
         let mut expected = postings.remove(&id).unwrap_or_default();
         for amounts in [&mut steps, &mut expected] {
-            amounts.retain(|it| *it != (0, 0));
+            amounts.retain(|amount| *amount != (0, 0));
             amounts.sort_unstable();
         }
         if steps != expected {

@@ -1,9 +1,11 @@
-//! The terms of accounts, in the order of all changes.
+//! Checks the controls of accounts (floors, freezes and closings), in the order of all changes.
 //!
-//! - Every transaction obeys the floors and freezes from before it, unless it is forced, and posts nothing into a closed period.
+//! - Every transaction obeys the floors and freezes from before it, unless it is forced, and posts nothing into a
+//!   closed period.
 //! - A payment comes after every update of its accounts that was acknowledged before it was sent.
-//! - A rejection for a floor or a freeze was true at some moment of its request, and one for a closed period needs a closing.
-//! - A sweep never pays with the limit.
+//! - A rejection for a floor or a freeze was true at some moment of its request, and one for a closed period needs a
+//!   closing.
+//! - A sweep never draws on the overdraft limit.
 //!
 //! It shares no code with the ledger or the verifier of backups.
 
@@ -32,16 +34,18 @@ fn is_below_floor(account: &Account, used: u128) -> bool {
 
 /// Checks what the rows of one transaction have done to an account.
 pub(super) fn obeys(before: &Account, after: &Account, rows: &[Changed]) -> Verdict {
-    let is_forced = rows.iter().filter_map(Changed::updated).any(|it| it.account == after.id && it.forced);
+    let is_forced = rows.iter().filter_map(Changed::updated).any(|update| update.account == after.id && update.forced);
     let mut debited = 0_u128;
     let mut captured = 0_u128;
     let mut is_credited = false;
     for row in rows {
         let ended = row.hold().filter(|hold| hold.state != PendingState::Open);
         match (row.sided(), ended) {
-            (Some((it, Sides::Debit)), None) if it.debit == after.id => debited = debited.saturating_add(it.amount),
-            (Some((it, Sides::Debit)), Some(hold)) if it.debit == after.id => captured += hold.posted,
-            (Some((it, Sides::Credit)), None) => is_credited |= it.credit == after.id,
+            (Some((transfer, Sides::Debit)), None) if transfer.debit == after.id => {
+                debited = debited.saturating_add(transfer.amount)
+            }
+            (Some((transfer, Sides::Debit)), Some(hold)) if transfer.debit == after.id => captured += hold.posted,
+            (Some((transfer, Sides::Credit)), None) => is_credited |= transfer.credit == after.id,
             _ => {}
         }
     }
@@ -51,14 +55,16 @@ pub(super) fn obeys(before: &Account, after: &Account, rows: &[Changed]) -> Verd
         Freeze::All => debited > 0 && !is_forced || is_credited,
     };
     let takes = used(after).saturating_sub(used(before)) > after.credits_posted - before.credits_posted;
-    let sinks = takes && !is_forced && is_below_floor(&Account { terms: before.terms, ..*after }, used(after));
+    let breaks_floor = takes && !is_forced && is_below_floor(&Account { terms: before.terms, ..*after }, used(after));
     let credits = after.credits_posted.saturating_add(after.credits_pending);
-    let rises = after.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS) && credits > after.debits_posted;
-    match (is_frozen, sinks || rises) {
-        (true, _) => Err(format!("it passes a freeze: {before:?} becomes {after:?}")),
-        (_, true) => Err(format!("beyond its limit: {before:?} becomes {after:?}")),
-        _ => Ok(()),
+    let breaks_ceiling = after.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS) && credits > after.debits_posted;
+    if is_frozen {
+        return Err(format!("it passes a freeze: {before:?} becomes {after:?}"));
     }
+    if breaks_floor || breaks_ceiling {
+        return Err(format!("beyond its limit: {before:?} becomes {after:?}"));
+    }
+    Ok(())
 }
 
 /// Checks an update of an account in a transaction with this date.
@@ -86,7 +92,7 @@ struct Stage {
     is_update: bool,
 }
 
-/// What the shop's accounts have gone through.
+/// The successive states of the shop's accounts.
 pub(super) struct Lives<'a> {
     history: &'a History,
     spans: BTreeMap<TransferId, Span>,
@@ -113,20 +119,21 @@ impl<'a> Lives<'a> {
         Lives { history, spans, sweeps, stages: BTreeMap::new(), records: Vec::new() }
     }
 
-    /// Takes in a transaction, with the accounts that it has changed.
+    /// Records a transaction, with the accounts that it has changed.
     pub(super) fn add(&mut self, txn: TxnId, rows: &[Changed], changed: &[Account]) -> Verdict {
         let span = self.spans.get(&txn.id).copied();
         for account in changed.iter().filter(|account| account.code == CODE) {
-            let is_update = rows.iter().filter_map(Changed::updated).any(|it| it.account == account.id);
+            let is_update = rows.iter().filter_map(Changed::updated).any(|update| update.account == account.id);
             let stage = Stage { account: *account, span: span.map(|span| (txn, span)), is_update };
             self.stages.entry(account.id).or_default().push(stage);
-            let mut paid = rows.iter().filter_map(Changed::sided).filter(|(it, _)| it.debit == account.id);
-            let is_swept = paid.any(|(it, _)| self.sweeps.contains(&(txn.id, it.debit, it.credit)));
+            let mut paid = rows.iter().filter_map(Changed::sided).filter(|(transfer, _)| transfer.debit == account.id);
+            let is_swept = paid.any(|(transfer, _)| self.sweeps.contains(&(txn.id, transfer.debit, transfer.credit)));
             if is_swept && used(account) > account.credits_posted {
                 return Err(format!("a sweep takes more than is available, and leaves {account:?}"));
             }
         }
-        let records = rows.iter().filter_map(|row| if let Changed::Outcome(it) = row { it.decoded() } else { None });
+        let records =
+            rows.iter().filter_map(|row| if let Changed::Outcome(decided) = row { decided.decoded() } else { None });
         self.records.extend(records.zip(span));
         Ok(())
     }
@@ -150,45 +157,60 @@ impl<'a> Lives<'a> {
         }
     }
 
-    /// The states that a request may have met. Updates lock their account, so they bound these exactly, which no other transaction does.
+    /// The states of an account that a request may have seen. Only updates bound them exactly, because they lock their
+    /// account.
     fn met(&self, account: AccountId, span: Span) -> impl Iterator<Item = &Account> {
         let stages = self.stages.get(&account).map_or(&[][..], Vec::as_slice);
         let update = |stage: &Stage| stage.span.filter(|_| stage.is_update).map(|(_, span)| span);
-        let first = stages.iter().rposition(|it| update(it).is_some_and(|it| it.known < span.invoked)).unwrap_or(0);
-        let is_early = move |stage: &&Stage| update(stage).is_none_or(|it| it.invoked <= span.known);
+        let first =
+            stages.iter().rposition(|stage| update(stage).is_some_and(|other| other.known < span.invoked)).unwrap_or(0);
+        let is_early = move |stage: &&Stage| update(stage).is_none_or(|other| other.invoked <= span.known);
         stages[first..].iter().take_while(is_early).map(|stage| &stage.account)
     }
 
-    /// Whether a decision can follow from the terms and the closings.
+    /// Whether a decision can follow from the controls and the closings.
     fn is_true(&self, record: &Record, span: Span) -> bool {
         let operations = || record.operations.iter().map(|(_, operation)| operation);
         let transfers = || {
             operations().filter_map(|operation| match operation {
-                Operation::Transfer(it) | Operation::Pend(Pend { transfer: it, .. }) => Some(it),
+                Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => Some(transfer),
                 _ => None,
             })
         };
-        let is_late = |before: Date| transfers().any(|it| it.effective_at > Date(0) && it.effective_at < before);
+        let is_late = |before: Date| {
+            transfers().any(|transfer| transfer.effective_at > Date(0) && transfer.effective_at < before)
+        };
         let mut closings = self.history.closings.iter().filter(|closing| is_late(closing.before));
         let (reason, id) = match (record.decision.outcome, record.decision.blame) {
-            (Outcome::Committed, _) => return !closings.any(|it| it.closed.is_some_and(|at| at < span.invoked)),
-            (Outcome::Rejected(Reason::PeriodClosed), _) => return closings.any(|it| it.invoked <= span.known),
+            (Outcome::Committed, _) => {
+                return !closings.any(|closing| closing.closed.is_some_and(|at| at < span.invoked));
+            }
+            (Outcome::Rejected(Reason::PeriodClosed), _) => {
+                return closings.any(|closing| closing.invoked <= span.known);
+            }
             (Outcome::Rejected(reason), Some(Blame::Account(id))) => (reason, id),
             (Outcome::Rejected(reason), _) => return reason != Reason::Frozen,
         };
-        let is_forced = operations().any(|it| matches!(it, Operation::Update(it) if it.account == id && it.forced));
-        let taken: u128 = transfers().filter(|it| it.debit == id && !is_forced).map(|it| it.amount).sum();
-        let captures = operations().any(|it| matches!(it, Operation::Post(it) if [it.debit, it.credit].contains(&id)));
-        let moves = taken > 0 || captures || transfers().any(|it| it.credit == id);
-        let mut met = self.met(id, span);
+        let is_forced = operations().any(|operation| match operation {
+            Operation::Update(update) => update.account == id && update.forced,
+            _ => false,
+        });
+        let taken: u128 =
+            transfers().filter(|transfer| transfer.debit == id && !is_forced).map(|transfer| transfer.amount).sum();
+        let captures = operations().any(|operation| match operation {
+            Operation::Post(capture) => [capture.debit, capture.credit].contains(&id),
+            _ => false,
+        });
+        let moves = taken > 0 || captures || transfers().any(|transfer| transfer.credit == id);
+        let mut states = self.met(id, span);
         match reason {
-            Reason::ExceedsCredits => taken > 0 && met.any(|it| is_below_floor(it, used(it) + taken)),
-            Reason::Frozen => met.any(|it| match it.terms.frozen {
+            Reason::ExceedsCredits => taken > 0 && states.any(|account| is_below_floor(account, used(account) + taken)),
+            Reason::Frozen => states.any(|account| match account.terms.frozen {
                 Freeze::No => false,
                 Freeze::Debits => taken > 0,
                 Freeze::All => moves,
             }),
-            Reason::NoFloor => met.all(|it| !it.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS)),
+            Reason::NoFloor => states.all(|account| !account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS)),
             _ => true,
         }
     }
@@ -218,7 +240,9 @@ mod tests {
     /// Whether an account may pay and receive these amounts in one transaction.
     fn passes(before: Account, [paid, received]: [u128; 2], forced: bool) -> bool {
         let credit = Transfer { debit: AccountId(2), credit: WALLET, ..debit(received) };
-        let sides = [(debit(paid), Sides::Debit), (credit, Sides::Credit)].into_iter().filter(|(it, _)| it.amount > 0);
+        let sides = [(debit(paid), Sides::Debit), (credit, Sides::Credit)]
+            .into_iter()
+            .filter(|(transfer, _)| transfer.amount > 0);
         let mut rows: Vec<_> = sides
             .map(|(transfer, sides)| Changed::Posted(Posting { transfer, sides, kind: PostingKind::Within }))
             .into_iter()
@@ -255,15 +279,15 @@ mod tests {
     #[test]
     fn a_rejection_by_terms_that_were_known_to_be_replaced_is_found() {
         let history = History::default();
-        let mut lives = Lives::new(&history);
+        let mut histories = Lives::new(&history);
         let update = Some((TxnId::default(), Span { invoked: 10, known: 20 }));
         let stages = vec![
             Stage { account: wallet(0, 100, 0, Freeze::Debits), span: None, is_update: false },
             Stage { account: wallet(0, 100, 500, Freeze::No), span: update, is_update: true },
         ];
-        lives.stages.insert(WALLET, stages);
+        histories.stages.insert(WALLET, stages);
         let is_true = |amount, reason, invoked| {
-            lives.is_true(&record(debit(amount), Outcome::Rejected(reason)), Span { invoked, known: 30 })
+            histories.is_true(&record(debit(amount), Outcome::Rejected(reason)), Span { invoked, known: 30 })
         };
         for reason in [Reason::ExceedsCredits, Reason::Frozen] {
             assert!(is_true(600, reason, 19) && !is_true(600, reason, 21), "{reason}");

@@ -18,11 +18,12 @@ pub(super) fn judge(all: &[Change], end: &End<'_>) -> Verdict {
     Ok(())
 }
 
-/// The cursors of a window rest on rows that the cluster keeps for good, and pass all its rows (hazard B30).
+/// Checks that the cursors of a window pass all its rows, and rest on rows that the cluster keeps for good. Such a row
+/// lets a reader detect that the cluster was rolled back.
 fn gives_proofs(all: &[Change], window: &Window) -> Verdict {
     let is_kept = |row: &&Change| !matches!(row.what, Changed::Key(_));
     let kept = |at: Timestamp| from(all, at).iter().take_while(move |row| row.at.timestamp == at).filter(is_kept);
-    if let Some(row) = window.rows.iter().find(|row| kept(row.at.timestamp).all(|it| it.txn != row.txn)) {
+    if let Some(row) = window.rows.iter().find(|row| kept(row.at.timestamp).all(|permanent| permanent.txn != row.txn)) {
         return Err(format!("no permanent row proves a cursor after {row:?}"));
     }
     let newest = window.newest;
@@ -45,7 +46,7 @@ pub(super) fn order_of(rows: impl IntoIterator<Item = Change>) -> Result<Order, 
     Ok(order)
 }
 
-/// A window has its part of the order and nothing else. It may lack changes of keys only if it says so (hazard B9).
+/// A window has its part of the order and nothing else. It may lack changes of keys only if it says so.
 pub(super) fn is_exact(all: &[Change], WindowRecord { filter, window }: &WindowRecord) -> Verdict {
     if !window.rows.is_sorted_by_key(|row| (row.at.timestamp, row.txn)) {
         return Err("its rows are out of order".to_owned());
@@ -58,10 +59,10 @@ pub(super) fn is_exact(all: &[Change], WindowRecord { filter, window }: &WindowR
     }
     let is_excused = |row: &Change| {
         let mut peers =
-            from(&window.rows, row.at.timestamp).iter().take_while(|it| it.at.timestamp == row.at.timestamp);
+            from(&window.rows, row.at.timestamp).iter().take_while(|peer| peer.at.timestamp == row.at.timestamp);
         matches!(&row.what, Changed::Key((key, _)) if window.lost.has(key))
             && window.trimmed.is_some_and(|trimmed| row.at.timestamp <= trimmed)
-            && !peers.any(|it| it.txn == row.txn && it.what == row.what)
+            && !peers.any(|peer| peer.txn == row.txn && peer.what == row.what)
     };
     let part = from(all, window.since).iter().take_while(|row| row.at.timestamp < window.until);
     let mut expected = Window { rows: part.filter(|row| !is_excused(row)).cloned().collect(), ..Window::default() };

@@ -347,7 +347,7 @@ fn a_later_ballot_without_what_was_chosen_is_found() {
     assert_eq!(judged(synchronise(1, 0, "a x", 0)), NOTHING, "an older leader's does no harm");
 }
 
-/// Hazard S20: learned entries do not count for an older ballot with a different sequence.
+/// Learned entries do not count for an older ballot with a different sequence.
 #[test]
 fn a_log_that_learned_something_else_is_not_counted_for_its_ballot() {
     let mut disks = Disks::new();
@@ -362,9 +362,9 @@ fn a_log_that_learned_something_else_is_not_counted_for_its_ballot() {
     assert_eq!(disks.found(), NOTHING);
 }
 
-fn applies(story: &mut Story, node: u16, from: u64, times: &[u64]) {
+fn applies(builder: &mut Story, node: u16, from: u64, times: &[u64]) {
     let entries: Vec<Bytes> = times.iter().map(|time| entry(*time, Vec::new())).collect();
-    let known = story.entries.get(&G1).copied().unwrap_or_default();
+    let known = builder.entries.get(&G1).copied().unwrap_or_default();
     if from + entries.len() as u64 > known {
         // Chosen, as far as the checker of disks knows.
         let records: Vec<Record> = (from..)
@@ -376,22 +376,22 @@ fn applies(story: &mut Story, node: u16, from: u64, times: &[u64]) {
         for node in (1..=3).map(NodeId) {
             let records = records.clone();
             let token = PersistToken(from + 1);
-            story.happens(move |checker| {
+            builder.happens(move |checker| {
                 checker.on_persist(&Persisted { node, group: G1, token, records: &records })?;
                 checker.on_durable(node, G1, token)
             });
         }
     }
-    story.applied(G1, node, from, entries, Vec::new());
+    builder.applied(G1, node, from, entries, Vec::new());
 }
 
 #[test]
 fn a_committed_prefix_that_changes_is_found() {
     let judged = |node: u16, times: &[u64]| {
-        let mut story = Story::new();
-        applies(&mut story, 1, 0, &[1, 2, 3]);
-        applies(&mut story, node, 0, times);
-        story.found()
+        let mut builder = Story::new();
+        applies(&mut builder, 1, 0, &[1, 2, 3]);
+        applies(&mut builder, node, 0, times);
+        builder.found()
     };
     assert_eq!(judged(2, &[1, 9, 3]), ["prefix"]);
     assert_eq!(judged(1, &[1, 9, 3]), ["prefix"], "itself, after a restart");
@@ -400,8 +400,8 @@ fn a_committed_prefix_that_changes_is_found() {
 
 #[test]
 fn applying_what_the_log_does_not_have_is_found() {
-    let mut story = Story::new();
-    story.happens(|checker| {
+    let mut builder = Story::new();
+    builder.happens(|checker| {
         let node = NodeId(1);
         let from = Slot(0);
         let until = Slot(0);
@@ -409,19 +409,19 @@ fn applying_what_the_log_does_not_have_is_found() {
             Applied { node, group: G1, from, until, begun: until, entries: &[word("a")], posted: &[], state: None };
         checker.on_applied(&seen)
     });
-    assert_eq!(story.found(), ["prefix"]);
+    assert_eq!(builder.found(), ["prefix"]);
 }
 
 #[test]
 fn applying_what_is_not_chosen_is_found() {
-    let mut story = Story::new();
-    story.applied(G1, 1, 0, vec![entry(1, Vec::new())], Vec::new());
-    assert_eq!(story.found(), ["agreement"]);
+    let mut builder = Story::new();
+    builder.applied(G1, 1, 0, vec![entry(1, Vec::new())], Vec::new());
+    assert_eq!(builder.found(), ["agreement"]);
 }
 
-fn state(story: &mut Story, node: u16, until: u64, digest: u128, time: u64) {
+fn state(builder: &mut Story, node: u16, until: u64, digest: u128, time: u64) {
     let totals = Totals { digest, ..totals(until) };
-    story.happens(move |checker| {
+    builder.happens(move |checker| {
         let state = Some(State { totals: &totals, time: LogTime(time), date: Date(time) });
         let node = NodeId(node);
         let at = Slot(until);
@@ -441,12 +441,12 @@ fn state(story: &mut Story, node: u16, until: u64, digest: u128, time: u64) {
 #[test]
 fn two_states_at_a_length_and_a_log_time_that_goes_back_are_found() {
     let judged = |digest: u128, time: u64| {
-        let mut story = Story::new();
-        // The second entry has an earlier time, so log time stays (hazard S26).
-        applies(&mut story, 1, 0, &[5, 3]);
-        state(&mut story, 1, 2, 7, 5);
-        state(&mut story, 2, 2, digest, time);
-        story.found()
+        let mut builder = Story::new();
+        // The second entry has an earlier time, so log time stays.
+        applies(&mut builder, 1, 0, &[5, 3]);
+        state(&mut builder, 1, 2, 7, 5);
+        state(&mut builder, 2, 2, digest, time);
+        builder.found()
     };
     assert_eq!(judged(7, 5), NOTHING);
     assert_eq!(judged(8, 5), ["digests"]);
@@ -455,11 +455,11 @@ fn two_states_at_a_length_and_a_log_time_that_goes_back_are_found() {
 
 #[test]
 fn replicas_that_end_unequal_are_found_and_those_that_lag_are_not() {
-    let mut story = Story::new();
-    story.replica(G1, 2).totals.digest = 1;
-    assert_eq!(story.found(), ["digests"]);
-    story.replica(G1, 2).totals.applied = Slot(8);
-    assert_eq!(story.found(), NOTHING);
+    let mut builder = Story::new();
+    builder.replica(G1, 2).totals.digest = 1;
+    assert_eq!(builder.found(), ["digests"]);
+    builder.replica(G1, 2).totals.applied = Slot(8);
+    assert_eq!(builder.found(), NOTHING);
 }
 
 /// The result of the checker of elections if node 1 leads after these promises: node, directory, possibly truncated.
@@ -469,7 +469,7 @@ fn elected(promises: &[(u16, u128, bool)], to: u16) -> Vec<&'static str> {
 
 /// As [`elected`], after the directory of node 3 was replaced by 33, which node 1 may or may not have applied.
 fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) -> Vec<&'static str> {
-    let mut story = Story::new();
+    let mut builder = Story::new();
     let member =
         |n: u16| Member { replica: ReplicaId(u32::from(n)), node: NodeId(n), incarnation: Incarnation(u128::from(n)) };
     let members = Some((1..=3).map(member).collect());
@@ -480,7 +480,7 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
     });
     let first = Entry { format: FORMAT, time: LogTime(0), date: Date(0), content };
     let slot = Slot(0);
-    story.happens(move |checker| {
+    builder.happens(move |checker| {
         if checker.name() != "elections" {
             return Ok(()); // Other checkers would require the log.
         }
@@ -499,7 +499,7 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
     let mut says = |from: Address, to: u16, message: PaxosMessage| {
         let to = address(G1, to, RoleKind::Replica);
         let message = Message::Paxos(message);
-        story.happens(move |checker| {
+        builder.happens(move |checker| {
             if checker.name() != "elections" {
                 return Ok(());
             }
@@ -532,16 +532,16 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
     let entries = Vec::new();
     let message = Synchronise { ballot, from: slot, start: slot, entries, last: true, chosen: slot, life: 0 };
     says(address(G1, 1, RoleKind::Leader), to, PaxosMessage::Synchronise(message));
-    story.found()
+    builder.found()
 }
 
 #[test]
 fn a_leader_whom_too_few_have_elected_is_found() {
     assert_eq!(elected(&[(1, 1, false), (2, 2, false)], 2), NOTHING);
     assert_eq!(elected(&[(1, 1, false)], 1), ["elections"], "one of three");
-    assert_eq!(elected(&[(1, 1, false), (2, 2, true)], 1), ["elections"], "one of them in doubt (hazard S28)");
+    assert_eq!(elected(&[(1, 1, false), (2, 2, true)], 1), ["elections"], "one of them in doubt");
     assert_eq!(elected(&[(1, 1, false), (2, 2, true), (3, 3, true)], 1), NOTHING, "nobody is missing");
-    assert_eq!(elected(&[(1, 1, false), (2, 7, false)], 1), ["elections"], "another directory (hazard S25)");
+    assert_eq!(elected(&[(1, 1, false), (2, 7, false)], 1), ["elections"], "another directory");
     assert_eq!(elected(&[(1, 1, false), (2, 2, false), (3, 7, false)], 3), NOTHING, "it follows as a learner");
     assert_eq!(elected(&[(1, 1, false), (2, 2, false)], 3), ["elections"], "a follower that has not promised");
 }
@@ -573,7 +573,11 @@ fn a_leader_that_counts_what_was_accepted_under_another_ballot_is_found() {
 
 /// Voters with these incarnations, each on the node with the incarnation's last digit.
 fn voters(incarnations: &[Incarnation]) -> Vec<Member> {
-    let member = |it: &Incarnation| Member { replica: ReplicaId(it.0 as u32), node: node_of(*it), incarnation: *it };
+    let member = |incarnation: &Incarnation| Member {
+        replica: ReplicaId(incarnation.0 as u32),
+        node: node_of(*incarnation),
+        incarnation: *incarnation,
+    };
     incarnations.iter().map(member).collect()
 }
 
@@ -627,7 +631,7 @@ fn a_change_that_no_majority_of_the_new_voters_has_is_not_chosen() {
     };
     assert_eq!((judged(2), judged(4)), (vec![], vec![]));
     assert_eq!(judged(5), ["agreement"], "a learner");
-    assert_eq!(judged(14), ["agreement"], "another replica on the new voter's node (hazard G35)");
+    assert_eq!(judged(14), ["agreement"], "another replica on the new voter's node");
 }
 
 #[test]
@@ -697,5 +701,5 @@ fn a_witness_that_stands_or_drops_too_much_and_a_second_founding_are_found() {
         disks.found()
     };
     assert_eq!((proposes(1, &all), proposes(3, &all)), (vec![], vec!["members"]));
-    assert_eq!(proposes(1, &[11, 12, 13].map(Incarnation)), ["members"], "hazard G35");
+    assert_eq!(proposes(1, &[11, 12, 13].map(Incarnation)), ["members"], "a group is bootstrapped only once");
 }

@@ -14,20 +14,20 @@ const NOTHING: [&str; 0] = [];
 
 #[test]
 fn an_account_that_does_not_hold_what_was_posted_is_found() {
-    let mut story = Story::new();
+    let mut builder = Story::new();
     for index in 0..3 {
-        story.replica(G1, index).accounts[0].credits_posted += 1;
+        builder.replica(G1, index).accounts[0].credits_posted += 1;
     }
-    assert_eq!(story.found(), ["conservation"]);
+    assert_eq!(builder.found(), ["conservation"]);
 }
 
 #[test]
 fn money_made_in_a_group_is_found_when_it_is_made() {
     let judged = |credits| {
-        let mut story = Story::new();
+        let mut builder = Story::new();
         let ledgers = vec![LedgerTotals { ledger: 1, debits: 5, credits, ..LedgerTotals::default() }];
         let totals = Totals { ledgers, ..totals(0) };
-        story.happens(move |checker| {
+        builder.happens(move |checker| {
             let state = Some(State { totals: &totals, time: LogTime(0), date: Date(0) });
             let node = NodeId(1);
             let from = Slot(0);
@@ -43,7 +43,7 @@ fn money_made_in_a_group_is_found_when_it_is_made() {
                 state,
             })
         });
-        story.found()
+        builder.found()
     };
     assert_eq!(judged(4), ["conservation"]);
     assert_eq!(judged(5), NOTHING);
@@ -51,36 +51,36 @@ fn money_made_in_a_group_is_found_when_it_is_made() {
 
 #[test]
 fn counters_of_what_was_sent_that_lie_are_found() {
-    let mut story = Story::new();
-    story.across(transfer(1, 1, 6, 3), 1, 2);
+    let mut builder = Story::new();
+    builder.across(transfer(1, 1, 6, 3), 1, 2);
     for index in 0..3 {
-        let ledger = &mut story.replica(G1, index).totals.ledgers[0];
+        let ledger = &mut builder.replica(G1, index).totals.ledgers[0];
         ledger.sent = 5;
         ledger.received = 2; // The difference is right.
     }
-    assert_eq!(story.found(), ["conservation"]);
+    assert_eq!(builder.found(), ["conservation"]);
 }
 
 #[test]
 fn a_transfer_that_was_posted_in_one_group_only_is_found() {
     let t = transfer(1, 1, 6, 3);
-    let mut story = Story::new();
-    story.asked(t, 1, 2, Outcome::Committed).posted(t, Sides::Debit);
-    assert_eq!(story.found(), ["atomicity"], "counted in both groups, no money is missing");
-    story.posted(t, Sides::Credit);
-    assert_eq!(story.found(), NOTHING);
+    let mut builder = Story::new();
+    builder.asked(t, 1, 2, Outcome::Committed).posted(t, Sides::Debit);
+    assert_eq!(builder.found(), ["atomicity"], "counted in both groups, no money is missing");
+    builder.posted(t, Sides::Credit);
+    assert_eq!(builder.found(), NOTHING);
 }
 
 #[test]
 fn what_is_left_over_in_a_majority_is_found() {
     let judged = |replicas: usize| {
-        let mut story = Story::new();
+        let mut builder = Story::new();
         for index in 0..replicas {
-            let replica = story.replica(G2, index);
+            let replica = builder.replica(G2, index);
             replica.totals.coordinated = 1;
             replica.totals.applied = Slot(8); // Lagging replicas may have a different state.
         }
-        story.found()
+        builder.found()
     };
     assert_eq!(judged(2), ["atomicity"]);
     assert_eq!(judged(1), NOTHING);
@@ -157,13 +157,13 @@ impl Try {
 
 /// The result of the checker of atomicity for logs that grow in this order, with one command per entry and its posting.
 fn logs(steps: &[(GroupId, Command, Option<Sides>)]) -> Vec<&'static str> {
-    let mut story = Story::new();
+    let mut builder = Story::new();
     let t = Try::new(0).transfer;
     for (slot, (group, command, sides)) in (0..).zip(steps) {
         let bytes: Entry = from_slice(&entry(1, vec![command.clone()])).unwrap();
         let group = *group;
         let sides = *sides;
-        story.happens(move |checker| {
+        builder.happens(move |checker| {
             if checker.name() != "atomicity" {
                 return Ok(()); // Other checkers would require the records of the log.
             }
@@ -188,7 +188,7 @@ fn logs(steps: &[(GroupId, Command, Option<Sides>)]) -> Vec<&'static str> {
             })
         });
     }
-    story.found()
+    builder.found()
 }
 
 #[test]
@@ -288,9 +288,9 @@ fn a_commit_that_is_forgotten_too_early_is_found() {
 #[test]
 fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
     let sample = |account: Account| {
-        let mut story = Story::new();
-        let map = story.swarm.shape.map.clone();
-        story.happens(move |checker| {
+        let mut builder = Story::new();
+        let map = builder.swarm.shape.map.clone();
+        builder.happens(move |checker| {
             checker.on_sample(&Sample {
                 node: NodeId(1),
                 group: G1,
@@ -299,13 +299,13 @@ fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
                 guests: &BTreeMap::new(),
             })
         });
-        story.found()
+        builder.found()
     };
     assert_eq!(sample(account(AccountId(1), 11, 10)), ["limits"]);
     assert_eq!(sample(account(AccountId(1), 10, 10)), NOTHING);
     assert_eq!(sample(Account { debits_pending: 1, ..account(AccountId(1), 10, 10) }), ["limits"]);
     let posts = |amounts: [(u128, u128, u128); 2]| {
-        let mut story = Story::new();
+        let mut builder = Story::new();
         let row = |(debit, credit, amount)| Posted {
             transfer: transfer(amount, debit, credit, amount),
             sides: Sides::Both,
@@ -313,7 +313,7 @@ fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
             transaction: None,
         };
         let posted: Vec<Posted> = amounts.into_iter().map(row).collect();
-        story.happens(move |checker| {
+        builder.happens(move |checker| {
             if checker.name() == "atomicity" {
                 return Ok(()); // It would require the records of the log.
             }
@@ -331,7 +331,7 @@ fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
                 state: None,
             })
         });
-        story.found()
+        builder.found()
     };
     // The final balances are valid, but meanwhile account 1 had paid 12 of 10.
     assert_eq!(posts([(1, 2, 12), (3, 1, 5)]), ["limits"]);
@@ -351,9 +351,9 @@ fn accounts_and_postings_in_the_wrong_group_are_found() {
     }
     assert_eq!(nowhere.found(), ["ownership"]);
     let posts = |sides| {
-        let mut story = Story::new();
+        let mut builder = Story::new();
         let row = Posted { transfer: transfer(1, 1, 6, 3), sides, posted_at: Date(0), transaction: None };
-        story.happens(move |checker| {
+        builder.happens(move |checker| {
             let node = NodeId(1);
             let from = Slot(0);
             let until = Slot(0);
@@ -368,7 +368,7 @@ fn accounts_and_postings_in_the_wrong_group_are_found() {
                 state: None,
             })
         });
-        story.found()
+        builder.found()
     };
     assert_eq!(posts(Sides::Both), ["ownership"]);
     assert_eq!(posts(Sides::Debit), NOTHING);
@@ -384,9 +384,9 @@ fn dates_that_are_ahead_or_behind_or_differ_between_groups_are_found() {
     assert_eq!(differ.found(), ["dates"]);
 
     let sent = |ahead: u64, wrong_majority: bool| {
-        let mut story = Story::new();
-        story.swarm.wrong_majority = wrong_majority;
-        story.happens(move |checker| {
+        let mut builder = Story::new();
+        builder.swarm.wrong_majority = wrong_majority;
+        builder.happens(move |checker| {
             if checker.name() != "dates" {
                 return Ok(()); // Other checkers would require its request.
             }
@@ -399,14 +399,14 @@ fn dates_that_are_ahead_or_behind_or_differ_between_groups_are_found() {
             let to = address(G1, 2, RoleKind::Replica);
             checker.on_message(&Sent { from, to, message: &message, bytes: 1, at })
         });
-        story.found()
+        builder.found()
     };
     assert_eq!((sent(5_000_007, false), sent(5_000_008, false)), (vec![], vec!["dates"]));
     assert_eq!(sent(5_000_008, true), NOTHING, "then the date cannot be known");
 
     let at_end = |date: u64| {
-        let story = Story::new();
-        let mut end = story.end();
+        let builder = Story::new();
+        let mut end = builder.end();
         end.dates.push((G1, Date(EPOCH + date), Date(EPOCH + 10_000_000)));
         dates::Dates::default().at_end(&end)
     };

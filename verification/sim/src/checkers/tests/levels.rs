@@ -25,13 +25,13 @@ fn session_read(level: Level, from: u64, until: u64, debits: u128, credits: u128
 #[test]
 fn a_session_that_misses_what_it_knows_or_falls_back_is_found() {
     let judged = |reads: Vec<SessionRead>, known_at: u64| {
-        let mut story = Story::new();
-        story.across(transfer(1, 1, 6, 3), 10, 20);
+        let mut builder = Story::new();
+        builder.across(transfer(1, 1, 6, 3), 10, 20);
         let session = (1, 0);
         let account = AccountId(1);
-        story.history.session_known.push(SessionKnown { session, at: known_at, account, debit: 3, credit: 0 });
-        story.history.session_reads.extend(reads);
-        story.found()
+        builder.history.session_known.push(SessionKnown { session, at: known_at, account, debit: 3, credit: 0 });
+        builder.history.session_reads.extend(reads);
+        builder.found()
     };
     let old = |from, until| session_read(Level::Session, from, until, 0, 10);
     let new = |from, until| session_read(Level::Session, from, until, 3, 10);
@@ -51,8 +51,8 @@ fn a_session_that_misses_what_it_knows_or_falls_back_is_found() {
 
 /// The findings for a response of a replica, with one entry applied before and one after its request.
 fn replica(after: u64, asked: u64, done: impl Fn() -> ReplicaReadDone + 'static) -> Vec<&'static str> {
-    let mut story = Story::new();
-    story.happens(move |checker| {
+    let mut builder = Story::new();
+    builder.happens(move |checker| {
         if checker.name() != "replicas" {
             return Ok(()); // Other checkers would require the log.
         }
@@ -72,7 +72,7 @@ fn replica(after: u64, asked: u64, done: impl Fn() -> ReplicaReadDone + 'static)
         let to = Origin { connection: CLIENT.into(), correlation: 7 };
         checker.on_reply(&Reply { from, to, response: &response, applied: Slot(6), clock: Time(100) })
     });
-    story.found()
+    builder.found()
 }
 
 fn done(slot: u64, age: Option<u64>) -> ReplicaReadDone {
@@ -91,8 +91,8 @@ fn an_age_that_does_not_hold_and_a_read_below_what_was_asked_for_are_found() {
 #[test]
 fn two_replicas_that_tell_different_things_at_one_position_are_found() {
     let judged = |second: u128| {
-        let mut story = Story::new();
-        story.happens(move |checker| {
+        let mut builder = Story::new();
+        builder.happens(move |checker| {
             if checker.name() != "replicas" {
                 return Ok(());
             }
@@ -114,7 +114,7 @@ fn two_replicas_that_tell_different_things_at_one_position_are_found() {
             }
             Ok(())
         });
-        story.found()
+        builder.found()
     };
     assert_eq!(judged(3), NOTHING);
     assert_eq!(judged(4), ["replicas"]);
@@ -123,8 +123,8 @@ fn two_replicas_that_tell_different_things_at_one_position_are_found() {
 #[test]
 fn what_is_said_to_be_everywhere_and_is_not_is_found() {
     let judged = |lengths: [u64; 3], slot: u64, everywhere: bool| {
-        let mut story = Story::new();
-        story.happens(move |checker| {
+        let mut builder = Story::new();
+        builder.happens(move |checker| {
             if checker.name() != "replicas" {
                 return Ok(());
             }
@@ -145,7 +145,7 @@ fn what_is_said_to_be_everywhere_and_is_not_is_found() {
             let to = Origin { connection: CLIENT.into(), correlation: 7 };
             checker.on_reply(&Reply { from, to, response: &response, applied: Slot(5), clock: Time(1) })
         });
-        story.found()
+        builder.found()
     };
     assert_eq!(judged([5, 5, 5], 5, true), NOTHING);
     assert_eq!(judged([5, 5, 4], 5, true), ["replicas"]);

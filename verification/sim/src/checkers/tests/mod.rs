@@ -272,10 +272,10 @@ impl Story {
 
 #[test]
 fn a_good_run_passes() {
-    let mut story = Story::new();
-    story.across(transfer(1, 1, 6, 3), 10, 20).rejected(transfer(2, 1, 7, 99), 10, 20, Reason::ExceedsCredits);
-    story.read(1, 30, 40, 3, 10).read(6, 15, 18, 0, 10).read(6, 15, 19, 0, 13);
-    assert_eq!(story.found(), Vec::<&str>::new());
+    let mut builder = Story::new();
+    builder.across(transfer(1, 1, 6, 3), 10, 20).rejected(transfer(2, 1, 7, 99), 10, 20, Reason::ExceedsCredits);
+    builder.read(1, 30, 40, 3, 10).read(6, 15, 18, 0, 10).read(6, 15, 19, 0, 13);
+    assert_eq!(builder.found(), Vec::<&str>::new());
 }
 
 #[test]
@@ -285,9 +285,9 @@ fn every_property_has_its_number_and_the_first_finding_is_reported() {
         let file = checker.name().replace(' ', "_");
         assert!(table.contains(&format!("[`{file}`]")), "{file} is in no row of the table");
     }
-    let mut story = Story::new();
-    story.stuck = Some("stuck");
-    let end = story.end();
+    let mut builder = Story::new();
+    builder.stuck = Some("stuck");
+    let end = builder.end();
     assert_eq!(Checkers::all().ask(|checker| checker.at_end(&end)).err().map(|v| v.class), Some(Class::Liveness));
     assert!(canary::Canary.at_end(&end).is_err());
 }

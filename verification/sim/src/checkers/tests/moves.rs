@@ -87,10 +87,10 @@ impl Story {
 
     /// A transfer from the first group to the second, and then the move.
     fn moved() -> Story {
-        let mut story = Story::new();
-        story.across(transfer(1, 1, 6, 3), 10, 20);
-        story.shards(G1, true, Some(COMMITTED)).shards(G2, true, None).merged();
-        story
+        let mut builder = Story::new();
+        builder.across(transfer(1, 1, 6, 3), 10, 20);
+        builder.shards(G1, true, Some(COMMITTED)).shards(G2, true, None).merged();
+        builder
     }
 }
 
@@ -115,9 +115,11 @@ fn a_decision_is_final_and_no_copy_differs() {
 #[test]
 fn an_account_of_a_frozen_shard_changes_only_between_attempts() {
     let changed = |attempt| {
-        let mut story = Story::new();
-        story.shards_with(G1, false, Some(DeparturePhase::Frozen(1)), vec![account(AccountId(1), 0, 10)]);
-        story.shards_with(G1, false, Some(DeparturePhase::Frozen(attempt)), vec![account(AccountId(1), 1, 10)]).found()
+        let mut builder = Story::new();
+        builder.shards_with(G1, false, Some(DeparturePhase::Frozen(1)), vec![account(AccountId(1), 0, 10)]);
+        builder
+            .shards_with(G1, false, Some(DeparturePhase::Frozen(attempt)), vec![account(AccountId(1), 1, 10)])
+            .found()
     };
     assert_eq!(changed(2), NOTHING);
     assert_eq!(changed(1), ["moves"]);
@@ -126,26 +128,26 @@ fn an_account_of_a_frozen_shard_changes_only_between_attempts() {
 #[test]
 fn a_side_that_a_move_loses_doubles_or_leaves_behind_is_found() {
     let changed = |change: fn(&mut Story, usize, Posted)| {
-        let mut story = Story::moved();
-        let debit = story.replica(G2, 0).posted[1];
+        let mut builder = Story::moved();
+        let debit = builder.replica(G2, 0).posted[1];
         for index in 0..3 {
-            change(&mut story, index, debit);
+            change(&mut builder, index, debit);
         }
-        story.found()
+        builder.found()
     };
-    assert!(changed(|story, index, _| story.replica(G2, index).posted.truncate(1)).contains(&"atomicity"));
-    assert!(changed(|story, index, row| story.replica(G2, index).posted.push(row)).contains(&"exactly once"));
-    assert!(changed(|story, index, row| story.replica(G1, index).posted.push(row)).contains(&"ownership"));
+    assert!(changed(|builder, index, _| builder.replica(G2, index).posted.truncate(1)).contains(&"atomicity"));
+    assert!(changed(|builder, index, row| builder.replica(G2, index).posted.push(row)).contains(&"exactly once"));
+    assert!(changed(|builder, index, row| builder.replica(G1, index).posted.push(row)).contains(&"ownership"));
 }
 
 #[test]
 fn the_target_posts_only_the_side_that_the_source_has_not() {
     let posts = |sides| {
         let row = |sides| Posted { transfer: transfer(1, 1, 6, 3), sides, posted_at: Date(0), transaction: None };
-        let mut story = Story::new();
-        story.across(transfer(1, 1, 6, 3), 10, 20).applied(G1, 1, 0, Vec::new(), vec![row(Sides::Debit)]);
-        story.shards(G1, true, Some(COMMITTED)).shards(G2, true, None).merged();
-        story.applied(G2, 4, 0, Vec::new(), vec![row(sides)]).found()
+        let mut builder = Story::new();
+        builder.across(transfer(1, 1, 6, 3), 10, 20).applied(G1, 1, 0, Vec::new(), vec![row(Sides::Debit)]);
+        builder.shards(G1, true, Some(COMMITTED)).shards(G2, true, None).merged();
+        builder.applied(G2, 4, 0, Vec::new(), vec![row(sides)]).found()
     };
     assert_eq!(posts(Sides::Credit), NOTHING);
     assert_eq!(posts(Sides::Both), ["ownership"]);
@@ -154,16 +156,18 @@ fn the_target_posts_only_the_side_that_the_source_has_not() {
 #[test]
 fn pages_with_a_gap_or_a_repetition_or_without_the_newest_row_are_found() {
     let listed = |newest, pages: &[&[u128]], is_complete: bool| {
-        let mut story = Story::new();
-        (1..=3).for_each(|id| _ = story.within(transfer(id, 1, 2, 1), 10, 20));
+        let mut builder = Story::new();
+        for id in 1..=3 {
+            builder.within(transfer(id, 1, 2, 1), 10, 20);
+        }
         let page = |(number, ids): (usize, &&[u128])| PageRecord {
             invoked: 30,
             rows: ids.iter().map(|id| TxnId::from(&transfer(*id, 1, 2, 1))).collect(),
             next: (!is_complete || number + 1 < pages.len()).then(|| "01".parse().unwrap()),
         };
         let pages = pages.iter().enumerate().map(page).collect();
-        story.history.lists.push(ListRecord { account: AccountId(1), newest, pages });
-        story.found()
+        builder.history.lists.push(ListRecord { account: AccountId(1), newest, pages });
+        builder.found()
     };
     assert_eq!(listed(false, &[&[1], &[], &[2, 3]], true), NOTHING);
     assert_eq!(listed(false, &[&[1], &[2]], false), NOTHING);
@@ -221,18 +225,18 @@ fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_term_i
 #[test]
 fn an_opening_balance_moves_only_with_its_account() {
     let judged = |hosts: &[(AccountId, ShardId)], carried: u128| {
-        let mut story = Story::new();
+        let mut builder = Story::new();
         for index in 0..3 {
-            let totals = &mut story.replica(G1, index).totals;
+            let totals = &mut builder.replica(G1, index).totals;
             totals.epoch = Epoch(2);
             totals.ledgers[0].debits = carried;
             totals.ledgers[0].sent = carried;
-            let totals = &mut story.replica(G2, index).totals;
+            let totals = &mut builder.replica(G2, index).totals;
             totals.epoch = Epoch(2);
             totals.ledgers[0].credits = carried;
             totals.ledgers[0].received = carried;
         }
-        let mut end = story.end();
+        let mut end = builder.end();
         end.hosts = hosts.iter().copied().collect();
         conservation::Conservation.at_end(&end).is_ok()
     };

@@ -13,52 +13,52 @@ fn sees(name: &str, span: (u64, u64), seen: &[(u128, u128, u128)], writes: Optio
     Observation { name, span, seen: seen.iter().map(found).collect(), writes }
 }
 
-/// Hazard S1(b): T moves money from X (6) to A (1), coordinated by g2. A read of X that began before T2 sees T but not
+/// T moves money from X (6) to A (1), coordinated by g2. A read of X that began before T2 sees T but not
 /// T2, which credits X. Another read, of A, sees T3, which was requested after T2 was acknowledged, but not T. Each
 /// read is right by itself.
-fn s1b(read_of_x: (u128, u128)) -> Story {
+fn crossed_reads(read_of_x: (u128, u128)) -> Story {
     let t = transfer(1, 6, 1, 3);
     let t2 = transfer(2, 7, 6, 1);
     let t3 = transfer(3, 2, 1, 2);
-    let mut story = Story::new();
-    story.asked(t, 5, 90, Outcome::Committed);
+    let mut builder = Story::new();
+    builder.asked(t, 5, 90, Outcome::Committed);
     // g2 posts T first, so the read excluded T2 and X was (3, 10). g1 posts T3 before T.
-    story.posted(t, Sides::Debit).within(t2, 20, 30).within(t3, 31, 40).posted(t, Sides::Credit);
-    story.read(6, 6, 95, read_of_x.0, read_of_x.1).read(1, 41, 50, 0, 12);
-    story
+    builder.posted(t, Sides::Debit).within(t2, 20, 30).within(t3, 31, 40).posted(t, Sides::Credit);
+    builder.read(6, 6, 95, read_of_x.0, read_of_x.1).read(1, 41, 50, 0, 12);
+    builder
 }
 
 #[test]
 fn a_read_that_adds_later_outcomes_to_an_earlier_value_is_found() {
-    let story = s1b((3, 10));
-    assert_eq!(story.found(), ["serializable"]);
-    let cycle = story.cycle().unwrap();
+    let builder = crossed_reads((3, 10));
+    assert_eq!(builder.found(), ["serializable"]);
+    let cycle = builder.cycle().unwrap();
     assert_eq!(
         cycle,
         "transfer 6 to 1 of 3 [5, 90] was seen by read of 6 [6, 95] did not see transfer 7 to 6 of 1 [20, 30] \
          ended before the beginning of read of 1 [41, 50] did not see transfer 6 to 1 of 3 [5, 90]"
     );
-    assert_eq!(s1b((3, 11)).found(), Vec::<&str>::new(), "with T2 in it the read is right");
+    assert_eq!(crossed_reads((3, 11)).found(), Vec::<&str>::new(), "with T2 in it the read is right");
 }
 
-/// Hazard S1(c): T' (1 to 6, coordinated by g1) is decided and acknowledged. T4 credits X (6) after that. The read of X
+/// T' (1 to 6, coordinated by g1) is decided and acknowledged. T4 credits X (6) after that. The read of X
 /// returns T4 without T'.
 fn s1c(read_of_x: (u128, u128)) -> Story {
     let t = transfer(1, 1, 6, 3);
     let t4 = transfer(2, 7, 6, 1);
-    let mut story = Story::new();
-    story.asked(t, 10, 20, Outcome::Committed).posted(t, Sides::Debit);
+    let mut builder = Story::new();
+    builder.asked(t, 10, 20, Outcome::Committed).posted(t, Sides::Debit);
     // The resolve of T' comes after T4.
-    story.within(t4, 30, 40).posted(t, Sides::Credit);
-    story.read(6, 5, 50, read_of_x.0, read_of_x.1);
-    story
+    builder.within(t4, 30, 40).posted(t, Sides::Credit);
+    builder.read(6, 5, 50, read_of_x.0, read_of_x.1);
+    builder
 }
 
 #[test]
 fn a_read_that_leaves_out_what_was_prepared_later_is_found() {
-    let story = s1c((0, 11));
-    assert_eq!(story.found(), ["serializable"]);
-    let cycle = story.cycle().unwrap();
+    let builder = s1c((0, 11));
+    assert_eq!(builder.found(), ["serializable"]);
+    let cycle = builder.cycle().unwrap();
     assert_eq!(
         cycle,
         "transfer 1 to 6 of 3 [10, 20] ended before the beginning of transfer 7 to 6 of 1 [30, 40] was seen by \
@@ -68,20 +68,20 @@ fn a_read_that_leaves_out_what_was_prepared_later_is_found() {
     assert_eq!(s1c((0, 10)).found(), Vec::<&str>::new(), "before both is right, too");
 }
 
-/// Hazard S2: two operations, each of which checks one account (its condition) and debits the other. Neither saw the
+/// Two operations, each of which checks one account (its condition) and debits the other. Neither saw the
 /// other.
 #[test]
 fn write_skew_is_found() {
     let ta = transfer(1, 6, 7, 5);
     let tb = transfer(2, 1, 2, 5);
     let skew = |seen_by_b: (u128, u128)| {
-        let mut story = Story::new();
-        story.within(ta, 10, 50).within(tb, 10, 50);
-        story.extra = vec![
+        let mut builder = Story::new();
+        builder.within(ta, 10, 50).within(tb, 10, 50);
+        builder.extra = vec![
             sees("Ta", (10, 50), &[(1, 0, 10)], Some(&ta)),
             sees("Tb", (10, 50), &[(6, seen_by_b.0, seen_by_b.1)], Some(&tb)),
         ];
-        story.cycle()
+        builder.cycle()
     };
     let cycle = skew((0, 10)).unwrap();
     assert_eq!(
@@ -92,17 +92,17 @@ fn write_skew_is_found() {
     assert_eq!(skew((5, 10)), None, "the second saw the first");
 }
 
-/// Hazard S2: a read of A (1) and X (6) sees T3, but not T2, which was acknowledged before T3 was requested.
+/// A read of A (1) and X (6) sees T3, but not T2, which was acknowledged before T3 was requested.
 #[test]
 fn a_fractured_read_is_found() {
     let t2 = transfer(1, 1, 2, 4);
     let t3 = transfer(2, 7, 6, 4);
     let fractured = |a: (u128, u128), x: (u128, u128)| {
-        let mut story = Story::new();
-        story.within(t2, 20, 30).within(t3, 40, 50);
-        story.extra = vec![sees("both", (10, 60), &[(1, a.0, a.1), (6, x.0, x.1)], None)];
-        assert_eq!(story.found(), Vec::<&str>::new());
-        story.cycle()
+        let mut builder = Story::new();
+        builder.within(t2, 20, 30).within(t3, 40, 50);
+        builder.extra = vec![sees("both", (10, 60), &[(1, a.0, a.1), (6, x.0, x.1)], None)];
+        assert_eq!(builder.found(), Vec::<&str>::new());
+        builder.cycle()
     };
     let cycle = fractured((0, 10), (0, 14)).unwrap();
     assert_eq!(
@@ -121,11 +121,11 @@ fn a_long_fork_is_found() {
     let ta = transfer(1, 1, 2, 4);
     let tx = transfer(2, 6, 7, 4);
     let fork = |second: [(u128, u128, u128); 2]| {
-        let mut story = Story::new();
-        story.within(ta, 10, 90).within(tx, 10, 90);
-        story.extra =
+        let mut builder = Story::new();
+        builder.within(ta, 10, 90).within(tx, 10, 90);
+        builder.extra =
             vec![sees("one", (20, 80), &[(1, 4, 10), (6, 0, 10)], None), sees("two", (20, 80), &second, None)];
-        story.cycle()
+        builder.cycle()
     };
     assert!(fork([(1, 0, 10), (6, 4, 10)]).is_some());
     assert!(fork([(1, 4, 10), (6, 4, 10)]).is_none());
@@ -135,15 +135,15 @@ fn a_long_fork_is_found() {
 #[test]
 fn what_took_effect_without_an_answer_takes_part() {
     let t = transfer(1, 1, 6, 3);
-    let story = |second: u64| {
-        let mut story = Story::new();
-        story.history.invoke(10, t);
-        story.posted(t, Sides::Debit).posted(t, Sides::Credit);
-        story.read(1, 20, 30, 3, 10).read(6, second, 60, 0, 10);
-        story
+    let builder = |second: u64| {
+        let mut builder = Story::new();
+        builder.history.invoke(10, t);
+        builder.posted(t, Sides::Debit).posted(t, Sides::Credit);
+        builder.read(1, 20, 30, 3, 10).read(6, second, 60, 0, 10);
+        builder
     };
-    assert_eq!(story(40).found(), ["serializable"]);
-    assert_eq!(story(25).found(), Vec::<&str>::new());
+    assert_eq!(builder(40).found(), ["serializable"]);
+    assert_eq!(builder(25).found(), Vec::<&str>::new());
 }
 
 /// The rejected transfer can only have come before the credit, a read saw the credit, and the rejected transfer began
@@ -152,23 +152,23 @@ fn what_took_effect_without_an_answer_takes_part() {
 fn a_rejection_is_on_the_right_side_of_what_made_the_difference() {
     let credit = transfer(1, 6, 1, 9);
     let poor = transfer(2, 1, 2, 15);
-    let story = |read_ends: u64| {
-        let mut story = Story::new();
-        story.across(credit, 10, 90);
+    let builder = |read_ends: u64| {
+        let mut builder = Story::new();
+        builder.across(credit, 10, 90);
         // The read that saw the credit ended before the rejected transfer was requested.
-        story.read(1, 20, read_ends, 0, 19).rejected(poor, 40, 50, Reason::ExceedsCredits);
-        story
+        builder.read(1, 20, read_ends, 0, 19).rejected(poor, 40, 50, Reason::ExceedsCredits);
+        builder
     };
-    assert_eq!(story(30).found(), ["serializable"]);
-    assert!(story(30).cycle().unwrap().contains("rejected"));
-    assert_eq!(story(45).found(), Vec::<&str>::new());
+    assert_eq!(builder(30).found(), ["serializable"]);
+    assert!(builder(30).cycle().unwrap().contains("rejected"));
+    assert_eq!(builder(45).found(), Vec::<&str>::new());
 }
 
 #[test]
 fn a_cycle_among_ten_thousand_operations_is_found() {
-    let mut story = Story::new();
-    story.swarm.shape.initial_balance = 1_000_000;
-    for view in story.groups.values_mut().flatten() {
+    let mut builder = Story::new();
+    builder.swarm.shape.initial_balance = 1_000_000;
+    for view in builder.groups.values_mut().flatten() {
         for account in view.accounts.iter_mut() {
             account.credits_posted = 1_000_000;
         }
@@ -178,15 +178,15 @@ fn a_cycle_among_ten_thousand_operations_is_found() {
         let at = n as u64 * 10;
         let t = transfer(n + 1, 1, 6, 1);
         if n % 2 == 0 {
-            story.across(t, at, at + 25);
+            builder.across(t, at, at + 25);
             debits += 1;
         } else {
-            story.read(1, at, at + 35, debits, 1_000_000);
+            builder.read(1, at, at + 35, debits, 1_000_000);
         }
     }
-    assert_eq!(story.cycle(), None);
-    assert_eq!(story.found(), Vec::<&str>::new());
+    assert_eq!(builder.cycle(), None);
+    assert_eq!(builder.found(), Vec::<&str>::new());
     // The last read misses one transfer that was acknowledged long ago, which creates a cycle.
-    story.read(1, 200_000, 200_001, 1, 1_000_000);
-    assert!(story.cycle().is_some());
+    builder.read(1, 200_000, 200_001, 1, 1_000_000);
+    assert!(builder.cycle().is_some());
 }

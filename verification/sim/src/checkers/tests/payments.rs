@@ -51,7 +51,7 @@ const LIES: [(&str, Lie); 8] = [
         Lie::Call(|ended| {
             let Ended::Found(details) = ended else { return None };
             let is_payment = details.receipt.kind == Kind::Payment;
-            details.reversed.iter_mut().flatten().find(|_| is_payment).map(|it| *it = Amount::of(1_000_000, 2))
+            details.reversed.iter_mut().flatten().find(|_| is_payment).map(|amount| *amount = Amount::of(1_000_000, 2))
         }),
     ),
     (

@@ -12,23 +12,23 @@ const NOTHING: [&str; 0] = [];
 
 #[test]
 fn what_is_stuck_is_found_as_liveness() {
-    let mut story = Story::new();
-    story.stuck = Some("a client waits");
-    assert_eq!(story.found(), ["liveness"]);
+    let mut builder = Story::new();
+    builder.stuck = Some("a client waits");
+    assert_eq!(builder.found(), ["liveness"]);
     assert_eq!(liveness::Liveness.class(), Class::Liveness);
-    story.stuck = None;
-    assert_eq!(story.found(), NOTHING);
+    builder.stuck = None;
+    assert_eq!(builder.found(), NOTHING);
 }
 
 fn leader(round: u64) -> Ballot {
     Ballot { round, replica: ReplicaId(1) }
 }
 
-fn sends(story: &mut Story, message: PaxosMessage, bytes: usize, times: usize, at: u64) {
+fn sends(builder: &mut Story, message: PaxosMessage, bytes: usize, times: usize, at: u64) {
     let from = address(G1, 1, RoleKind::Leader);
     let to = address(G1, 2, RoleKind::Replica);
     let message = Message::Paxos(message);
-    story.happens(move |checker| {
+    builder.happens(move |checker| {
         (0..times).try_for_each(|_| checker.on_message(&Sent { from, to, message: &message, bytes, at }))
     });
 }
@@ -40,16 +40,16 @@ fn commit() -> PaxosMessage {
 #[test]
 fn messages_out_of_proportion_to_the_work_are_found() {
     let judge = |requests: usize, messages: usize, is_calm: bool, moves: Option<u64>| {
-        let mut story = Story::new();
-        story.swarm.moves = moves;
-        story.swarm.network.loss = u64::from(!is_calm);
-        story.happens(move |checker| {
+        let mut builder = Story::new();
+        builder.swarm.moves = moves;
+        builder.swarm.network.loss = u64::from(!is_calm);
+        builder.happens(move |checker| {
             let read = ReadCall { account: AccountId(1), deadline: Span(1), epoch: Epoch(1) };
             let request = Request { group: G1, call: Call::Read(read) };
             (0..requests).try_for_each(|_| checker.on_request(0, &request))
         });
-        sends(&mut story, commit(), 10, messages, 1_000_000);
-        story.found()
+        sends(&mut builder, commit(), 10, messages, 1_000_000);
+        builder.found()
     };
     let judged = |requests, messages, is_calm| judge(requests, messages, is_calm, None);
     assert_eq!(judged(10, 1_080, true), NOTHING);
@@ -63,17 +63,17 @@ fn messages_out_of_proportion_to_the_work_are_found() {
 #[test]
 fn a_message_longer_than_a_frame_and_a_window_that_does_not_close_are_found() {
     let length = |bytes| {
-        let mut story = Story::new();
-        sends(&mut story, commit(), bytes, 1, 0);
-        story.found()
+        let mut builder = Story::new();
+        sends(&mut builder, commit(), bytes, 1, 0);
+        builder.found()
     };
     let frame = (4 << 20) + (64 << 10);
     assert_eq!((length(frame), length(frame + 1)), (vec![], vec!["bounds"]));
     let window = |slot| {
-        let mut story = Story::new();
+        let mut builder = Story::new();
         let accept = Accept { ballot: leader(1), slot: Slot(slot), chosen: Slot(3), entry: Bytes::new() };
-        sends(&mut story, PaxosMessage::Accept(accept), 10, 1, 0);
-        story.found()
+        sends(&mut builder, PaxosMessage::Accept(accept), 10, 1, 0);
+        builder.found()
     };
     assert_eq!((window(19), window(20)), (vec![], vec!["bounds"]));
 }
@@ -81,15 +81,15 @@ fn a_message_longer_than_a_frame_and_a_window_that_does_not_close_are_found() {
 #[test]
 fn a_log_out_of_proportion_to_the_work_is_found() {
     let judged = |bytes: usize| {
-        let mut story = Story::new();
-        story.happens(move |checker| {
+        let mut builder = Story::new();
+        builder.happens(move |checker| {
             let entry = Bytes::from(vec![0; bytes]);
             let record = Record::Accept(AcceptRecord { slot: Slot(0), chosen: Slot(0), entry });
             let node = NodeId(1);
             let token = PersistToken(1);
             checker.on_persist(&Persisted { node, group: G1, token, records: &[record] })
         });
-        story.found()
+        builder.found()
     };
     assert_eq!((judged(90_000), judged(90_001)), (vec![], vec!["bounds"]));
 }
@@ -97,9 +97,9 @@ fn a_log_out_of_proportion_to_the_work_is_found() {
 #[test]
 fn more_that_waits_than_was_asked_for_is_found() {
     let judged = |waiting| {
-        let mut story = Story::new();
+        let mut builder = Story::new();
         let totals = Totals { waiting, ..totals(0) };
-        story.happens(move |checker| {
+        builder.happens(move |checker| {
             let state = Some(State { totals: &totals, time: LogTime(0), date: Date(0) });
             let node = NodeId(1);
             let at = Slot(0);
@@ -114,7 +114,7 @@ fn more_that_waits_than_was_asked_for_is_found() {
                 state,
             })
         });
-        story.found()
+        builder.found()
     };
     assert_eq!((judged(0), judged(1)), (vec![], vec!["bounds"]));
 }

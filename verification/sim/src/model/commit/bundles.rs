@@ -1,7 +1,7 @@
 //! The model `bundles`: three groups, and one request whose transactions share their bundles.
 //!
-//! The first group coordinates all of them. The third one may be lost for good at any time: it then takes and sends nothing, but
-//! its earlier messages may still arrive.
+//! The first group coordinates all of them. The third one may be lost for good at any time: it then takes and sends
+//! nothing, but its earlier messages may still arrive.
 
 use stateright::Property;
 
@@ -32,8 +32,8 @@ const THIRD: usize = 2;
 pub(in crate::model) const INVARIANTS: &[&str] = &[VOTES_ARE_APPLIED, DECISIONS_FOLLOW_VOTES];
 pub(super) const DECISIONS_FOLLOW_VOTES: &str = "decisions-follow-votes";
 
-/// The transactions of the request, by number: a named payment in all groups, a hold in the first two, an overdraft that the
-/// third group refuses, and a payment that competes with the hold for its money.
+/// The transactions of the request, by number: a named payment in all groups, a hold in the first two, an overdraft
+/// that the third group refuses, and a payment that competes with the hold for its money.
 pub(super) fn transaction(number: u8) -> Transaction {
     let id = TransferId(u128::from(number) + 1);
     let leg = |debit, credit, amount| Transfer {
@@ -71,7 +71,7 @@ impl State {
         for node in self.nodes[2 * THIRD..].iter_mut() {
             *node = Shared::new(node.restarted());
         }
-        self.network.retain(|letter| letter.to.group != GROUPS[THIRD]);
+        self.network.retain(|packet| packet.to.group != GROUPS[THIRD]);
     }
 
     fn outcome(&self, group: usize, number: usize) -> Option<Outcome> {
@@ -87,7 +87,7 @@ impl State {
     }
 
     fn has_reply(&self, is: fn(&TxnBundleReply) -> bool) -> bool {
-        self.network.iter().any(|letter| matches!(&letter.message, TxnMessage::TxnBundleReply(reply) if is(reply)))
+        self.network.iter().any(|packet| matches!(&packet.message, TxnMessage::TxnBundleReply(reply) if is(reply)))
     }
 }
 
@@ -101,15 +101,15 @@ pub(super) fn always(model: &Commit) -> Vec<Property<Commit>> {
     always
 }
 
-/// Once nothing is in flight, the hold has committed in both its groups, whatever has become of the payment and the third group.
-/// Only a lost message or a failover takes a timer to repair, and only a timer ends the hold early.
+/// Once nothing is in flight, the hold has committed in both its groups, whatever has become of the payment and the
+/// third group. Only a lost message or a failover takes a timer to repair, and only a timer ends the hold early.
 fn ends_alone(state: &State) -> bool {
     let is_undisturbed = (state.spent.drops, state.spent.failures, state.spent.timers) == (0, 0, 0);
     let is_due = is_undisturbed && state.is_quiet() && state.clients.get(HOLD).is_some_and(|client| client.sends > 0);
     !is_due || PARTICIPANTS[HOLD].iter().all(|group| state.has_committed(*group, HOLD))
 }
 
-/// No commit has an earlier date or a lower timestamp than a vote for it (rule C3). All its participants still hold it in the
+/// No commit has an earlier date or a lower timestamp than a vote for it. All its participants still hold it in the
 /// state right after the decision.
 fn decisions_follow_votes(state: &State) -> bool {
     let mut records = state.groups[0].books.ledger.view().coordinated();
@@ -122,7 +122,10 @@ fn decisions_follow_votes(state: &State) -> bool {
 
 /// Whether the payment is cancelled, while a bundle with its commit is still to be applied.
 fn cancel_has_won(state: &State) -> bool {
-    let commits_payment = |step: Command| matches!(step, Command::Decide(decide) if decide.verdict == Verdict::Commit && decide.txn.first.is_name_home());
+    let commits_payment = |step: Command| match step {
+        Command::Decide(decide) => decide.verdict == Verdict::Commit && decide.txn.first.is_name_home(),
+        _ => false,
+    };
     let mut proposed = state.groups[0].pending.iter().flat_map(|commands| commands.iter());
     state.outcome(0, PAYMENT) == Some(Outcome::Rejected(Reason::Cancelled))
         && proposed.any(|command| matches!(command, Command::TxnBundle(_)) && command.steps().any(commits_payment))

@@ -49,7 +49,8 @@ pub(super) struct Books {
 #[derive(Default)]
 pub(super) struct Results {
     pub(super) events: Vec<TxnOutput>,
-    /// The final response to a cancellation or to a transfer within the group, if the entry has one and gives it at once.
+    /// The final response to a cancellation or to a transfer within the group, if the entry has one and gives it at
+    /// once.
     pub(super) answer: Option<Answer>,
     /// The command was refused, and may be retried.
     pub(super) is_deferred: bool,
@@ -109,8 +110,9 @@ impl Books {
     /// Applies an entry; returns its results.
     pub(super) fn apply(&self, time: LogTime, content: Content, setup: Setup) -> (Books, Results) {
         let mut ledger = self.ledger.clone();
-        // At so late a date all timestamps are the greatest one, so the order of changes adds no states. Where timestamps
-        // count, each group is ahead of the one before, so that a decision is only late enough because of its votes.
+        // At so late a date all timestamps are the greatest one, so the order of changes adds no states. Where
+        // timestamps count, each group is ahead of the one before, so that a decision is only late enough because of
+        // its votes.
         let start = if setup.timestamps { u64::from(self.group.0) << 40 } else { 1 << 60 };
         // A move waits while the dates of its groups differ, and the clocks of the model drift apart without limit.
         let date = Date(start + if setup.moves { 0 } else { time.0 });
@@ -153,7 +155,7 @@ impl Books {
         })
     }
 
-    /// What the roles of a new leader are told.
+    /// The message that starts the roles of a new leader.
     pub(super) fn serve(&self) -> Serve {
         Serve {
             ballot: self.ledger.view().leader(),
@@ -178,18 +180,27 @@ fn is_balanced(ledger: &Ledger, setup: Setup) -> bool {
     for operation in (0..setup.commands).filter(is_committed).flat_map(|number| setup.operations(number)) {
         match operation {
             Operation::Transfer(transfer) => posted.push(transfer),
-            Operation::Pend(pend) => pending.push(pend.transfer),
+            Operation::Pend(hold) => pending.push(hold.transfer),
             _ => unreachable!("the models only transfer and hold"),
         }
     }
     let all = AccountsCall { from: 0, limit: 100, changed: false, reserved: false };
     let accounts = ledger.view().accounts_page(&all).accounts;
     let is_here = |id| accounts.iter().any(|account| account.id == id);
-    ledger.view().totals().posted == posted.iter().filter(|it| is_here(it.debit) || is_here(it.credit)).count() as u64
+    ledger.view().totals().posted
+        == posted.iter().filter(|transfer| is_here(transfer.debit) || is_here(transfer.credit)).count() as u64
         && accounts.iter().all(|account| {
             let [(debits, credits), held] = [&posted, &pending].map(|transfers| {
-                let debits: u128 = transfers.iter().filter(|it| it.debit == account.id).map(|it| it.amount).sum();
-                let credits: u128 = transfers.iter().filter(|it| it.credit == account.id).map(|it| it.amount).sum();
+                let debits: u128 = transfers
+                    .iter()
+                    .filter(|transfer| transfer.debit == account.id)
+                    .map(|transfer| transfer.amount)
+                    .sum();
+                let credits: u128 = transfers
+                    .iter()
+                    .filter(|transfer| transfer.credit == account.id)
+                    .map(|transfer| transfer.amount)
+                    .sum();
                 (debits, credits)
             });
             let initial = if account.id.0 <= u128::from(setup.funded) { BALANCE } else { 0 };

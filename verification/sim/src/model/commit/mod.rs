@@ -6,8 +6,8 @@
 //! or lost when the leader fails, and its successor's first entry comes before any other proposal of the successor. A
 //! deposed leader may continue until it learns of its successor.
 //!
-//! The model `move` is the same with a shard that moves: see [`moves`]. The model `bundles` has a third group, and general
-//! transactions: see [`bundles`].
+//! The model `move` is the same with a shard that moves: see [`moves`]. The model `bundles` has a third group, and
+//! general transactions: see [`bundles`].
 
 pub(super) mod bundles;
 mod group;
@@ -75,6 +75,7 @@ struct Client {
     is_confused: bool,
 }
 
+/// How much of each bound has been used, and events that the `Sometimes` properties look for.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 struct Spent {
     failures: u8,
@@ -225,21 +226,21 @@ impl Commit {
         model
     }
 
-    /// A node processes a stimulus.
-    fn give(&self, state: &mut State, index: usize, stimulus: &Stimulus) {
+    /// Runs a node on an input, and carries out the effects.
+    fn give(&self, state: &mut State, index: usize, input: &Stimulus) {
         let node = &state.nodes[index];
-        let what = match stimulus {
-            Stimulus::Letter(letter) => letter.digest(),
+        let input_digest = match input {
+            Stimulus::Letter(packet) => packet.digest(),
             other => digest(other),
         };
-        let (node, said, panic) = self.turns.get(digest(&(node.digest(), what)), || {
+        let (node, effects, panic) = self.turns.get(digest(&(node.digest(), input_digest)), || {
             let step = || {
                 let mut next = (**node).clone();
-                let said = next.take(stimulus);
-                (next, said)
+                let effects = next.take(input);
+                (next, effects)
             };
             match catch_unwind(AssertUnwindSafe(step)) {
-                Ok((next, said)) => (Shared::new(next), Arc::new(said), None),
+                Ok((next, effects)) => (Shared::new(next), Arc::new(effects), None),
                 Err(panic) => (node.clone(), Arc::default(), Some(panic_text(panic.as_ref()))),
             }
         });
@@ -249,10 +250,10 @@ impl Commit {
         }
         let living = state.living();
         let group = &mut state.groups[index / 2];
-        for one in said.iter() {
-            match one {
-                Said::Send(letter) if index_of(letter) / 2 >= living => {}
-                Said::Send(letter) => state.network.add(letter.clone()),
+        for effect in effects.iter() {
+            match effect {
+                Said::Send(packet) if index_of(packet) / 2 >= living => {}
+                Said::Send(packet) => state.network.add(packet.clone()),
                 Said::Propose(commands) if group.leader == index => group.pending.push(commands.clone()),
                 Said::Pull(pull) if group.leader == index => group.pull(*pull),
                 Said::Propose(_) | Said::Pull(_) => {} // Its leader role no longer leads.
@@ -403,8 +404,8 @@ impl Commit {
         self.pass_on(state, index, &results.events);
     }
 
-    /// Delivers, chooses and learns everything until nothing is in doubt. False if that does not end. Decisions that a lost
-    /// group cannot acknowledge may stay.
+    /// Delivers, chooses and learns everything until nothing is in doubt. False if that does not end. Decisions that a
+    /// lost group cannot acknowledge may stay.
     fn comes_to_rest(&self, state: &State) -> bool {
         let mut state = state.clone();
         let living = state.living();
@@ -412,8 +413,8 @@ impl Commit {
             for group in 0..living {
                 self.learn(&mut state, group);
             }
-            while let Some(letter) = state.network.pop() {
-                self.give(&mut state, index_of(&letter), &Stimulus::Letter(letter));
+            while let Some(packet) = state.network.pop() {
+                self.give(&mut state, index_of(&packet), &Stimulus::Letter(packet));
             }
             for group in 0..living {
                 while !state.groups[group].pending.is_empty() {
@@ -428,6 +429,8 @@ impl Commit {
             if state.groups[..living].iter().all(rests) && state.has_no_move() {
                 return state.broken.is_none() && (self.setup.moves || atomic(self, &state));
             }
+
+            // Nothing is in flight, so only timers can make progress.
             let waiting = (0..living).find(|group| state.groups[*group].books.ledger.view().next_expiry().is_some());
             for index in 0..state.nodes.len() {
                 if state.nodes[index].deadline().is_some() {
@@ -442,8 +445,8 @@ impl Commit {
     }
 }
 
-fn index_of(letter: &Envelope<TxnMessage>) -> usize {
-    usize::from(letter.to.node.0) - 1
+fn index_of(packet: &Envelope<TxnMessage>) -> usize {
+    usize::from(packet.to.node.0) - 1
 }
 
 impl Group {
@@ -498,15 +501,15 @@ impl Model for Commit {
         if state.broken.is_some() {
             return;
         }
-        let spent = &state.spent;
+        let usage = &state.spent;
         let bounds = &self.options;
-        for letter in state.network.iter() {
-            actions.push(Action::Deliver(letter.clone()));
-            if spent.duplicates < bounds.duplicates {
-                actions.push(Action::Duplicate(letter.clone()));
+        for packet in state.network.iter() {
+            actions.push(Action::Deliver(packet.clone()));
+            if usage.duplicates < bounds.duplicates {
+                actions.push(Action::Duplicate(packet.clone()));
             }
-            if spent.drops < bounds.drops {
-                actions.push(Action::Drop(letter.clone()));
+            if usage.drops < bounds.drops {
+                actions.push(Action::Drop(packet.clone()));
             }
         }
         for (index, group) in state.groups[..state.living()].iter().enumerate() {
@@ -516,13 +519,13 @@ impl Model for Commit {
             if group.deposed.is_some() {
                 actions.push(Action::Learn(index));
             }
-            if spent.timers < bounds.timers && group.books.ledger.view().next_expiry().is_some() {
+            if usage.timers < bounds.timers && group.books.ledger.view().next_expiry().is_some() {
                 actions.push(Action::Expire(index));
             }
-            if spent.failures < bounds.elections {
+            if usage.failures < bounds.elections {
                 for adopted in 0..=group.pending.len() {
                     actions.push(Action::Fail { group: index, adopted, crash: false });
-                    if spent.crashes < bounds.crashes {
+                    if usage.crashes < bounds.crashes {
                         actions.push(Action::Fail { group: index, adopted, crash: true });
                     }
                 }
@@ -534,23 +537,23 @@ impl Model for Commit {
             actions.extend(self.requests(state).into_iter().map(Action::Submit));
         }
         let is_sent = state.clients.first().is_some_and(|client| client.sends > 0);
-        if self.setup.general && is_sent && spent.duplicates < bounds.duplicates {
+        if self.setup.general && is_sent && usage.duplicates < bounds.duplicates {
             actions.push(Action::Repeat);
         }
-        if bounds.lost && !spent.lost {
+        if bounds.lost && !usage.lost {
             actions.push(Action::Lose);
         }
-        if spent.cancels < bounds.cancels && !state.clients.is_empty() {
+        if usage.cancels < bounds.cancels && !state.clients.is_empty() {
             // If shards move, the client may ask either group.
             actions.extend((0..if self.setup.moves { state.groups.len() } else { 1 }).map(Action::Cancel));
         }
-        if bounds.late_account && !spent.created {
+        if bounds.late_account && !usage.created {
             actions.push(Action::CreateAccount);
         }
-        if bounds.locked_account && !spent.unlocked {
+        if bounds.locked_account && !usage.unlocked {
             actions.push(Action::Unlock);
         }
-        if spent.timers < bounds.timers {
+        if usage.timers < bounds.timers {
             let armed = (0..state.nodes.len()).filter(|index| state.nodes[*index].deadline().is_some());
             actions.extend(armed.map(Action::Timer));
         }
@@ -559,17 +562,17 @@ impl Model for Commit {
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
         match action {
-            Action::Deliver(letter) => {
-                state.network.take(&letter);
-                self.deliver(&mut state, letter);
+            Action::Deliver(packet) => {
+                state.network.take(&packet);
+                self.deliver(&mut state, packet);
             }
-            Action::Duplicate(letter) => {
+            Action::Duplicate(packet) => {
                 state.spent.duplicates += 1;
-                self.deliver(&mut state, letter);
+                self.deliver(&mut state, packet);
             }
-            Action::Drop(letter) => {
+            Action::Drop(packet) => {
                 state.spent.drops += 1;
-                state.network.take(&letter);
+                state.network.take(&packet);
             }
             Action::Choose(group) => self.choose(&mut state, group),
             Action::Fail { group, adopted, crash } => {
@@ -632,7 +635,7 @@ impl Model for Commit {
             Property::always("a final response never changes", |_, state: &State| {
                 state.clients.iter().all(|client| !client.is_confused)
             }),
-            // Not so if shards move: the outcome may arrive with the shard of its id (hazard G3).
+            // Not so if shards move: the outcome may arrive with the shard of its id.
             Property::always("no attempt is held under an id with an outcome", |_, state: &State| {
                 state.groups.iter().all(|group| !group.books.holds_after_outcome)
             }),
@@ -716,13 +719,13 @@ impl Commit {
         self.options.invariants.iter().any(|name| name == VOTES_ARE_APPLIED)
     }
 
-    fn deliver(&self, state: &mut State, letter: Letter) {
-        let index = index_of(&letter);
-        let is_vote = |letter: &&Letter| matches!(letter.message, TxnMessage::Vote(_) | TxnMessage::BundleVote(_));
+    fn deliver(&self, state: &mut State, packet: Letter) {
+        let index = index_of(&packet);
+        let is_vote = |packet: &&Letter| matches!(packet.message, TxnMessage::Vote(_) | TxnMessage::BundleVote(_));
         let votes = |state: &State| state.network.iter().filter(is_vote).count();
         let before = votes(state);
-        let asks = matches!(letter.message, TxnMessage::Prepare(_) | TxnMessage::Bundle(_) | TxnMessage::Probe(_));
-        self.give(state, index, &Stimulus::Letter(letter));
+        let asks = matches!(packet.message, TxnMessage::Prepare(_) | TxnMessage::Bundle(_) | TxnMessage::Probe(_));
+        self.give(state, index, &Stimulus::Letter(packet));
         // Nothing was applied, so the vote existed before.
         state.spent.told_again |= !self.setup.general && asks && votes(state) > before;
     }
@@ -761,21 +764,20 @@ fn told_true(model: &Commit, state: &State) -> bool {
     })
 }
 
-/// Every yes vote in flight is the result of an applied entry: no leader votes on the basis of a mere proposal (hazard
-/// S9).
+/// Every yes vote in flight is the result of an applied entry: no leader votes on the basis of a mere proposal.
 fn votes_are_applied(_: &Commit, state: &State) -> bool {
     let is_applied = |vote: &Vote| {
         let mut groups = GROUPS.iter().zip(&state.groups);
         groups.any(|(id, group)| *id == vote.group && group.voted.contains(&(vote.txn, vote.attempt)))
     };
-    state.network.iter().all(|letter| match &letter.message {
+    state.network.iter().all(|packet| match &packet.message {
         TxnMessage::Vote(vote) if vote.vote == VoteKind::Yes => is_applied(vote),
         TxnMessage::TxnBundleReply(reply) => reply.votes().all(|vote| is_applied(&vote)),
         _ => true,
     })
 }
 
-/// A target that has neither held nor posted a transfer would not acknowledge an end that commits it (hazard S11). Only a
+/// A target that has neither held nor posted a transfer would not acknowledge an end that commits it. Only a
 /// faulty home sends such an end, so it is applied to a copy of the target's ledger.
 fn ends_are_known(model: &Commit, state: &State) -> bool {
     (0..state.groups.len()).all(|home| {

@@ -1,7 +1,7 @@
 //! The model `move`: the first shard moves between the two groups, while clients send transfers to both.
 //!
-//! Nodes also have the real [`Mover`](drachma_protocol::txn::Mover), and the replica of a leader the real [`Export`]. A deposed
-//! leader gets no further pieces, but those that it has sent may still arrive.
+//! Nodes also have the real [`Mover`](drachma_protocol::txn::Mover), and the replica of a leader the real [`Export`]. A
+//! deposed leader gets no further pieces, but those that it has sent may still arrive.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -41,7 +41,7 @@ pub(super) struct Copying {
 /// What the properties need to know of a ledger with shards that move.
 #[derive(Clone)]
 pub(super) struct Holdings {
-    /// The term of the shard, if it is here.
+    /// The generation of the shard, if it is here.
     term: Option<Term>,
     departures: Vec<Departure>,
     arrivals: Vec<CopyProgress>,
@@ -56,17 +56,21 @@ impl Holdings {
         let view = ledger.view();
         let rows = view.posted_page(&PageCall { from: 0, limit: 100 }).rows;
         let sides = |opposite: Sides| rows.iter().filter(move |row| row.sides != opposite).map(|row| row.transfer);
-        let count = |number, opposite| sides(opposite).filter(|it| *it == transfer(number)).count() as u8;
+        let count = |number, opposite| sides(opposite).filter(|posted| *posted == transfer(number)).count() as u8;
         let accounts = view.accounts_page(&AccountsCall { from: 0, limit: 100, changed: false, reserved: false });
         let is_as_posted = accounts.accounts.iter().all(|account| {
-            let debits: u128 = sides(Sides::Credit).filter(|it| it.debit == account.id).map(|it| it.amount).sum();
-            let credits: u128 = sides(Sides::Debit).filter(|it| it.credit == account.id).map(|it| it.amount).sum();
+            let debits: u128 =
+                sides(Sides::Credit).filter(|side| side.debit == account.id).map(|side| side.amount).sum();
+            let credits: u128 =
+                sides(Sides::Debit).filter(|side| side.credit == account.id).map(|side| side.amount).sum();
             (account.debits_posted, account.credits_posted) == (debits, BALANCE + credits)
         });
         let ledgers = view.totals().ledgers;
-        let adds_up = ledgers.iter().all(|it| it.debits.wrapping_sub(it.credits) == it.sent.wrapping_sub(it.received));
+        let adds_up = ledgers
+            .iter()
+            .all(|totals| totals.debits.wrapping_sub(totals.credits) == totals.sent.wrapping_sub(totals.received));
         Holdings {
-            term: view.shards_page().shards.iter().find(|it| it.shard == SHARD).map(|it| it.term),
+            term: view.shards_page().shards.iter().find(|row| row.shard == SHARD).map(|row| row.term),
             departures: view.departures(),
             arrivals: view.arrivals(),
             posted: (0..commands).map(|number| [count(number, Sides::Credit), count(number, Sides::Debit)]).collect(),
@@ -80,10 +84,16 @@ impl Holdings {
 
     /// The moves, for a step of a path.
     pub(super) fn shown(&self) -> String {
-        let term = self.term.filter(|term| *term > Term(1)).map(|term| format!("; has {SHARD} in term {}", term.0));
-        let leaves = self.departures.iter().map(|it| format!("; move to {}: {}", it.to.target, it.phase.kind()));
-        let copies = self.arrivals.iter().map(|it| format!("; copy of {} pieces: {:?}", it.pieces, it.state));
-        term.into_iter().chain(leaves).chain(copies).collect()
+        let generation = self
+            .term
+            .filter(|generation| *generation > Term(1))
+            .map(|generation| format!("; has {SHARD} in term {}", generation.0));
+        let leaves = self
+            .departures
+            .iter()
+            .map(|departure| format!("; move to {}: {}", departure.to.target, departure.phase.kind()));
+        let copies = self.arrivals.iter().map(|copy| format!("; copy of {} pieces: {:?}", copy.pieces, copy.state));
+        generation.into_iter().chain(leaves).chain(copies).collect()
     }
 }
 
@@ -99,14 +109,15 @@ pub(super) struct Facts {
 impl Group {
     /// Handles the mover's request for a piece.
     pub(super) fn pull(&mut self, pull: Pull) {
-        let before = self.copying.as_ref().map(|it| it.export.clone()).filter(|it| it.stream() == pull.stream);
+        let before =
+            self.copying.as_ref().map(|copying| copying.export.clone()).filter(|export| export.stream() == pull.stream);
         let export = before.unwrap_or_else(|| Export::new(pull, 1));
         self.copying = Some(Shared::new(Copying { export, is_pulled: true }));
     }
 
     /// Whether its replica owes a piece.
     pub(super) fn is_pulled(&self) -> bool {
-        self.copying.as_ref().is_some_and(|it| it.is_pulled)
+        self.copying.as_ref().is_some_and(|copying| copying.is_pulled)
     }
 
     fn has(&self, account: AccountId) -> bool {
@@ -130,7 +141,7 @@ impl State {
             let outcome = group.outcome(number).filter(|_| group.has(transfer(number as u8).debit));
             self.facts.outcomes[number] = self.facts.outcomes[number].or(outcome);
         }
-        group.copying = group.copying.take().filter(|it| it.export.is_wanted(&group.books.ledger));
+        group.copying = group.copying.take().filter(|copying| copying.export.is_wanted(&group.books.ledger));
     }
 
     fn holdings(&self) -> impl Iterator<Item = &Holdings> {
@@ -138,12 +149,12 @@ impl State {
     }
 
     fn has_phase(&self, is: fn(DeparturePhase) -> bool) -> bool {
-        self.holdings().flat_map(|it| &it.departures).any(|record| is(record.phase))
+        self.holdings().flat_map(|group| &group.departures).any(|record| is(record.phase))
     }
 
     /// Whether no record or copy is left, unless an operator has paused the move.
     pub(super) fn has_no_move(&self) -> bool {
-        self.holdings().all(|it| it.departures.is_empty() && it.arrivals.is_empty())
+        self.holdings().all(|group| group.departures.is_empty() && group.arrivals.is_empty())
             || self.has_phase(|phase| matches!(phase, DeparturePhase::Paused(_)))
     }
 }
@@ -175,14 +186,14 @@ impl Commit {
             actions.extend(
                 unasked.filter(|(number, _)| is_likely(*number)).map(|(number, _)| Action::SubmitTo(number, index)),
             );
-            let Some(term) = holdings.term.filter(|_| state.spent.orders < self.options.orders) else { continue };
+            let Some(generation) = holdings.term.filter(|_| state.spent.orders < self.options.orders) else { continue };
             let start = MoveAction::Start(Destination::new(GROUPS[1 - index]));
             let possible = match holdings.undecided().map(|record| record.phase) {
                 None => vec![start],
                 Some(DeparturePhase::Paused(_)) => vec![start, MoveAction::Cancel(Nothing {})],
                 Some(_) => vec![MoveAction::Pause(Nothing {}), MoveAction::Cancel(Nothing {})],
             };
-            let order = |action| Action::Order(index, MoveOrder { shard: SHARD, term, action });
+            let order = |action| Action::Order(index, MoveOrder { shard: SHARD, term: generation, action });
             actions.extend(possible.into_iter().map(order));
         }
     }
@@ -202,7 +213,7 @@ impl Commit {
     /// Makes the piece that a group's mover has requested, if it has.
     pub(super) fn export(&self, state: &mut State, index: usize) {
         let group = &mut state.groups[index];
-        let Some(copying) = group.copying.take_if(|it| it.is_pulled) else { return };
+        let Some(copying) = group.copying.take_if(|copying| copying.is_pulled) else { return };
         if !copying.export.is_wanted(&group.books.ledger) {
             return;
         }
@@ -216,7 +227,8 @@ impl Commit {
             (Shared::new(Copying { export, is_pulled: false }), pulled)
         };
         let key = digest(&(group.books.digest(), copying.digest()));
-        match self.pieces.get(key, || catch_unwind(AssertUnwindSafe(make)).map_err(|it| panic_text(it.as_ref()))) {
+        match self.pieces.get(key, || catch_unwind(AssertUnwindSafe(make)).map_err(|panic| panic_text(panic.as_ref())))
+        {
             Ok((copying, pulled)) => {
                 group.copying = Some(copying);
                 let leader = group.leader;
@@ -235,17 +247,19 @@ pub(super) fn always() -> Vec<Property<Commit>> {
         Property::always("atomicity", |_, state: &State| is_atomic(state)),
         Property::always("no copy differs", |_, state: &State| {
             !state.has_phase(|phase| phase == DeparturePhase::Cancelled(CancelReason::CopyDiffers))
-                && state.holdings().flat_map(|it| &it.arrivals).all(|copy| copy.state != CopyState::Differs)
+                && state.holdings().flat_map(|group| &group.arrivals).all(|copy| copy.state != CopyState::Differs)
         }),
         Property::always("what is answered is what happened", |_, state: &State| told_true(state)),
     ]
 }
 
 fn has_one_owner(state: &State) -> bool {
-    match state.holdings().filter(|it| it.term.is_some()).count() {
-        0 => state.holdings().flat_map(|it| &it.arrivals).any(|copy| {
-            let commits = |it: &Departure| it.id == copy.stream.id && matches!(it.phase, DeparturePhase::Committed(_));
-            copy.state == CopyState::Complete && state.holdings().flat_map(|it| &it.departures).any(commits)
+    match state.holdings().filter(|group| group.term.is_some()).count() {
+        0 => state.holdings().flat_map(|group| &group.arrivals).any(|copy| {
+            let commits = |record: &Departure| {
+                record.id == copy.stream.id && matches!(record.phase, DeparturePhase::Committed(_))
+            };
+            copy.state == CopyState::Complete && state.holdings().flat_map(|group| &group.departures).any(commits)
         }),
         owners => owners == 1,
     }
@@ -254,11 +268,11 @@ fn has_one_owner(state: &State) -> bool {
 /// The owner of an account has every side that was ever posted to it, once, and the first outcome of each of its ids.
 fn keeps_facts(state: &State) -> bool {
     let keeps = |group: &Group, number: usize| {
-        let it = transfer(number as u8);
+        let sent = transfer(number as u8);
         let holdings = &group.books.holdings;
         let expected = |side: usize, account| u8::from(group.has(account) && state.facts.posted[number][side]);
-        holdings.posted[number] == [expected(0, it.debit), expected(1, it.credit)]
-            && (!group.has(it.debit) || group.outcome(number) == state.facts.outcomes[number])
+        holdings.posted[number] == [expected(0, sent.debit), expected(1, sent.credit)]
+            && (!group.has(sent.debit) || group.outcome(number) == state.facts.outcomes[number])
     };
     let is_kept = |group: &Group| (0..state.clients.len()).all(|number| keeps(group, number));
     state.groups.iter().all(|group| group.books.holdings.is_balanced && is_kept(group))
@@ -267,8 +281,8 @@ fn keeps_facts(state: &State) -> bool {
 /// No side is posted unless the transfer is committed, and a side that is not posted then is held by its owner.
 fn is_atomic(state: &State) -> bool {
     (0..state.clients.len()).all(|number| {
-        let it = transfer(number as u8);
-        let is_held = state.groups.iter().any(|group| group.has(it.credit) && group.books.sides[number].1);
+        let sent = transfer(number as u8);
+        let is_held = state.groups.iter().any(|group| group.has(sent.credit) && group.books.sides[number].1);
         match (state.facts.outcomes[number], state.facts.posted[number]) {
             (Some(Answer::Committed), [debit, credit]) => debit && (credit || is_held),
             (_, posted) => posted == [false; 2],
@@ -313,14 +327,14 @@ pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<Commit>> {
             "a new leader of the source opens the shard of a complete copy",
             |_, state: &State| {
                 let is_complete =
-                    state.groups[1].books.holdings.arrivals.iter().any(|it| it.state == CopyState::Complete);
+                    state.groups[1].books.holdings.arrivals.iter().any(|copy| copy.state == CopyState::Complete);
                 is_complete
                     && state.groups[0].round > 1
-                    && state.has_phase(|it| matches!(it, DeparturePhase::Copying(_)))
+                    && state.has_phase(|phase| matches!(phase, DeparturePhase::Copying(_)))
             },
         )),
         election(Sometimes::new("the target fails over while no group has the shard", |_, state: &State| {
-            state.groups[1].deposed.is_some() && state.holdings().all(|it| it.term.is_none())
+            state.groups[1].deposed.is_some() && state.holdings().all(|group| group.term.is_none())
         })),
         orders(Sometimes::new("a move is cancelled", |_, state: &State| {
             state.has_phase(|phase| matches!(phase, DeparturePhase::Cancelled(_)))

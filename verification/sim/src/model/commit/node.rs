@@ -73,8 +73,8 @@ pub(super) fn create_account(slot: Slot) -> Vec<Command> {
     [register, create].map(|command| Command::Client(Submission { command, by: Grant::UNRESTRICTED })).into()
 }
 
-/// The prepare of an attempt that would close the first transfer's credit account, and its abort. It belongs to no leader of
-/// the model, so its home presumes that abort, too.
+/// The prepare of an attempt that would close the first transfer's credit account, and its abort. It belongs to no
+/// leader of the model, so its home presumes that abort, too.
 pub(super) fn closing(setup: Setup) -> [Command; 2] {
     let id = TransferId(99);
     let map = setup.map();
@@ -105,7 +105,7 @@ fn command(kind: CommandKind, body: Vec<u8>) -> ClientCommand {
     ClientCommand { kind, session: None, sequence: 0, deadline: DEADLINE, epoch: Epoch(1), count: 1, body: body.into() }
 }
 
-/// The command with a transfer, which has the number of that as its own.
+/// The command with a transfer. Its sequence number is the number of the transfer.
 pub(super) fn submit(kind: CommandKind, number: u8) -> ClientCommand {
     ClientCommand { sequence: number.into(), ..command(kind, to_vec(&vec![transfer(number)])) }
 }
@@ -136,10 +136,12 @@ impl Setup {
 
     /// The groups of a transfer or transaction while no shard has moved, its home first.
     pub(super) fn participants(self, number: usize) -> &'static [usize] {
-        match self.general {
-            true => PARTICIPANTS[number],
-            false if transfer(number as u8).debit.0 > 2 => &[1, 0],
-            false => &[0, 1],
+        if self.general {
+            PARTICIPANTS[number]
+        } else if transfer(number as u8).debit.0 > 2 {
+            &[1, 0]
+        } else {
+            &[0, 1]
         }
     }
 
@@ -256,7 +258,8 @@ impl Node {
         let config = TxnConfig { bundles: if setup.bundles { config.bundles } else { 0 }, ping_after: None, ..config };
         let participant = Participant::new(config.clone());
         let mover = setup.moves.then(|| Mover::new(config.clone()));
-        // Its first timer ends the wait for a silent group, so that short paths have both bundles and separate transactions.
+        // Its first timer ends the wait for a silent group, so that short paths have both bundles and separate
+        // transactions.
         let config = TxnConfig { inquire_after: Span::from_millis(20), ..config };
         Node { id, group, coordinator: Coordinator::new(config), participant, mover, setup, now: Time(0) }
     }
@@ -275,33 +278,33 @@ impl Node {
     }
 
     /// Processes an input, then runs the roles until none has anything left to do.
-    pub(super) fn take(&mut self, stimulus: &Stimulus) -> Vec<Said> {
-        let mut said = Vec::new();
-        let mut inputs = self.inputs(stimulus);
+    pub(super) fn take(&mut self, node_input: &Stimulus) -> Vec<Said> {
+        let mut outputs = Vec::new();
+        let mut inputs = self.inputs(node_input);
         while let Some((role, input)) = inputs.pop_front() {
-            self.step(role, input, &mut said);
+            self.step(role, input, &mut outputs);
         }
-        while self.step(RoleKind::Coordinator, Input::Turn, &mut said)
-            | self.step(RoleKind::Participant, Input::Turn, &mut said)
-            | self.step(RoleKind::Mover, Input::Turn, &mut said)
+        while self.step(RoleKind::Coordinator, Input::Turn, &mut outputs)
+            | self.step(RoleKind::Participant, Input::Turn, &mut outputs)
+            | self.step(RoleKind::Mover, Input::Turn, &mut outputs)
         {}
         // An end that is lost while a role keeps it is equivalent to a proposal that is not adopted.
         if self.setup.end_at_once && self.deadline() == Some(self.now + END_DELAY) {
-            said.extend(self.take(&Stimulus::Timer));
+            outputs.extend(self.take(&Stimulus::Timer));
         }
-        said
+        outputs
     }
 
-    fn inputs(&mut self, stimulus: &Stimulus) -> VecDeque<(RoleKind, Input)> {
+    fn inputs(&mut self, node_input: &Stimulus) -> VecDeque<(RoleKind, Input)> {
         let all = [RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover];
         let local = |role, message| {
             let from = Address { node: self.id, group: self.group, role: RoleKind::Replica };
             (role, Input::Message { from, message: Message::Local(message) })
         };
-        match stimulus {
-            Stimulus::Letter(letter) => {
-                let input = Input::Message { from: letter.from, message: Message::Txn(letter.message.clone()) };
-                VecDeque::from([(letter.to.role, input)])
+        match node_input {
+            Stimulus::Letter(packet) => {
+                let input = Input::Message { from: packet.from, message: Message::Txn(packet.message.clone()) };
+                VecDeque::from([(packet.to.role, input)])
             }
             Stimulus::Request(number) => {
                 let origin = Origin { connection: 1, correlation: u64::from(*number) };
@@ -318,7 +321,9 @@ impl Node {
             Stimulus::Serve(serve) => all
                 .map(|role| {
                     let mut serve = (**serve).clone();
-                    serve.bundles.retain(|it| (it.bundle.id.home == self.group) == (role == RoleKind::Coordinator));
+                    serve
+                        .bundles
+                        .retain(|prepared| (prepared.bundle.id.home == self.group) == (role == RoleKind::Coordinator));
                     local(role, LocalMessage::Serve(serve))
                 })
                 .into(),
@@ -347,7 +352,7 @@ impl Node {
     }
 
     /// Returns whether the role wants another step.
-    fn step(&mut self, role: RoleKind, input: Input, said: &mut Vec<Said>) -> bool {
+    fn step(&mut self, role: RoleKind, input: Input, outputs: &mut Vec<Said>) -> bool {
         let me = Address { node: self.id, group: self.group, role };
         let mut effects = Effects::new(me);
         match (role, &mut self.mover) {
@@ -359,14 +364,18 @@ impl Node {
         let mut again = false;
         while let Some(effect) = effects.pop() {
             match effect {
-                Effect::Send { to, message: Message::Txn(message) } => said.push(send(me, to, message)),
+                Effect::Send { to, message: Message::Txn(message) } => outputs.push(send(me, to, message)),
                 Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => {
-                    said.push(Said::Propose(Shared::new(commands)));
+                    outputs.push(Said::Propose(Shared::new(commands)));
                 }
-                Effect::Send { message: Message::Local(LocalMessage::Pull(pull)), .. } => said.push(Said::Pull(pull)),
+                Effect::Send { message: Message::Local(LocalMessage::Pull(pull)), .. } => {
+                    outputs.push(Said::Pull(pull))
+                }
                 Effect::Reply { to, .. } if to.connection == OPERATOR => {}
                 Effect::Reply { to, response } => {
-                    said.extend(self.setup.request(to.correlation as u8).filter_map(|it| answer(&response, it)));
+                    outputs.extend(
+                        self.setup.request(to.correlation as u8).filter_map(|number| answer(&response, number)),
+                    );
                 }
                 Effect::Group(_) => {}
                 Effect::Continue => again = true,

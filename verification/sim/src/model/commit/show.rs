@@ -12,9 +12,9 @@ use crate::model::explore::{Describe, Sometimes};
 impl Describe for Commit {
     fn describe(&self, action: &Action) -> String {
         match action {
-            Action::Deliver(letter) => show_letter(letter, "gets"),
-            Action::Duplicate(letter) => show_letter(letter, "gets a copy of"),
-            Action::Drop(letter) => show_letter(letter, "never gets"),
+            Action::Deliver(packet) => show_letter(packet, "gets"),
+            Action::Duplicate(packet) => show_letter(packet, "gets a copy of"),
+            Action::Drop(packet) => show_letter(packet, "never gets"),
             Action::Choose(group) => format!("{} chooses and applies its next entry", GROUPS[*group]),
             Action::Fail { group, adopted, crash } => {
                 let how = if *crash { "crashes" } else { "is deposed and does not know it" };
@@ -56,8 +56,8 @@ impl Describe for Commit {
                 lines.push(format!("{}: {new}", GROUPS[index]));
             }
         }
-        for letter in after.network.iter().filter(|letter| before.network.iter().all(|other| other != *letter)) {
-            lines.push(format!("{} sends {} {}", letter.from.node, letter.to.node, show(&letter.message)));
+        for packet in after.network.iter().filter(|packet| before.network.iter().all(|other| other != *packet)) {
+            lines.push(format!("{} sends {} {}", packet.from.node, packet.to.node, show(&packet.message)));
         }
         for (number, (old, new)) in before.clients.iter().zip(&after.clients).enumerate() {
             if let (None, Some(answer)) = (old.answer, new.answer) {
@@ -72,18 +72,18 @@ impl Describe for Commit {
     }
 }
 
-fn show_letter(letter: &Letter, verb: &str) -> String {
-    format!("{} {verb} {} from {}", letter.to.node, show(&letter.message), letter.from.node)
+fn show_letter(packet: &Letter, verb: &str) -> String {
+    format!("{} {verb} {} from {}", packet.to.node, show(&packet.message), packet.from.node)
 }
 
 fn show_group(group: &Group) -> String {
     let sides = group.books.sides.iter().enumerate().map(|(number, (outcome, held))| {
-        let what = match outcome {
+        let status = match outcome {
             Some(outcome) => format!("{outcome:?}"),
             None if *held => "held".to_owned(),
             None => "open".to_owned(),
         };
-        format!("t{} {what}", number + 1)
+        format!("t{} {status}", number + 1)
     });
     let pending =
         group.pending.iter().map(|commands| commands.iter().map(show_command).collect::<Vec<_>>().join(" and "));

@@ -112,7 +112,7 @@ impl Disk {
         })
     }
 
-    /// Identifies them.
+    /// Identifies the disks that a proven loss may leave.
     pub(super) fn floors_digest(&self) -> u128 {
         digest(&self.losses().map(|disk| disk.durable_digest()).collect::<Vec<_>>())
     }
@@ -166,12 +166,12 @@ fn write_entries(log: &mut Vec<Entry>, record: &Record) {
     let start = start.0 as usize;
     let end = start + entries.len();
     for (index, entry) in entries.into_iter().enumerate() {
-        let place = start + index;
+        let slot = start + index;
         let entry = Shared::new(entry);
-        if log.get(place).is_some_and(|own| *own != entry) {
-            log.truncate(place);
+        if log.get(slot).is_some_and(|own| *own != entry) {
+            log.truncate(slot);
         }
-        if log.len() == place {
+        if log.len() == slot {
             log.push(entry);
         }
     }

@@ -1,8 +1,8 @@
-//! The invariant `lost-tails`: elections after any number of logs have provably lost their ends (hazard D12).
+//! The invariant `lost-tails`: elections after any number of logs have provably lost their ends.
 //!
-//! In every state, all nodes lose power, and each returns with its whole log, without its last write of entries, or with only the
-//! group's first entry. Then one of them stands. Whoever leads must have every chosen entry. And unless those with a loss are a majority of
-//! some set of voters, there must be a leader.
+//! In every state, all nodes lose power, and each returns with its whole log, without its last write of entries, or
+//! with only the group's first entry. Then one of them campaigns. Any leader must have every chosen entry. And unless
+//! the nodes with a loss are a majority of some set of voters, there must be a leader.
 //!
 //! With this invariant, the damage of `--doubt` is a proven loss, too. So such a replica also takes part in the search.
 
@@ -21,7 +21,7 @@ pub(super) const LOST_TAILS: &str = "lost-tails";
 /// The logs of the leaders that some disks can elect, as digests; `None` if a role panics.
 pub(super) type Elected = Option<Vec<Vec<u128>>>;
 
-/// See the module.
+/// Whether the invariant holds for every combination of lost tails in this state.
 pub(super) fn holds(model: &Paxos, state: &State) -> bool {
     if state.broken.is_some() {
         return true;
@@ -53,19 +53,19 @@ fn is_sound(model: &Paxos, nodes: &[Option<Node>], chosen: &[u128]) -> bool {
     elected.is_some_and(|logs| logs.iter().all(|log| log.starts_with(chosen)) && (may_wait || !logs.is_empty()))
 }
 
-/// Lets each node stand first, and returns the logs of those who then lead.
+/// Lets each node campaign first, and returns the logs of the resulting leaders.
 fn leaders(nodes: &[Option<Node>], may_wait: bool) -> Vec<Vec<u128>> {
     let log = |nodes: &[Option<Node>]| {
         let leader = nodes.iter().flatten().find(|node| node.leader.is_serving())?;
         Some(leader.disk.log().iter().map(Shared::digest).collect::<Vec<_>>())
     };
-    let stand = |index: usize| {
+    let campaign = |index: usize| {
         let mut nodes = nodes.to_vec();
-        let said = nodes[index].as_mut()?.stand(CALM);
-        deliver(&mut nodes, said, |_| true);
+        let outputs = nodes[index].as_mut()?.stand(CALM);
+        deliver(&mut nodes, outputs, |_| true);
         log(&nodes)
     };
-    let mut logs: Vec<_> = (0..nodes.len()).filter_map(stand).collect();
+    let mut logs: Vec<_> = (0..nodes.len()).filter_map(campaign).collect();
     if logs.is_empty() && !may_wait {
         // It may take several attempts, in which candidates learn of the members.
         let mut nodes = nodes.to_vec();

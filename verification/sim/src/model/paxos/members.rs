@@ -1,8 +1,8 @@
 //! The model `members`: the same group, while its last voters are exchanged for new ones.
 //!
-//! The order is recorded, the new nodes have caught up, and n1 has just proposed the exchange. A removed replica is deleted
-//! as soon as any node reports members that no longer name it. Beside the rules of Paxos, one thing must hold in every state:
-//! if all nodes lose power, and any one of them never returns, the others elect a leader.
+//! The order is recorded, the new nodes have caught up, and n1 has just proposed the exchange. A removed replica is
+//! deleted as soon as any node reports members that no longer name it. Beside the rules of Paxos, one thing must hold
+//! in every state: if all nodes lose power, and any one of them never returns, the others elect a leader.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,15 +33,15 @@ fn members(node: &Node) -> Members {
 }
 
 /// Delivers messages and those that they cause, in order, as long as they `pass`. Returns the others.
-pub(super) fn deliver(nodes: &mut [Option<Node>], said: Vec<Said>, pass: impl Fn(&Letter) -> bool) -> Vec<Letter> {
-    let mut said = VecDeque::from(said);
+pub(super) fn deliver(nodes: &mut [Option<Node>], outputs: Vec<Said>, pass: impl Fn(&Letter) -> bool) -> Vec<Letter> {
+    let mut outputs = VecDeque::from(outputs);
     let mut held = Vec::new();
-    while let Some(one) = said.pop_front() {
-        match one {
-            Said::Send(letter) if pass(&letter) => {
-                said.extend(nodes[index_of(&letter)].iter_mut().flat_map(|node| node.deliver(CALM, &letter)));
+    while let Some(output) = outputs.pop_front() {
+        match output {
+            Said::Send(packet) if pass(&packet) => {
+                outputs.extend(nodes[index_of(&packet)].iter_mut().flat_map(|node| node.deliver(CALM, &packet)));
             }
-            Said::Send(letter) => held.push(letter),
+            Said::Send(packet) => held.push(packet),
             Said::Broken(_, text) => panic!("{text}"),
             Said::Committed(_) | Said::Released => {}
         }
@@ -58,20 +58,20 @@ pub(super) fn propose_exchange(state: &mut State, count: usize, are_losses_prove
     let after = members(&state.nodes[0]).last;
     let call =
         MembersCall { after, add, remove: FOUNDERS[FOUNDERS.len() - count..].to_vec(), ..MembersCall::default() };
-    // The first entry founded the group, and the second records the order.
-    let is_earlier = |letter: &Letter| !matches!(&letter.message, PaxosMessage::Accept(accept) if accept.slot.0 > 1);
-    let mut said = nodes[0].iter_mut().flat_map(|node| node.change_members(CALM, call.clone())).collect();
+    // The first entry bootstrapped the group, and the second records the order.
+    let is_earlier = |packet: &Letter| !matches!(&packet.message, PaxosMessage::Accept(accept) if accept.slot.0 > 1);
+    let mut outputs = nodes[0].iter_mut().flat_map(|node| node.change_members(CALM, call.clone())).collect();
     for _ in 0..PATIENCE {
-        let held = deliver(&mut nodes, said, is_earlier);
+        let held = deliver(&mut nodes, outputs, is_earlier);
         if !held.is_empty() {
-            for letter in held {
-                state.network.add(letter);
+            for packet in held {
+                state.network.add(packet);
             }
             state.nodes = nodes.into_iter().flatten().map(Shared::new).collect();
             state.chosen = state.nodes[0].chosen().iter().map(Shared::digest).collect();
             return;
         }
-        said = nodes[0].iter_mut().flat_map(|node| node.timer(CALM)).collect();
+        outputs = nodes[0].iter_mut().flat_map(|node| node.timer(CALM)).collect();
     }
     panic!("the exchange is proposed");
 }
@@ -99,8 +99,8 @@ impl Paxos {
 pub(super) fn elects(nodes: &mut [Option<Node>]) -> bool {
     (0..PATIENCE * nodes.len()).any(|turn| {
         let index = turn % nodes.len();
-        let said = nodes[index].iter_mut().flat_map(|node| node.timer(CALM)).collect();
-        deliver(nodes, said, |_| true);
+        let outputs = nodes[index].iter_mut().flat_map(|node| node.timer(CALM)).collect();
+        deliver(nodes, outputs, |_| true);
         nodes.iter().flatten().any(|node| node.leader.is_serving())
     })
 }
@@ -108,7 +108,7 @@ pub(super) fn elects(nodes: &mut [Option<Node>]) -> bool {
 /// The name of [`recovers`].
 pub(super) const RECOVERS: &str = "after a loss of power and of any one node, a leader is elected";
 
-/// See the module.
+/// Whether a leader is elected after a power loss, whichever single node does not return.
 pub(super) fn recovers(model: &Paxos, state: &State) -> bool {
     state.broken.is_some() || (0..state.nodes.len()).all(|lost| model.recovers_without(state, lost))
 }

@@ -99,37 +99,41 @@ impl Paxos {
         Paxos { options: options.clone(), initial, memo: Memo::new(), recoveries: Memo::new(), elections: Memo::new() }
     }
 
-    fn drive(&self, spent: &Spent) -> Drive {
-        let crashes = spent.crashes < self.options.crashes;
-        let rots = crashes && spent.doubts < self.options.doubts;
+    fn drive(&self, usage: &Spent) -> Drive {
+        let crashes = usage.crashes < self.options.crashes;
+        let rots = crashes && usage.doubts < self.options.doubts;
         Drive { sync: !crashes, rots, chatter: self.options.timers > 0 && self.options.exchanged == 0 }
     }
 
     /// Delivers the heartbeats in flight, and the responses to them.
-    fn answer_heartbeats(&self, state: &mut State, drive: Drive) {
+    fn answer_heartbeats(&self, state: &mut State, mode: Drive) {
         let is_due =
-            |letter: &&Letter| matches!(letter.message, PaxosMessage::Heartbeat(_) | PaxosMessage::HeartbeatAck(_));
+            |packet: &&Letter| matches!(packet.message, PaxosMessage::Heartbeat(_) | PaxosMessage::HeartbeatAck(_));
         loop {
-            let Some(letter) = state.network.iter().find(is_due).cloned() else { return };
-            state.network.take(&letter);
-            let index = index_of(&letter);
+            let Some(packet) = state.network.iter().find(is_due).cloned() else { return };
+            state.network.take(&packet);
+            let index = index_of(&packet);
             if !self.is_deleted(state, index) {
-                let (node, said) =
-                    self.turn(&state.nodes[index], &Action::Deliver(letter.clone()), Drive { chatter: true, ..drive });
+                let (node, outputs) =
+                    self.turn(&state.nodes[index], &Action::Deliver(packet.clone()), Drive { chatter: true, ..mode });
                 // Acknowledgements that a heartbeat causes repeat earlier ones.
-                let is_heartbeat = matches!(letter.message, PaxosMessage::Heartbeat(_));
-                let is_repeated = |one: &Said| {
-                    is_heartbeat && matches!(one, Said::Send(it) if matches!(it.message, PaxosMessage::Accepted(_)))
+                let is_heartbeat = matches!(packet.message, PaxosMessage::Heartbeat(_));
+                let is_repeated = |output: &Said| match output {
+                    Said::Send(sent) => is_heartbeat && matches!(sent.message, PaxosMessage::Accepted(_)),
+                    _ => false,
                 };
-                state.follow(index, &(node, Arc::new(said.iter().filter(|one| !is_repeated(one)).cloned().collect())));
+                state.follow(
+                    index,
+                    &(node, Arc::new(outputs.iter().filter(|output| !is_repeated(output)).cloned().collect())),
+                );
             }
         }
     }
 
     /// The result of an action on a node, cached or computed.
-    fn turn(&self, node: &Shared<Node>, action: &Action, drive: Drive) -> Turn {
-        let what = match action {
-            Action::Deliver(letter) | Action::Duplicate(letter) => (1, letter.digest()),
+    fn turn(&self, node: &Shared<Node>, action: &Action, mode: Drive) -> Turn {
+        let action_key = match action {
+            Action::Deliver(packet) | Action::Duplicate(packet) => (1, packet.digest()),
             Action::Drop(_) => (0, 0),
             Action::Sync(_) => (2, 0),
             Action::Crash(_) => (3, 0),
@@ -140,52 +144,52 @@ impl Paxos {
             Action::Beat(_) => (9, 0),
             Action::Move(_, target) => (8, *target as u128),
         };
-        let key = digest(&(node.digest(), what, drive.sync, drive.rots, drive.chatter));
+        let key = digest(&(node.digest(), action_key, mode.sync, mode.rots, mode.chatter));
         self.memo.get(key, || {
-            let step = || step(node, action, drive);
-            let (node, said) = catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(|panic| {
+            let step = || step(node, action, mode);
+            let (node, outputs) = catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(|panic| {
                 let text = panic_text(panic.as_ref());
                 ((**node).clone(), vec![Said::Broken(Rule::Assertion, text)])
             });
-            (Shared::new(node), Arc::new(said))
+            (Shared::new(node), Arc::new(outputs))
         })
     }
 }
 
-fn step(node: &Node, action: &Action, drive: Drive) -> (Node, Vec<Said>) {
+fn step(node: &Node, action: &Action, mode: Drive) -> (Node, Vec<Said>) {
     match action {
-        Action::Crash(_) => return node.crash(drive),
-        Action::Rot(_) => return node.rot(drive),
+        Action::Crash(_) => return node.crash(mode),
+        Action::Rot(_) => return node.rot(mode),
         _ => {}
     }
     let mut node = node.clone();
-    let said = match action {
-        Action::Deliver(letter) | Action::Duplicate(letter) => node.deliver(drive, letter),
-        Action::Sync(_) => node.sync(drive),
-        Action::Stand(_) => node.stand(drive),
-        Action::Move(_, target) => node.leader_transfer(drive, node_at(*target)),
-        Action::Submit(_, command) => node.submit(drive, *command),
-        Action::Timer(_) => node.timer(drive),
-        Action::Beat(_) => node.beat(drive),
+    let outputs = match action {
+        Action::Deliver(packet) | Action::Duplicate(packet) => node.deliver(mode, packet),
+        Action::Sync(_) => node.sync(mode),
+        Action::Stand(_) => node.stand(mode),
+        Action::Move(_, target) => node.leader_transfer(mode, node_at(*target)),
+        Action::Submit(_, command) => node.submit(mode, *command),
+        Action::Timer(_) => node.timer(mode),
+        Action::Beat(_) => node.beat(mode),
         Action::Crash(_) | Action::Rot(_) | Action::Drop(_) => Vec::new(),
     };
-    (node, said)
+    (node, outputs)
 }
 
 /// A group in which n1 has been elected and its first entry is applied everywhere.
 fn formed(rots: bool, are_losses_proven: bool) -> State {
-    let drive = Drive { sync: true, rots, chatter: false };
-    let mut nodes = FOUNDERS.map(|id| Node::new(id, drive, are_losses_proven).0);
-    let mut said = nodes[0].stand(drive);
+    let mode = Drive { sync: true, rots, chatter: false };
+    let mut nodes = FOUNDERS.map(|id| Node::new(id, mode, are_losses_proven).0);
+    let mut outputs = nodes[0].stand(mode);
     for round in 0..3 {
-        while !said.is_empty() {
-            for one in std::mem::take(&mut said) {
-                let Said::Send(letter) = one else { continue };
-                said.extend(nodes[index_of(&letter)].deliver(drive, &letter));
+        while !outputs.is_empty() {
+            for one in std::mem::take(&mut outputs) {
+                let Said::Send(packet) = one else { continue };
+                outputs.extend(nodes[index_of(&packet)].deliver(mode, &packet));
             }
         }
         if round < 2 {
-            said = nodes[0].timer(drive); // Tells the others which entries are chosen.
+            outputs = nodes[0].timer(mode); // Tells the others which entries are chosen.
         }
     }
     let state = State {
@@ -205,17 +209,17 @@ fn node_at(index: usize) -> NodeId {
     NodeId(index as u16 + 1)
 }
 
-fn index_of(letter: &Envelope<PaxosMessage>) -> usize {
-    usize::from(letter.to.node.0) - 1
+fn index_of(packet: &Envelope<PaxosMessage>) -> usize {
+    usize::from(packet.to.node.0) - 1
 }
 
 impl State {
     /// Applies the result of a node's step.
-    fn follow(&mut self, index: usize, (node, said): &Turn) {
+    fn follow(&mut self, index: usize, (node, outputs): &Turn) {
         let before = std::mem::replace(&mut self.nodes[index], node.clone());
-        for one in said.iter() {
+        for one in outputs.iter() {
             match one {
-                Said::Send(letter) => self.network.add(letter.clone()),
+                Said::Send(packet) => self.network.add(packet.clone()),
                 Said::Committed(command) => self.spent.answered |= 1 << command,
                 Said::Released => self.is_released = true,
                 Said::Broken(rule, text) => self.breaks(*rule, text.clone()),
@@ -269,44 +273,44 @@ impl Model for Paxos {
         if state.broken.is_some() {
             return;
         }
-        let spent = &state.spent;
+        let usage = &state.spent;
         let bounds = &self.options;
-        for letter in state.network.iter().filter(|letter| !self.is_deleted(state, index_of(letter))) {
-            actions.push(Action::Deliver(letter.clone()));
-            if spent.duplicates < bounds.duplicates {
-                actions.push(Action::Duplicate(letter.clone()));
+        for packet in state.network.iter().filter(|packet| !self.is_deleted(state, index_of(packet))) {
+            actions.push(Action::Deliver(packet.clone()));
+            if usage.duplicates < bounds.duplicates {
+                actions.push(Action::Duplicate(packet.clone()));
             }
-            if spent.drops < bounds.drops {
-                actions.push(Action::Drop(letter.clone()));
+            if usage.drops < bounds.drops {
+                actions.push(Action::Drop(packet.clone()));
             }
         }
         for (index, node) in state.nodes.iter().enumerate().filter(|(index, _)| !self.is_deleted(state, *index)) {
             if node.disk.is_dirty() {
                 actions.push(Action::Sync(index));
             }
-            if spent.crashes < bounds.crashes {
+            if usage.crashes < bounds.crashes {
                 actions.push(Action::Crash(index));
             }
             // Two damaged disks at the same time can lose chosen entries; nothing protects against that.
             let others_sound =
                 (0..state.nodes.len()).all(|other| other == index || !state.nodes[other].disk.is_in_doubt());
-            if spent.crashes < bounds.crashes && spent.doubts < bounds.doubts && node.disk.can_rot() && others_sound {
+            if usage.crashes < bounds.crashes && usage.doubts < bounds.doubts && node.disk.can_rot() && others_sound {
                 actions.push(Action::Rot(index));
             }
-            if spent.elections < bounds.elections && node.leader.ballot().is_none() {
+            if usage.elections < bounds.elections && node.leader.ballot().is_none() {
                 actions.push(Action::Stand(index));
             }
-            if spent.moves < bounds.moves && node.leader.is_serving() {
+            if usage.moves < bounds.moves && node.leader.is_serving() {
                 let others = (0..state.nodes.len()).filter(|other| *other != index);
                 actions.extend(others.map(|other| Action::Move(index, other)));
             }
-            if spent.timers < bounds.timers && bounds.exchanged == 0 {
+            if usage.timers < bounds.timers && bounds.exchanged == 0 {
                 actions.push(Action::Timer(index));
-            } else if spent.timers < bounds.timers && node.leader.is_serving() {
+            } else if usage.timers < bounds.timers && node.leader.is_serving() {
                 actions.push(Action::Beat(index));
             }
             // Only the next command: commands differ in nothing but their number.
-            let next = spent.submitted.trailing_ones() as u8;
+            let next = usage.submitted.trailing_ones() as u8;
             if next < bounds.commands && node.leader.is_serving() {
                 actions.push(Action::Submit(index, u64::from(next)));
             }
@@ -315,65 +319,65 @@ impl Model for Paxos {
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
-        let spent = &mut state.spent;
+        let usage = &mut state.spent;
         let index = match &action {
-            Action::Deliver(letter) => {
-                state.network.take(letter);
-                index_of(letter)
+            Action::Deliver(packet) => {
+                state.network.take(packet);
+                index_of(packet)
             }
-            Action::Duplicate(letter) => {
-                spent.duplicates += 1;
-                index_of(letter)
+            Action::Duplicate(packet) => {
+                usage.duplicates += 1;
+                index_of(packet)
             }
-            Action::Drop(letter) => {
-                spent.drops += 1;
-                state.network.take(letter);
+            Action::Drop(packet) => {
+                usage.drops += 1;
+                state.network.take(packet);
                 return Some(state);
             }
             Action::Sync(index) => *index,
             Action::Crash(index) => {
-                spent.crashes += 1;
-                spent.lost |= last.nodes[*index].disk.is_dirty();
+                usage.crashes += 1;
+                usage.lost |= last.nodes[*index].disk.is_dirty();
                 *index
             }
             Action::Rot(index) => {
-                spent.doubts += 1;
-                spent.crashes += 1;
-                spent.lost |= last.nodes[*index].disk.is_dirty();
+                usage.doubts += 1;
+                usage.crashes += 1;
+                usage.lost |= last.nodes[*index].disk.is_dirty();
                 *index
             }
             Action::Stand(index) => {
-                spent.elections += 1;
+                usage.elections += 1;
                 *index
             }
             Action::Move(index, _) => {
-                spent.moves += 1;
+                usage.moves += 1;
                 *index
             }
             Action::Submit(index, command) => {
-                spent.submitted |= 1 << command;
+                usage.submitted |= 1 << command;
                 *index
             }
             Action::Timer(index) | Action::Beat(index) => {
-                spent.timers += 1;
+                usage.timers += 1;
                 *index
             }
         };
-        let drive = self.drive(&state.spent);
-        let turn = self.turn(&last.nodes[index], &action, drive);
+        let mode = self.drive(&state.spent);
+        let turn = self.turn(&last.nodes[index], &action, mode);
         state.follow(index, &turn);
         if matches!(action, Action::Beat(_)) {
             // The first round tells what is chosen, and the responses to the second what is applied.
-            self.answer_heartbeats(&mut state, drive);
-            let again = self.turn(&state.nodes[index], &action, drive);
+            self.answer_heartbeats(&mut state, mode);
+            let again = self.turn(&state.nodes[index], &action, mode);
             state.follow(index, &again);
-            self.answer_heartbeats(&mut state, drive);
+            self.answer_heartbeats(&mut state, mode);
         }
-        if drive.sync && !self.drive(&last.spent).sync {
+        if mode.sync && !self.drive(&last.spent).sync {
             // The last crash is over, so the other nodes' writes can be synced at once.
             for other in (0..state.nodes.len()).filter(|other| *other != index) {
                 if state.nodes[other].disk.is_dirty() || state.nodes[other].disk.can_rot() {
-                    let turn = self.turn(&state.nodes[other].clone(), &Action::Sync(other), drive);
+                    let turn = self.turn(&state.nodes[other].clone(), &Action::Sync(other), mode);
                     state.follow(other, &turn);
                 }
             }
@@ -473,7 +477,7 @@ fn log_matching(_: &Paxos, state: &State) -> bool {
             .filter(|node| node.replica.accepted() == ballot)
             .all(|node| node.disk.log().get(slot as usize).is_none_or(|own| **own == *entry))
     };
-    state.network.iter().all(|letter| match &letter.message {
+    state.network.iter().all(|packet| match &packet.message {
         PaxosMessage::Accept(accept) => agrees(accept.ballot, accept.slot.0, &accept.entry),
         PaxosMessage::Synchronise(sync) => {
             let slots = sync.start.0..;

@@ -104,11 +104,11 @@ fn request(command: u64) -> Request {
 
 impl Node {
     /// A node that has never run.
-    pub(super) fn new(id: NodeId, drive: Drive, are_losses_proven: bool) -> (Node, Vec<Said>) {
-        Node::start(id, Disk::new(are_losses_proven), 0, drive)
+    pub(super) fn new(id: NodeId, mode: Drive, are_losses_proven: bool) -> (Node, Vec<Said>) {
+        Node::start(id, Disk::new(are_losses_proven), 0, mode)
     }
 
-    fn start(id: NodeId, disk: Disk, starts: u64, drive: Drive) -> (Node, Vec<Said>) {
+    fn start(id: NodeId, disk: Disk, starts: u64, mode: Drive) -> (Node, Vec<Said>) {
         let recovered = disk.recovered();
         let incarnation = Incarnation(u128::from(id.0));
         let seed = u64::from(id.0) + 100 * (starts + 1);
@@ -146,78 +146,77 @@ impl Node {
         };
         let replica = Replica::new(config, recovered);
         let mut node = Node { id, leader, replica, disk, now: Time(0), starts };
-        let said = node.run(drive, false, VecDeque::from([(RoleKind::Replica, Input::Turn)]));
-        (node, said)
+        let outputs = node.run(mode, false, VecDeque::from([(RoleKind::Replica, Input::Turn)]));
+        (node, outputs)
     }
 
     /// The process restarts from the durable state.
-    pub(super) fn crash(&self, drive: Drive) -> (Node, Vec<Said>) {
+    pub(super) fn crash(&self, mode: Drive) -> (Node, Vec<Said>) {
         let mut disk = self.disk.clone();
-        disk.crash(drive.rots);
-        Node::start(self.id, disk, self.starts + 1, drive)
+        disk.crash(mode.rots);
+        Node::start(self.id, disk, self.starts + 1, mode)
     }
 
     /// The same, but the tail of its log is found damaged.
-    pub(super) fn rot(&self, drive: Drive) -> (Node, Vec<Said>) {
+    pub(super) fn rot(&self, mode: Drive) -> (Node, Vec<Said>) {
         let mut disk = self.disk.clone();
         disk.rot();
-        Node::start(self.id, disk, self.starts + 1, drive)
+        Node::start(self.id, disk, self.starts + 1, mode)
     }
 
     /// Its next process after a crash, and after each proven loss.
-    pub(super) fn returns(&self, drive: Drive) -> Vec<Node> {
-        let losses = self.disk.losses().map(|disk| Node::start(self.id, disk, self.starts + 1, drive).0);
-        losses.chain([self.crash(drive).0]).collect()
+    pub(super) fn returns(&self, mode: Drive) -> Vec<Node> {
+        let losses = self.disk.losses().map(|disk| Node::start(self.id, disk, self.starts + 1, mode).0);
+        losses.chain([self.crash(mode).0]).collect()
     }
 
     /// A message arrives.
-    pub(super) fn deliver(&mut self, drive: Drive, envelope: &Envelope<PaxosMessage>) -> Vec<Said> {
+    pub(super) fn deliver(&mut self, mode: Drive, envelope: &Envelope<PaxosMessage>) -> Vec<Said> {
         let message = Message::Paxos(envelope.message.clone());
         let input = Input::Message { from: envelope.from, message };
-        self.run(drive, false, VecDeque::from([(envelope.to.role, input)]))
+        self.run(mode, false, VecDeque::from([(envelope.to.role, input)]))
     }
 
     /// The disk syncs all writes.
-    pub(super) fn sync(&mut self, drive: Drive) -> Vec<Said> {
-        match self.disk.sync(drive.rots) {
+    pub(super) fn sync(&mut self, mode: Drive) -> Vec<Said> {
+        match self.disk.sync(mode.rots) {
             Ok(None) => Vec::new(),
-            Ok(Some(token)) => self.run(drive, false, VecDeque::from([(RoleKind::Replica, Input::Persisted(token))])),
+            Ok(Some(token)) => self.run(mode, false, VecDeque::from([(RoleKind::Replica, Input::Persisted(token))])),
             Err(text) => vec![Said::Broken(Rule::Assertion, text)],
         }
     }
 
     /// A client's command arrives.
-    pub(super) fn submit(&mut self, drive: Drive, command: u64) -> Vec<Said> {
+    pub(super) fn submit(&mut self, mode: Drive, command: u64) -> Vec<Said> {
         let origin = Origin { connection: 1, correlation: command };
         let input = Input::Request { origin, request: request(command), by: Grant::UNRESTRICTED };
-        self.run(drive, false, VecDeque::from([(RoleKind::Leader, input)]))
+        self.run(mode, false, VecDeque::from([(RoleKind::Leader, input)]))
     }
 
     /// An operator asks it to transfer its leadership.
-    pub(super) fn leader_transfer(&mut self, drive: Drive, target: NodeId) -> Vec<Said> {
+    pub(super) fn leader_transfer(&mut self, mode: Drive, target: NodeId) -> Vec<Said> {
         let origin = Origin { connection: 2, correlation: 0 };
         let call = Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(target) }));
         let input = Input::Request { origin, request: Request { group: GROUP, call }, by: Grant::UNRESTRICTED };
-        self.run(drive, false, VecDeque::from([(RoleKind::Leader, input)]))
+        self.run(mode, false, VecDeque::from([(RoleKind::Leader, input)]))
     }
 
     /// An operator orders a change of the members.
-    pub(super) fn change_members(&mut self, drive: Drive, call: MembersCall) -> Vec<Said> {
+    pub(super) fn change_members(&mut self, mode: Drive, call: MembersCall) -> Vec<Said> {
         let request = Request { group: GROUP, call: Call::Operator(OperatorCall::ChangeMembers(call)) };
         let input =
             Input::Request { origin: Origin { connection: 2, correlation: 0 }, request, by: Grant::UNRESTRICTED };
-        self.run(drive, false, VecDeque::from([(RoleKind::Leader, input)]))
+        self.run(mode, false, VecDeque::from([(RoleKind::Leader, input)]))
     }
 
     /// Its clock advances until it has sent a round of heartbeats, or no longer serves.
-    pub(super) fn beat(&mut self, drive: Drive) -> Vec<Said> {
-        let is_heartbeat =
-            |said: &Said| matches!(said, Said::Send(letter) if matches!(letter.message, PaxosMessage::Heartbeat(_)));
-        let mut said = Vec::new();
-        while self.leader.is_serving() && !said.iter().any(is_heartbeat) {
-            said.extend(self.timer(Drive { chatter: true, ..drive }));
+    pub(super) fn beat(&mut self, mode: Drive) -> Vec<Said> {
+        let is_heartbeat = |outputs: &Said| matches!(outputs, Said::Send(letter) if matches!(letter.message, PaxosMessage::Heartbeat(_)));
+        let mut outputs = Vec::new();
+        while self.leader.is_serving() && !outputs.iter().any(is_heartbeat) {
+            outputs.extend(self.timer(Drive { chatter: true, ..mode }));
         }
-        said
+        outputs
     }
 
     /// Identifies what a restart would find.
@@ -226,20 +225,20 @@ impl Node {
     }
 
     /// It starts an election: it has lost its leader, and so have all nodes that it asks.
-    pub(super) fn stand(&mut self, drive: Drive) -> Vec<Said> {
+    pub(super) fn stand(&mut self, mode: Drive) -> Vec<Said> {
         self.now = self.leader.deadline().map_or(self.now, |at| at.max(self.now));
-        self.run(drive, true, VecDeque::from([(RoleKind::Leader, Input::Timer)]))
+        self.run(mode, true, VecDeque::from([(RoleKind::Leader, Input::Timer)]))
     }
 
     /// Its clock reaches the next deadline.
-    pub(super) fn timer(&mut self, drive: Drive) -> Vec<Said> {
+    pub(super) fn timer(&mut self, mode: Drive) -> Vec<Said> {
         let deadlines = [self.leader.deadline(), self.replica.deadline()];
         let Some(at) = deadlines.into_iter().flatten().min() else { return Vec::new() };
         self.now = self.now.max(at);
         let due = [(RoleKind::Replica, deadlines[1]), (RoleKind::Leader, deadlines[0])];
         let due = due.into_iter().filter(|(_, deadline)| deadline.is_some_and(|at| at <= self.now));
         let inputs = due.map(|(role, _)| (role, Input::Timer)).collect();
-        self.run(drive, false, inputs)
+        self.run(mode, false, inputs)
     }
 
     /// The entries that it knows to be chosen.
@@ -254,16 +253,16 @@ impl Node {
         &log[..(self.replica.ledger().applied().0 as usize).min(log.len())]
     }
 
-    fn run(&mut self, drive: Drive, standing: bool, inputs: VecDeque<(RoleKind, Input)>) -> Vec<Said> {
-        let mut run = Run { node: self, drive, standing, inputs, again: false, said: Vec::new() };
+    fn run(&mut self, mode: Drive, is_campaigning: bool, inputs: VecDeque<(RoleKind, Input)>) -> Vec<Said> {
+        let mut run = Run { node: self, drive: mode, standing: is_campaigning, inputs, again: false, said: Vec::new() };
         run.until_rest();
-        let said = run.said;
+        let outputs = run.said;
         let log = self.disk.log();
         for (slot, written) in (0..).map(Slot).zip(log) {
             let own = self.replica.entry(slot);
             assert!(own.is_none_or(|own| *own == **written), "the memory matches what was written");
         }
-        said
+        outputs
     }
 }
 
@@ -364,20 +363,20 @@ impl Run<'_> {
             PaxosMessage::Promise(promise) => {
                 let promise = promise.get();
                 if found.promise < promise.ballot || found.accepted < promise.accepted {
-                    let said = promise.ballot;
+                    let claimed = promise.ballot;
                     let has = found.promise;
-                    return Err(format!("{id} promises {said}, and its disk has the promise of {has}"));
+                    return Err(format!("{id} promises {claimed}, and its disk has the promise of {has}"));
                 }
             }
             PaxosMessage::Accepted(accepted) => {
                 let accepted = accepted.get();
                 let covered = found.accepted == accepted.ballot && length >= accepted.length.0;
                 if !covered && found.accepted <= accepted.ballot {
-                    let said = accepted.length;
+                    let claimed = accepted.length;
                     let ballot = accepted.ballot;
                     let has = found.accepted;
                     return Err(format!(
-                        "{id} has accepted {said} entries under {ballot}, and its disk has {length} under {has}"
+                        "{id} has accepted {claimed} entries under {ballot}, and its disk has {length} under {has}"
                     ));
                 }
             }

@@ -13,9 +13,9 @@ use crate::model::explore::{Describe, Sometimes};
 impl Describe for Paxos {
     fn describe(&self, action: &Action) -> String {
         match action {
-            Action::Deliver(letter) => show_letter(letter, "gets"),
-            Action::Duplicate(letter) => show_letter(letter, "gets a copy of"),
-            Action::Drop(letter) => show_letter(letter, "never gets"),
+            Action::Deliver(packet) => show_letter(packet, "gets"),
+            Action::Duplicate(packet) => show_letter(packet, "gets a copy of"),
+            Action::Drop(packet) => show_letter(packet, "never gets"),
             Action::Sync(index) => format!("{}'s disk syncs", node_at(*index)),
             Action::Crash(index) => format!("{} crashes and comes back", node_at(*index)),
             Action::Rot(index) => {
@@ -46,8 +46,8 @@ impl Describe for Paxos {
                 lines.push(format!("{}: {new}", node_at(index)));
             }
         }
-        for letter in after.network.iter().filter(|letter| before.network.iter().all(|other| other != *letter)) {
-            lines.push(format!("{} sends {} {}", letter.from.node, letter.to.node, show(&letter.message)));
+        for packet in after.network.iter().filter(|packet| before.network.iter().all(|other| other != *packet)) {
+            lines.push(format!("{} sends {} {}", packet.from.node, packet.to.node, show(&packet.message)));
         }
         if after.chosen.len() > before.chosen.len() {
             lines.push(format!("{} entries are known to be chosen", after.chosen.len()));
@@ -65,9 +65,9 @@ impl Describe for Paxos {
     }
 }
 
-fn show_letter(letter: &Letter, verb: &str) -> String {
-    let role = if letter.to.role == RoleKind::Leader { "leader" } else { "replica" };
-    format!("{}'s {role} {verb} {} from {}", letter.to.node, show(&letter.message), letter.from.node)
+fn show_letter(packet: &Letter, verb: &str) -> String {
+    let role = if packet.to.role == RoleKind::Leader { "leader" } else { "replica" };
+    format!("{}'s {role} {verb} {} from {}", packet.to.node, show(&packet.message), packet.from.node)
 }
 
 fn show_node(node: &Node) -> String {

@@ -1,5 +1,5 @@
-//! The shop's back office: it freezes wallets, grants limits, forces debits and books late. Payments race each of these, and others
-//! follow its receipt at once, while a group may still have it in doubt.
+//! The shop's back office: it freezes wallets, grants limits, forces debits and books late. Payments race each of
+//! these, and others follow its receipt at once, while a group may still have it in doubt.
 
 use drachma_payments::{AccountUpdate, Leg, Payment, Quantity, Receipt};
 use drachma_protocol::ids::TransferId;
@@ -23,11 +23,11 @@ fn update(name: &str, change: impl FnOnce(&mut AccountUpdate)) -> Payment {
 }
 
 fn freeze(wallet: &str, frozen: Freeze) -> Payment {
-    update(wallet, |it| it.frozen = Some(frozen))
+    update(wallet, |change| change.frozen = Some(frozen))
 }
 
 fn limit(wallet: &str, amount: u64) -> Payment {
-    update(wallet, |it| it.overdraft_limit = Some(cents(amount)))
+    update(wallet, |change| change.overdraft_limit = Some(cents(amount)))
 }
 
 fn pay(from: &str, to: &str, amount: u64) -> Payment {
@@ -52,7 +52,7 @@ impl Orders {
             }
             35..60 => {
                 let mut payment = limit(wallet, pick(&mut self.rng, &[0, 20, 100, GENEROUS, GENEROUS]));
-                // The old limit judges this transfer.
+                // This transfer is still subject to the old limit.
                 payment.transfers.extend(self.rng.chance(20).then(|| leg(wallet, FEES, cents(150))));
                 self.race(wallet, payment);
             }
@@ -63,7 +63,7 @@ impl Orders {
             82..92 => {
                 let key = pick(&mut self.rng, &["tier", "mail"]);
                 let value = pick(&mut self.rng, &["gold", "blue", ""]);
-                self.issue(0, update(wallet, |it| _ = it.metadata.insert(key.to_owned(), value.to_owned())));
+                self.issue(0, update(wallet, |change| _ = change.metadata.insert(key.to_owned(), value.to_owned())));
             }
             92..96 => self.issue(0, limit(BANK, 20)),
             _ => {
@@ -74,7 +74,7 @@ impl Orders {
         std::mem::take(&mut self.drawn)
     }
 
-    /// Orders that book around the end of a period, in every way that an effective date can reach a posting (hazard R11).
+    /// Orders that book around the end of a period, in every way that an effective date can reach a posting.
     pub(in crate::shop) fn draw_imports(&mut self, before: Date) -> Vec<Order> {
         let effective_at = Date(before.0 + 1 - pick(&mut self.rng, &[0, 1, 2, 2, 2, 100_000]));
         let from = pick(&mut self.rng, &[BANK, BANK, WALLETS[0]]);
@@ -90,9 +90,9 @@ impl Orders {
                 let transfer = Transfer { effective_at, ..self.raw_transfer(from, to, 7) };
                 let Transfer { id: pending, debit, credit, .. } = transfer;
                 let id = TransferId(self.rng.next_u128());
-                let pend = Operation::Pend(Pend { transfer, timeout: Some(Span(LONGEST_TIMEOUT)) });
-                let post = Operation::Post(PostPending { id, pending, debit, credit, ..PostPending::default() });
-                for (after, id, operation) in [(0, pending, pend), (exponential(&mut self.rng, A_WHILE), id, post)] {
+                let hold = Operation::Pend(Pend { transfer, timeout: Some(Span(LONGEST_TIMEOUT)) });
+                let capture = Operation::Post(PostPending { id, pending, debit, credit, ..PostPending::default() });
+                for (after, id, operation) in [(0, pending, hold), (exponential(&mut self.rng, A_WHILE), id, capture)] {
                     self.raw
                         .push((after, Action::Transaction(Transaction::new(id, Vec::new(), vec![operation]).into())));
                 }
@@ -104,14 +104,15 @@ impl Orders {
     /// Adds what follows a committed update or forced debit.
     pub(super) fn follow_case(&mut self, receipt: &Receipt) {
         let forced_line = receipt.transfers.iter().find(|line| line.forced);
-        let subject = receipt.updated.first().map(|it| &it.account).or(forced_line.map(|line| &line.from));
+        let subject = receipt.updated.first().map(|change| &change.account).or(forced_line.map(|line| &line.from));
         let Some(wallet) = WALLETS.into_iter().find(|wallet| subject == Some(&account(wallet))) else { return };
-        let (frozen, granted) = receipt.updated.first().map_or((None, None), |it| (it.frozen, it.overdraft_limit));
+        let (frozen, granted) =
+            receipt.updated.first().map_or((None, None), |change| (change.frozen, change.overdraft_limit));
         let later = exponential(&mut self.rng, A_WHILE);
         match (frozen, granted.map(|amount| amount.digits() as u64), forced_line) {
             (Some(Freeze::No), ..) => self.issue(0, pay(wallet, FEES, 1)),
             (Some(_), ..) => {
-                // Its net effect takes nothing (hazard R25).
+                // Its net effect is zero, but a freeze applies to gross amounts.
                 let through = Payment::of([leg(BANK, wallet, cents(10)), leg(wallet, FEES, cents(10))]);
                 let seizure = forced(wallet, BANK, Quantity::Sweep);
                 for payment in [through, seizure, pay(wallet, FEES, 1), pay(BANK, wallet, 1)] {
@@ -123,11 +124,11 @@ impl Orders {
             }
             (_, Some(GENEROUS), _) => {
                 if self.rng.chance(50) {
-                    // Only the new limit allows it (hazard R15).
+                    // Only the new limit allows it.
                     self.issue(0, pay(wallet, FEES, GENEROUS / 10));
                     self.issue(later, pay(BANK, wallet, GENEROUS / 10));
                 } else {
-                    // The floor would let both pay (hazard R17).
+                    // The overdraft limit would let both sweeps pay the same balance; only one may.
                     for _ in 0..2 {
                         self.issue(0, Payment::of([leg(wallet, BANK, Quantity::Sweep)]));
                     }
@@ -136,7 +137,7 @@ impl Orders {
                 let after = exponential(&mut self.rng, A_WHILE);
                 self.issue(after, limit(wallet, 0));
             }
-            // The first may leave the wallet below its floor (hazard R16).
+            // The first may leave the wallet below its floor.
             (.., Some(line)) => {
                 self.issue(0, pay(BANK, wallet, 10));
                 self.issue(later, pay(BANK, wallet, line.amount.digits() as u64));
@@ -145,7 +146,7 @@ impl Orders {
         }
     }
 
-    /// Orders an update together with debits of its wallet: named ones, and raw ones, which travel in bundles (hazard R14).
+    /// Orders an update together with debits of its wallet: named ones, and raw ones, which travel in bundles.
     fn race(&mut self, wallet: &str, payment: Payment) {
         for _ in 0..self.rng.below(5) {
             let to = pick(&mut self.rng, &[BANK, FEES]);
@@ -165,7 +166,7 @@ impl Orders {
     /// No receipt explains it, so it must not have the shop's code.
     fn raw_transfer(&mut self, from: &str, to: &str, amount: u64) -> Transfer {
         let id = TransferId(self.rng.next_u128());
-        let [debit, credit] = [from, to].map(|it| account(it).id(LEDGER));
+        let [debit, credit] = [from, to].map(|name| account(name).id(LEDGER));
         Transfer { id, debit, credit, amount: amount.into(), ledger: LEDGER, code: names::CODE, ..Transfer::default() }
     }
 }

@@ -136,7 +136,7 @@ impl Request {
     }
 
     /// Whether it may be rejected wherever it runs: by a condition, because its hold has expired or a total is full, or
-    /// because only the test level takes it.
+    /// because only the test format version accepts it.
     fn may_fail(&self, (_, txn): Place, reason: Reason) -> bool {
         matches!(reason, Reason::Condition | Reason::PendingExpired | Reason::Overflow)
             || self.transaction.misleading(|| txn, Date(0)).is_some()
@@ -164,10 +164,12 @@ impl Subjects {
     }
 }
 
-/// See the module.
+/// Restores the result of a recovery, resends the requests, and compares the state with that of the run.
 pub(super) fn judge(recoveries: &Recoveries, result: &Recovered, truth: &Stream) -> Verdict {
     let Some(parts) = &result.parts else { return Ok(()) };
     let mut cluster = Cluster::restore(&result.origin, parts)?;
+
+    // Find what is disturbed from the start: by the report, or by kept transactions that the run has discarded.
     let mut disturbed = Subjects::default();
     let mut reordered = BTreeSet::new();
     for finding in &result.findings {
@@ -186,6 +188,7 @@ pub(super) fn judge(recoveries: &Recoveries, result: &Recovered, truth: &Stream)
         }
     }
 
+    // Replay the run for the expected state, and resend each request from after the cut.
     let applied: BTreeSet<Place> = recoveries.facts[..result.applied].iter().map(|fact| place(&fact.row)).collect();
     let opening = Replay::new(&result.origin);
     let mut totals: BTreeMap<_, _> =
@@ -231,6 +234,7 @@ pub(super) fn judge(recoveries: &Recoveries, result: &Recovered, truth: &Stream)
         disturbed.add(transaction);
     }
 
+    // Everything that is undisturbed must now be as in the run.
     for (id, account) in accounts(&cluster.ledger).into_iter().filter(|(id, _)| !disturbed.accounts.contains(id)) {
         let expected = totals.get(&id).copied().unwrap_or_default();
         if [account.debits_posted, account.credits_posted] != expected {

@@ -1,0 +1,175 @@
+//! Runs erasure on each node's log, and checks its deadline.
+//!
+//! After the cluster has recovered and passed all other checks, it stays idle until the deadline. Then no log may have
+//! an entry from before, and no snapshot a change of a key or a stored reply. Every value that a client has sent is in
+//! one of those entries.
+
+use std::collections::BTreeSet;
+
+use drachma_protocol::ids::{GroupId, NodeId, ShardId};
+use drachma_protocol::ledger::{Ledger, retained_since};
+use drachma_protocol::message::command::Entry;
+use drachma_protocol::time::{Date, Span};
+use drachma_protocol::wal::erasure::grace;
+
+use crate::checkers::{Checkers, Class};
+use crate::clock::EPOCH;
+use crate::coverage::Kind;
+use crate::disk::device::File;
+use crate::disk::wounds::Wounds;
+use crate::node::Node;
+use crate::world::cluster::Cluster;
+use crate::world::context::Context;
+use crate::world::events::Event;
+use crate::world::runtime::Runtime;
+
+/// The interval between two steps of erasure, in microseconds.
+const STEP_EVERY: u64 = 50_000;
+/// What a deadline of seconds cannot include, in microseconds: a leader's delay of up to a second, and the time of the
+/// disks.
+const SLACK: u64 = 3_000_000;
+/// How long a node that can send but not receive may delay erasure, in microseconds. A replica keeps a snapshot for a
+/// second after each of its first 16 offers, so that a peer can fetch it, and an entry may have to wait for two
+/// snapshots.
+const SNAPSHOT_HOLD: u64 = 2 * 16 * 1_000_000;
+/// An entry is recognised by this many bytes, which have its log time and its date.
+const MARKER_BYTES: usize = 16;
+
+/// Checks that the nodes erase old data in time.
+#[derive(Default)]
+pub(crate) struct ErasureCheck {
+    /// Set once the cluster has recovered, if the run has a deadline.
+    pub(crate) deadline: Option<ErasureDeadline>,
+}
+
+/// The wait for the deadline.
+pub(crate) struct ErasureDeadline {
+    /// When the cluster had recovered, in microseconds.
+    pub(crate) recovered_at: u64,
+    /// The beginnings of the entries that were chosen by then.
+    markers: BTreeSet<Vec<u8>>,
+}
+
+impl ErasureCheck {
+    /// Checks the disks once the deadline has passed. Returns whether the check is complete.
+    pub(crate) fn is_over(&self, ctx: &mut Context<'_>, cluster: &Cluster) -> bool {
+        let Some(ErasureDeadline { recovered_at, markers }) = &self.deadline else { return true };
+        let deadline = recovered_at + period(ctx).0 + grace(period(ctx)).0 + SLACK;
+        if ctx.now < deadline {
+            return false;
+        }
+        let nodes = || cluster.nodes.iter().filter(|node| must_erase(cluster, node));
+        let is_due = |node: &&Node| ctx.now >= deadline + SNAPSHOT_HOLD || !may_be_held(cluster, node);
+        if let Some(text) = nodes().filter(is_due).find_map(|node| unerased_data(ctx, node, markers)) {
+            ctx.fail("erasure", Class::Safety, text);
+            return true;
+        }
+        nodes().all(|node| is_due(&node) || unerased_data(ctx, node, markers).is_none())
+    }
+
+    /// Returns false if there is no deadline: without the setting, or while a wrong clock has left dates in the future.
+    pub(crate) fn begin_waiting(&mut self, ctx: &mut Context<'_>, cluster: &Cluster) -> bool {
+        let is_set = |(_, ledger, _): (_, &Ledger, _)| ledger.view().capacity().retention().is_some();
+        if ctx.swarm.shape.erasure == 0 || !ctx.ending.has_passed() {
+            return false;
+        }
+        let entries = || cluster.chosen.values().flatten();
+        if entries().filter_map(|bytes| Entry::date(bytes)).max() > Some(Date(EPOCH + ctx.now + SLACK / 10))
+            || !cluster.healthy_replicas().all(is_set)
+        {
+            ctx.count(Kind::Growth, "erasure had no deadline");
+            return false;
+        }
+        // A leader's first entry is dated in 1970 if the clocks have not agreed yet, and then stays until a later entry is
+        // erased. It neither has a value nor drops one.
+        let may_stay = |bytes: &[u8]| Entry::leader(bytes).is_some() && Entry::date(bytes) < Some(Date(EPOCH / 2));
+        let due = entries().filter(|bytes| !may_stay(bytes));
+        let markers = due.filter_map(|bytes| Some(bytes.get(..MARKER_BYTES)?.to_vec())).collect();
+        ctx.count(Kind::Growth, "erasure checked");
+        self.deadline = Some(ErasureDeadline { recovered_at: ctx.now, markers });
+        // They have given their verdicts on a history that has ended.
+        ctx.checkers = Checkers::none();
+        true
+    }
+}
+
+fn period(ctx: &Context<'_>) -> Span {
+    Span(ctx.swarm.shape.erasure * 1_000_000)
+}
+
+/// Lets each log that is between two commits take a step.
+pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime) {
+    ctx.schedule_in(STEP_EVERY, Event::Erase);
+    for node in 0..cluster.nodes.len() {
+        let period = period(ctx);
+        let host = &mut cluster.nodes[node];
+        if !host.is_up() || host.paused || host.syncing {
+            continue;
+        }
+        let now = Date(host.clocks.wall(ctx.now));
+        match host.disk.with_store(|store| store.erase(now, period, false)) {
+            Ok(groups) if groups.is_empty() => {}
+            Ok(groups) => {
+                for group in groups {
+                    cluster.nodes.request_snapshot(node, group);
+                }
+                runtime.run_node(ctx, cluster, node);
+            }
+            Err(refusal) => cluster.on_disk_failure(ctx, node, &refusal),
+        }
+    }
+}
+
+/// Whether a node shares a group with one that runs but has not healed, and so may ask for offers of a snapshot in
+/// vain.
+fn may_be_held(cluster: &Cluster, node: &Node) -> bool {
+    let unhealed = cluster.nodes.iter().filter(|other| other.is_up() && !cluster.healthy.contains(&other.id));
+    unhealed.flat_map(|other| other.disk.hosted().keys()).any(|group| node.disk.hosted().contains_key(group))
+}
+
+/// Whether nothing excuses a node: its disk is sound, it votes in all its groups, and as a witness it waits for no full
+/// replica.
+fn must_erase(cluster: &Cluster, node: &Node) -> bool {
+    let applies = |id: NodeId, group: GroupId| {
+        cluster.admits(group, id) && cluster.healthy_replicas().any(|(other, _, of)| (other.id, of) == (id, group))
+    };
+    let is_served = |group: GroupId, is_witness: bool| {
+        let voters = cluster.memberships.voters(group);
+        let mut others = voters.iter().filter(|other| **other != node.id);
+        cluster.memberships.get(group).is_some_and(|membership| !membership.is_closed)
+            && if is_witness {
+                cluster.admits(group, node.id) && others.all(|other| applies(*other, group))
+            } else {
+                applies(node.id, group)
+            }
+    };
+    let is_sound = !node.damaged && !node.rotten && node.wounds().is_empty();
+    let is_running = node.is_up() && cluster.healthy.contains(&node.id);
+    is_running && is_sound && node.disk.hosted().iter().all(|(group, id)| is_served(*group, id.is_witness()))
+}
+
+/// Describes the first thing on a node's disk that should be gone.
+fn unerased_data(ctx: &Context<'_>, node: &Node, markers: &BTreeSet<Vec<u8>>) -> Option<String> {
+    let device = node.disk.device();
+    let shape = &ctx.swarm.shape;
+    device.files().into_iter().find_map(|(file, _)| {
+        let what = match file {
+            // The simulated device keeps the bytes of a file that it has lost. On a real one, nothing would be left to
+            // erase.
+            _ if device.wounds_of(file).is_some_and(Wounds::is_missing) => return None,
+            File::Segment(_) => {
+                let mut windows = device.bytes(file).windows(MARKER_BYTES);
+                windows.any(|window| window[0] != 0 && markers.contains(window)).then_some("an old entry")?
+            }
+            File::Snapshot(group, slot) | File::Twin(group, slot) => {
+                let ledger = node.disk.peek(slot, &shape.genesis(group), shape.parts)?;
+                let shards = (0..shape.map.layout.shards() as u16).map(ShardId);
+                let mut queues = shards.filter_map(|shard| ledger.timeline().key_queues(shard)).flatten();
+                let has_change = queues.any(|queue| !queue.numbers().is_empty());
+                has_change.then_some("a change of a key").or(retained_since(ledger.view()).map(|(_, cause)| cause))?
+            }
+            _ => return None,
+        };
+        Some(format!("after the deadline, {file:?} of {} still has {what}", node.id))
+    })
+}

@@ -1,0 +1,79 @@
+//! Traps stop a node at an exact point of its work, such as just before a sync. A crash at a random time would rarely
+//! hit that point.
+
+use drachma_protocol::ids::NodeId;
+
+use super::nodes::Nodes;
+use crate::disk::Crash;
+use crate::faults::{Fall, Point};
+
+/// Crashes or pauses a node when it reaches some point of its work.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Trap {
+    pub(crate) node: usize,
+    /// It catches the first node that reaches the point, instead of `node`.
+    pub(crate) anyone: bool,
+    pub(crate) point: Point,
+    /// How many times the point is passed before the trap fires.
+    pub(crate) skip: u32,
+    /// How the node crashes. With `None` it is paused instead, after the step that reached the point.
+    pub(crate) crash: Option<Crash>,
+    /// How long the node stays down or paused, in microseconds.
+    pub(crate) length: u64,
+}
+
+/// Holds the trap that is set. A new one replaces it.
+#[derive(Default)]
+pub(crate) struct Traps {
+    pub(crate) armed: Option<Trap>,
+    /// The crashes that follow once the trap has fired.
+    pub(crate) crash_loop: Vec<Fall>,
+}
+
+impl Traps {
+    /// Sets the trap for a node, or for the first that reaches the point. Without a `crash`, it pauses the node.
+    pub(crate) fn set(
+        &mut self,
+        nodes: &Nodes,
+        node: Option<NodeId>,
+        point: Point,
+        skip: u32,
+        (crash, length): (Option<Crash>, u64),
+    ) {
+        let index = node.and_then(|node| nodes.index_of(node));
+        let anyone = index.is_none();
+        let node = index.unwrap_or(0);
+        self.crash_loop.clear();
+        self.armed = Some(Trap { node, anyone, point, skip, crash, length });
+    }
+
+    /// Whether a node will crash or be paused at some point of its work.
+    pub(crate) fn is_set_for(&self, node: usize) -> bool {
+        self.armed.is_some_and(|trap| trap.anyone || trap.node == node)
+    }
+
+    /// Whether the trap is set for this point; counts down the times that the point is passed.
+    pub(crate) fn is_due_at(&mut self, node: usize, point: Point) -> bool {
+        match &mut self.armed {
+            Some(trap) if (trap.anyone || trap.node == node) && trap.point == point => {
+                let sprung = trap.skip == 0;
+                trap.node = node;
+                trap.skip = trap.skip.saturating_sub(1);
+                sprung
+            }
+            _ => false,
+        }
+    }
+
+    /// Counts down the effects of a node that will crash in the middle of its work.
+    pub(crate) fn is_due_at_effect(&mut self, node: usize) -> bool {
+        match &mut self.armed {
+            Some(Trap { node: trapped, anyone, point: Point::Effects(left), .. }) if *anyone || *trapped == node => {
+                *left = left.saturating_sub(1);
+                *trapped = node;
+                *left == 0
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Reassembles the bytes that arrive on a link, decodes them with the production decoder, and delivers each frame to
+//! its node or client. A damaged frame must be rejected, and an intact one must not.
+
+use bytes::Bytes;
+use drachma_protocol::ids::Origin;
+use drachma_protocol::message::address::Address;
+use drachma_protocol::message::client::{Request, Response};
+use drachma_protocol::message::peer;
+use drachma_protocol::role::Input;
+use drachma_protocol::wire::codec::{DecodeError, from_slice};
+use drachma_protocol::wire::frame::{self, Frame, FrameError};
+
+use super::clients::Clients;
+use super::cluster::Cluster;
+use super::cluster::nodes::Nodes;
+use super::cluster::transport::{FRAME_TIMEOUT, frame_limit, traced_message};
+use super::context::Context;
+use super::events::Event;
+use super::runtime::{Runtime, delays};
+use crate::checkers::Class;
+use crate::coverage::{self, Kind, Wire};
+use crate::network::{Arrival, Damage, Endpoint, Link, Stream};
+use crate::trace_event::{Content, Passing, TraceEvent};
+
+/// A complete frame, decoded.
+enum Received {
+    Peer(Address, Input),
+    Request(u64, Request),
+    Response(u64, Response),
+}
+
+/// Bytes arrive on a link. Usually they are one complete frame with nothing pending before it.
+pub(crate) fn on_frame(
+    ctx: &mut Context<'_>,
+    cluster: &mut Cluster,
+    runtime: &mut Runtime,
+    clients: &mut Clients,
+    (link, number): (Link, u32),
+    arrival: Arrival,
+    bytes: &Bytes,
+) {
+    let Some(connection) = arrival.life else {
+        return receive(ctx, cluster, runtime, clients, (link, number), bytes, false); // A duplicate or straggler.
+    };
+    if !cluster.transport.network.holds(link, connection) {
+        ctx.record(b"reset", || {
+            TraceEvent::Broken(number, link.0, link.1, format!("is gone with a frame of {} bytes", bytes.len()))
+        });
+        return ctx.count(Kind::Wire, coverage::wire(Wire::Reset));
+    }
+    if !is_listening(&cluster.nodes, link.1) {
+        return trace_undelivered(ctx, link, number);
+    }
+    let (stream, _) = cluster.transport.network.stream(link);
+    if stream.bytes.is_empty() && arrival.damage == Damage::None {
+        return receive(ctx, cluster, runtime, clients, (link, number), bytes, false);
+    }
+    stream.bytes.extend_from_slice(bytes);
+    stream.tainted |= arrival.damage == Damage::Corrupted;
+    drain_stream(ctx, cluster, runtime, clients, (link, number));
+    if arrival.damage == Damage::Truncated && cluster.transport.network.holds(link, connection) {
+        ctx.count(Kind::Wire, coverage::wire(Wire::Truncated));
+        cluster.transport.close(ctx, &cluster.nodes, link, "in the middle of a frame");
+    }
+}
+
+/// Takes complete frames off a stream, and ensures that an incomplete rest does not stay forever.
+fn drain_stream(
+    ctx: &mut Context<'_>,
+    cluster: &mut Cluster,
+    runtime: &mut Runtime,
+    clients: &mut Clients,
+    (link, number): (Link, u32),
+) {
+    loop {
+        let (stream, connection) = cluster.transport.network.stream(link);
+        let whole = match frame::length(&stream.bytes, frame_limit(link)) {
+            Err(error) => return cluster.transport.refuse(ctx, &cluster.nodes, link, &error),
+            Ok(Some(whole)) if whole <= stream.bytes.len() => whole,
+            Ok(_) if stream.bytes.is_empty() => return,
+            Ok(_) => return ctx.schedule_in(FRAME_TIMEOUT, Event::FrameTimeout { link, connection }),
+        };
+        let Stream { bytes, tainted } = std::mem::take(stream);
+        stream.bytes = bytes[whole..].to_vec();
+        // After a damaged length the decoder is not at the start of a frame, even if the following bytes are
+        // correct.
+        stream.tainted = tainted && !stream.bytes.is_empty();
+        receive(ctx, cluster, runtime, clients, (link, number), &bytes[..whole], tainted);
+        if !cluster.transport.network.holds(link, connection) || ctx.ending.has_failed() {
+            return; // It was rejected.
+        }
+    }
+}
+
+fn is_listening(nodes: &Nodes, endpoint: Endpoint) -> bool {
+    match endpoint {
+        Endpoint::Client(_) => true,
+        Endpoint::Node(node) => nodes.index_of(node).is_some_and(|node| nodes[node].is_up()),
+    }
+}
+
+/// The receiver does not exist any more.
+fn trace_undelivered(ctx: &mut Context<'_>, link: Link, number: u32) {
+    ctx.trace.note(ctx.now, || TraceEvent::Broken(number, link.0, link.1, "comes to a node that is down".to_owned()));
+}
+
+/// Handles a complete frame. `number` is that of its last part.
+fn receive(
+    ctx: &mut Context<'_>,
+    cluster: &mut Cluster,
+    runtime: &mut Runtime,
+    clients: &mut Clients,
+    (link, number): (Link, u32),
+    bytes: &[u8],
+    tainted: bool,
+) {
+    if !is_listening(&cluster.nodes, link.1) {
+        return trace_undelivered(ctx, link, number);
+    }
+    let received = match frame::decode(bytes).and_then(|frame| decode(link, frame).map_err(FrameError::Body)) {
+        Ok(received) => received,
+        Err(error) => {
+            cluster.transport.network.stream(link).0.tainted |= tainted;
+            return cluster.transport.refuse(ctx, &cluster.nodes, link, &error);
+        }
+    };
+    if tainted {
+        return ctx.fail("wire", Class::Safety, format!("{link:?}: a damaged frame passes: {bytes:x?}"));
+    }
+    match (received, link) {
+        (Received::Peer(to, input), (_, Endpoint::Node(node))) => {
+            if let Input::Message { from, message } = &input {
+                ctx.record(bytes, || TraceEvent::Arrived(traced_message(number, *from, to, message)));
+            }
+            let Some(node) = cluster.nodes.index_of(node) else { return };
+            let delay = delays::message_delay(ctx, &input);
+            if delay > 0 {
+                let boot = cluster.nodes[node].boot;
+                return ctx.schedule_in(delay, Event::LocalInput { node, boot, to, input: Box::new(input) });
+            }
+            if let Some(input) = runtime.intercept_placer_call(ctx, cluster, node, to, input) {
+                cluster.nodes[node].receive(to, input);
+            }
+            runtime.run_node(ctx, cluster, node);
+        }
+        (Received::Request(correlation, request), (Endpoint::Client(client), Endpoint::Node(node))) => {
+            let to = Address { node, group: request.group, role: ctx.assembly.takes(&request) };
+            ctx.record(bytes, || {
+                let content = Content::Request(correlation, &request);
+                TraceEvent::Arrived(Passing { from: link.0.into(), to: to.into(), number, content })
+            });
+            let origin = Origin { connection: u64::from(client), correlation };
+            let by = clients.grant_of(ctx, client, node, origin, &request);
+            runtime.on_request(ctx, cluster, to, origin, request, by);
+        }
+        (Received::Response(correlation, response), (Endpoint::Node(node), Endpoint::Client(client))) => {
+            ctx.record(bytes, || {
+                let content = Content::Response(correlation, &response);
+                TraceEvent::Arrived(Passing { from: link.0.into(), to: link.1.into(), number, content })
+            });
+            clients.on_response(ctx, cluster, client, correlation, node, &response);
+        }
+        _ => ctx.fail("wire", Class::Safety, format!("{link:?}: a frame of another kind of connection")),
+    }
+}
+
+fn decode(link: Link, frame: Frame<'_>) -> Result<Received, DecodeError> {
+    match (link, frame.kind) {
+        ((Endpoint::Node(from), Endpoint::Node(to)), _) => {
+            let (from, to, message) = peer::decode(frame, from, to)?;
+            Ok(Received::Peer(to, Input::Message { from, message }))
+        }
+        ((Endpoint::Client(_), _), frame::Kind::Request) => {
+            Ok(Received::Request(frame.correlation, from_slice(frame.body)?))
+        }
+        ((_, Endpoint::Client(_)), frame::Kind::Response) => {
+            Ok(Received::Response(frame.correlation, from_slice(frame.body)?))
+        }
+        _ => Err(DecodeError::Expected("a frame of this connection")),
+    }
+}

@@ -1,0 +1,187 @@
+//! Limits disk faults to those that the cluster guarantees to repair: every unit (a page of rows, an entry, or a
+//! snapshot) keeps a good copy.
+//!
+//! Each fault records the most that its node may have lost. For each such unit, a full voter must *hold* it: it has the
+//! unit on its disk, whether or not it restarts. A copy counts again when the damaged file is gone, which means that
+//! its repair is durable. Wiped disks and changes of members have to leave a holder, too.
+//!
+//! Losses that take a node's votes keep the budget of [`damage`](super::super::damage): a minority.
+
+use std::ops::Range;
+
+use drachma_protocol::ids::{GroupId, NodeId, Slot};
+use drachma_protocol::ledger::snapshot::Log;
+use drachma_protocol::wal::segment::HEADER;
+
+use crate::disk::device::File;
+use crate::disk::wounds::{Change, Loss, Risk, Spot, Wound};
+use crate::node::Node;
+use crate::world::cluster::Cluster;
+use crate::world::cluster::memberships::Membership;
+use crate::world::cluster::nodes::Nodes;
+use crate::world::context::Context;
+use crate::world::faults::damage;
+
+/// What a replica may lack.
+#[derive(Debug, Default)]
+struct MissingData {
+    /// With the slot by which they existed.
+    rows: Vec<(Log, Range<u64>, Slot)>,
+    entries: Vec<Range<Slot>>,
+    /// The slot of its snapshot, if that is lost.
+    state: Option<Slot>,
+}
+
+impl MissingData {
+    fn of(host: &Node, group: GroupId) -> MissingData {
+        let mut lacks = MissingData::default();
+        let start = host.disk.acknowledged(group).map_or(Slot(0), |state| state.start);
+        for (_, fault) in host.wounds() {
+            match fault.loss {
+                Loss::Rows(of, log, rows, slot) if of == group => lacks.rows.push((log, rows, slot)),
+                Loss::Entries(all) => {
+                    let own = all.into_iter().filter(|(of, slots)| *of == group && slots.end > start);
+                    lacks.entries.extend(own.map(|(_, slots)| slots.start.max(start)..slots.end));
+                }
+                Loss::State(of, slot) if of == group && slot >= start => lacks.state = Some(slot),
+                _ => {}
+            }
+        }
+        lacks.entries.extend(lacks.state.map(|slot| Slot(0)..slot));
+        lacks
+    }
+
+    fn is_empty(&self) -> bool {
+        self.rows.is_empty() && self.entries.is_empty()
+    }
+
+    fn spares_rows(&self, log: Log, rows: &Range<u64>) -> bool {
+        self.state.is_none() && !self.rows.iter().any(|(own, lost, _)| *own == log && overlap(lost, rows))
+    }
+
+    fn spares_entries(&self, slots: &Range<Slot>) -> bool {
+        !self.entries.iter().any(|lost| overlap(lost, slots))
+    }
+}
+
+fn overlap<T: Ord>(one: &Range<T>, other: &Range<T>) -> bool {
+    one.start < other.end && other.start < one.end
+}
+
+/// Whether a disk fault that was just added to a node is within the budget.
+pub(crate) fn allows(ctx: &Context<'_>, cluster: &Cluster, node: usize, fault: &Wound) -> bool {
+    let host = &cluster.nodes[node];
+    let faults = cluster.nodes[node].wounds();
+    let has = |wanted: &dyn Fn(&Wound) -> bool| faults.iter().any(|(_, other)| other.id != fault.id && wanted(other));
+    // Promises have no copy on other nodes, so the end of the log must not be in doubt while one is damaged.
+    let keeps_promises = match fault.loss {
+        Loss::Promise => !is_doubtful(host) && !host.is_at_risk && !host.disk.device().may_tear(),
+        _ => fault.risk == Risk::None || !has(&|other| other.loss == Loss::Promise),
+    };
+    let keeps_votes = match fault.risk {
+        Risk::None => true,
+        // An election may then need every replica.
+        Risk::Doubt => !damage::has_damaged_group(cluster, node),
+        Risk::Loss => {
+            !host.is_at_risk && damage::may_damage(ctx, cluster, node) && leaves_a_trace(host, fault, &faults)
+        }
+    };
+    // The floor of such a node may be older than it seems.
+    let is_log = matches!(fault.loss, Loss::Entries(_));
+    let keeps_copies = || {
+        cluster
+            .memberships
+            .open()
+            .filter(|membership| concerns(fault, membership.id()))
+            .all(|membership| keeps_copies(ctx, cluster, membership, None))
+    };
+    let keeps_node = fault.loss != Loss::Node && keeps_a_floor(host, &faults);
+    keeps_node && !(is_log && host.is_at_risk) && keeps_promises && keeps_votes && keeps_copies()
+}
+
+/// A vote has two copies: the summary, and the bases at the beginning of the last segment. Without both, a log may have
+/// no record left.
+fn keeps_a_floor(host: &Node, faults: &[(Spot, Wound)]) -> bool {
+    let takes_bases = |(spot, fault): &(Spot, Wound)| {
+        matches!(spot, Spot::File(File::Segment(segment)) if host.disk.is_last(*segment))
+            && fault.change.range(usize::MAX).start <= HEADER as usize
+    };
+    !(faults.iter().any(|(spot, _)| *spot == Spot::File(File::Summary)) && faults.iter().any(takes_bases))
+}
+
+/// Writes after the last summary that vanish without a trace look like writes never made.
+fn leaves_a_trace(host: &Node, fault: &Wound, faults: &[(Spot, Wound)]) -> bool {
+    let Some((spot, _)) = faults.iter().find(|(_, other)| other.id == fault.id) else { return false };
+    match (spot, &fault.change) {
+        (Spot::File(File::Segment(_)), Change::Bytes(at, bytes)) => {
+            let mut after = host.disk.written(*spot).into_iter().skip(at + bytes.len());
+            bytes.last() != Some(&0) || after.any(|byte| byte != 0)
+        }
+        // An older summary makes older records the last ones.
+        (_, Change::Stale(_)) => !faults.iter().any(|(_, other)| matches!(other.loss, Loss::Entries(_))),
+        _ => true,
+    }
+}
+
+fn concerns(fault: &Wound, group: GroupId) -> bool {
+    match &fault.loss {
+        Loss::Rows(of, ..) | Loss::State(of, _) => *of == group,
+        Loss::Entries(all) => all.iter().any(|(of, _)| *of == group),
+        Loss::Nothing | Loss::Promise | Loss::Node => false,
+    }
+}
+
+/// Whether a node's replicas are in doubt, or may be after its next start.
+pub(crate) fn is_doubtful(host: &Node) -> bool {
+    host.disk.is_maybe_truncated() || host.wounds().iter().any(|(_, fault)| fault.risk > Risk::None)
+}
+
+/// Whether a torn write could take the other copy of a promise.
+pub(crate) fn has_single_promise(host: &Node) -> bool {
+    host.wounds().iter().any(|(_, fault)| fault.loss == Loss::Promise)
+}
+
+/// Whether a replica of a group may need another one for a repair.
+pub(crate) fn needs_peers(nodes: &Nodes, group: GroupId) -> bool {
+    nodes.iter().any(|host| !MissingData::of(host, group).is_empty() || host.damage(group).open > 0)
+}
+
+/// Whether each unit that a replica of a group may lack has a holder, also without the node that is `gone`, and
+/// whichever voters the group ends up with.
+pub(crate) fn keeps_copies(ctx: &Context<'_>, cluster: &Cluster, group: &Membership, gone: Option<NodeId>) -> bool {
+    let id = group.id();
+    let hosts = cluster.nodes.iter().filter(|host| host.disk.incarnation(id).is_some());
+    let replicas: Vec<_> = hosts.map(|host| (host, MissingData::of(host, id))).collect();
+    let is_sound = |host: &Node| Some(host.id) != gone && !host.damaged && !host.is_at_risk && !host.lost;
+    let is_full = |host: &Node| host.disk.incarnation(id).is_some_and(|replica| !replica.is_witness());
+    let chosen = |host: &Node| host.disk.acknowledged(id).map_or(Slot(0), |state| state.chosen);
+    let voters = group.voters();
+
+    // `spares`: a replica's faults leave the unit alone. `has`: the replica has the unit in the first place.
+    let is_held = |spares: &dyn Fn(&MissingData) -> bool, has: &dyn Fn(&Node, &MissingData) -> bool| {
+        let may_hold = |host: &Node| is_sound(host) && is_full(host) && cluster.admits(id, host.id);
+        let holders = replicas.iter().filter(|(host, lacks)| may_hold(host) && spares(lacks) && has(host, lacks));
+        let holders: Vec<_> = holders.map(|(host, _)| host.id).collect();
+        // A full replica is only admitted once it has caught up, so it can take the place of a holder.
+        let will_hold = |node: &NodeId| {
+            let is_spared = replicas.iter().all(|(host, lacks)| host.id != *node || spares(lacks));
+            is_spared && cluster.nodes.index_of(*node).is_some_and(|index| is_sound(&cluster.nodes[index]))
+        };
+        let is_exchange = |set: &[NodeId]| {
+            let mut new = set.iter().filter(|node| !voters.contains(node));
+            !ctx.swarm.witnesses && set.len() >= voters.len() && new.all(will_hold)
+        };
+        !holders.is_empty()
+            && group.wanted().all(|set| set.iter().any(|node| holders.contains(node)) || is_exchange(&set))
+    };
+    let has_rows = |(log, rows, slot): &(Log, Range<u64>, Slot)| {
+        // Without a link it needs the log to get them back, and perhaps earlier rows to apply it.
+        let has = |host: &Node, lacks: &MissingData| {
+            host.disk.links_rows(id, *log, rows.start) || lacks.is_empty() && chosen(host) >= *slot
+        };
+        is_held(&|lacks| lacks.spares_rows(*log, rows), &has)
+    };
+    let has_entries =
+        |slots: &Range<Slot>| is_held(&|lacks| lacks.spares_entries(slots), &|host, _| chosen(host) >= slots.end);
+    replicas.iter().all(|(_, lacks)| lacks.rows.iter().all(has_rows) && lacks.entries.iter().all(has_entries))
+}

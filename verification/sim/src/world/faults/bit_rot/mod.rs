@@ -1,0 +1,278 @@
+//! Damages any disk at any time, as long as each unit keeps a good copy.
+//!
+//! Each round draws a group and a kind of file, and damages one of the group's nodes or all of them. They may be
+//! running or stopped, and may restart before they have noticed.
+//!
+//! - [`targets`] finds the bytes, and works out what is lost with them.
+//! - [`budget`] rejects a fault that would leave no good copy.
+//! - [`repair_checks`] demands that all other faults are found and repaired, and [`audits`] verifies the repairs.
+//! - [`destroy`] exceeds the budget on purpose.
+//! - [`last_copy`] leaves only a copy that the budget does not count, but from which the group must still recover.
+
+pub(crate) mod audits;
+pub(crate) mod budget;
+mod destroy;
+mod last_copy;
+pub(crate) mod removals;
+pub(crate) mod repair_checks;
+pub(crate) mod scrubbers;
+mod targets;
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::rng::Rng;
+use drachma_protocol::wal::store::Store;
+
+use crate::coverage::Kind;
+use crate::disk::wounds::{Change, Risk, Wound};
+use crate::disk::{Crash, Disk, Refusal};
+use crate::draw::{exponential, pick, shuffle};
+use crate::faults::{Manner, Place};
+use crate::trace_event::TraceEvent;
+use crate::world::cluster::Cluster;
+use crate::world::cluster::memberships::{Membership, Memberships};
+use crate::world::cluster::nodes::Nodes;
+use crate::world::context::Context;
+use crate::world::events::Event;
+use crate::world::runtime::Runtime;
+use audits::PendingAudits;
+use destroy::DestroyedUnit;
+use scrubbers::Scrubbers;
+use targets::{Target, TargetBias};
+
+/// Interval of the checks, in microseconds.
+const INSPECT_EVERY: u64 = 250_000;
+/// How many targets are tried on a node until one is within the budget.
+const TRIES: usize = 4;
+
+/// Damages files, and tracks whether the nodes find and repair the damage.
+pub(crate) struct BitRot {
+    rng: Rng,
+    /// The number of disk faults so far.
+    faults: u64,
+    /// From when a unit is to be destroyed.
+    destroys_at: Option<u64>,
+    destroyed: Option<DestroyedUnit>,
+    /// For each disk fault that its running node has not read: the node's start, and for how long it has run since, in
+    /// microseconds.
+    unread: BTreeMap<u64, (u32, u64)>,
+    /// Whether a majority of some group has been damaged at one time.
+    has_hit_majority: bool,
+    audits: PendingAudits,
+    pub(crate) scrubbers: Scrubbers,
+}
+
+impl BitRot {
+    pub(crate) fn new(rng: Rng) -> BitRot {
+        BitRot {
+            rng,
+            faults: 0,
+            destroys_at: None,
+            destroyed: None,
+            unread: BTreeMap::new(),
+            has_hit_majority: false,
+            audits: PendingAudits::new(),
+            scrubbers: Scrubbers::default(),
+        }
+    }
+
+    /// Whether some unit has no good copy.
+    pub(crate) fn has_destroyed(&self) -> bool {
+        self.destroyed.is_some()
+    }
+
+    /// Whether an entry or all snapshots of a group are destroyed. It reports that only when its read-only members have
+    /// responded, too, because each may have the last copy. For rows, `destroy` checks the report of a group that still
+    /// waits for one.
+    pub(crate) fn needs_read_only(&self, group: GroupId) -> bool {
+        self.destroyed.as_ref().is_some_and(|unit| unit.group == group && unit.place != Place::Rows)
+    }
+
+    /// Schedules the first round of damage, the scrubbers and the checks.
+    pub(crate) fn begin(&mut self, ctx: &mut Context<'_>) {
+        let swarm = ctx.swarm;
+        let now = ctx.now;
+        let Some(gap) = swarm.decay.gap else { return };
+        let first = exponential(&mut self.rng, gap);
+        let at = swarm.safety / 2 + self.rng.below(swarm.safety / 3 + 1);
+        self.destroys_at = swarm.decay.destroys.then_some(now + at);
+        ctx.schedule_in(first, Event::BitRot);
+        ctx.schedule_in(scrubbers::TURN_EVERY, Event::Scrub);
+        ctx.schedule_in(INSPECT_EVERY, Event::InspectDisks);
+    }
+
+    /// Damages the files of a random group, on one of its nodes or on all.
+    pub(crate) fn damage_group(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) {
+        let options = &ctx.swarm.decay;
+        let Some(gap) = options.gap.filter(|_| !ctx.healed) else { return };
+        let rng = &mut self.rng.fork();
+        ctx.schedule_in(1 + exponential(rng, gap), Event::BitRot);
+        targets::label(&mut cluster.nodes, self);
+        let group = draw_group(&cluster.memberships, rng);
+        // The history and the log have most of the bytes, and most of the code.
+        let weight = |place: &Place| if matches!(place, Place::Rows | Place::Log) { 3 } else { 1 };
+        let places: Vec<_> = options.places.iter().flat_map(|place| vec![*place; weight(place)]).collect();
+        let place = pick(rng, &places);
+        let manners: Vec<_> = options.manners.iter().copied().collect();
+        let mut nodes = hosts(&cluster.nodes, group);
+        shuffle(rng, &mut nodes);
+        if rng.chance(30) {
+            let is_witness =
+                |node: &usize| cluster.nodes[*node].disk.incarnation(group).is_some_and(|replica| replica.is_witness());
+            nodes.sort_by_key(|node| !is_witness(node));
+            nodes.truncate(1);
+        }
+
+        // The chances, in percent, that a node restarts just before and just after the damage.
+        let (stops_before, stops_after) = pick(rng, &[(0, 0), (0, 0), (0, 0), (30, 0), (0, 30), (50, 50)]);
+        let mut aim = TargetBias::draw(rng);
+        for node in nodes {
+            maybe_crash(ctx, cluster, node, stops_before, rng);
+            let place = if rng.chance(80) { place } else { pick(rng, &places) };
+            if self.damage_file(ctx, cluster, (node, group), (place, pick(rng, &manners)), &mut aim, rng) {
+                maybe_crash(ctx, cluster, node, stops_after, rng);
+            }
+        }
+        self.count_majority(ctx, cluster);
+    }
+
+    /// Damages a node, in place of a fault that could only hit a minority.
+    pub(crate) fn damage_node(
+        &mut self,
+        ctx: &mut Context<'_>,
+        cluster: &mut Cluster,
+        node: usize,
+        manner: Manner,
+    ) -> bool {
+        let options = &ctx.swarm.decay;
+        let rng = &mut self.rng.fork();
+        let groups: Vec<_> = cluster.nodes[node].disk.hosted().keys().copied().collect();
+        if groups.is_empty() || !options.manners.contains(&manner) {
+            return false;
+        }
+        let group = pick(rng, &groups);
+        let place = pick(rng, &options.places.iter().copied().collect::<Vec<_>>());
+        self.damage_file(ctx, cluster, (node, group), (place, manner), &mut TargetBias::Anywhere, rng)
+    }
+
+    /// Damages a file of a group on a node. Returns false if the budget allows none of those tried.
+    fn damage_file(
+        &mut self,
+        ctx: &mut Context<'_>,
+        cluster: &mut Cluster,
+        (node, group): (usize, GroupId),
+        (place, manner): (Place, Manner),
+        aim: &mut TargetBias,
+        rng: &mut Rng,
+    ) -> bool {
+        let host = &cluster.nodes[node];
+        let mut targets = if host.damaged || host.lost { Vec::new() } else { targets::find(host, group, place) };
+        aim.order(&mut targets, rng);
+        for target in targets.iter().take(TRIES) {
+            let Some(change) = target.draw_change(&cluster.nodes[node], (manner, &targets), rng) else { continue };
+            let fault = self.add_fault(&mut cluster.nodes, node, target, change);
+            if !budget::allows(ctx, cluster, node, &fault) {
+                cluster.nodes[node].disk.undo(fault.id);
+                continue;
+            }
+            cluster.nodes[node].is_at_risk |= fault.risk == Risk::Loss;
+            *aim = aim.after(target);
+            ctx.count(Kind::Decay, Place::ALL[place as usize].1);
+            ctx.count(Kind::Decay, Manner::ALL[manner as usize].1);
+            ctx.count(Kind::Decay, if cluster.nodes[node].is_up() { "while it runs" } else { "while it is stopped" });
+            trace_fault(ctx, &cluster.nodes, node, target, &fault);
+            return true;
+        }
+        false
+    }
+
+    /// Adds a disk fault, whatever the budget says.
+    fn add_fault(&mut self, nodes: &mut Nodes, node: usize, target: &Target, change: Change) -> Wound {
+        let host = &mut nodes[node];
+        self.faults += 1;
+        let (loss, risk) = target.cost(host, &change);
+        let fault = Wound { id: self.faults, change, loss, risk, is_read: false };
+        host.disk.wound(target.spot, fault.clone());
+        fault
+    }
+
+    /// Counts the run once, if a majority of some group's voters has disk faults at this moment.
+    fn count_majority(&mut self, ctx: &mut Context<'_>, cluster: &Cluster) {
+        let is_hit = |group: &Membership| {
+            let voters = group.voters();
+            let nodes = cluster.nodes.iter();
+            2 * nodes.filter(|node| voters.contains(&node.id) && !node.wounds().is_empty()).count() > voters.len()
+        };
+        if !self.has_hit_majority && cluster.memberships.open().any(is_hit) {
+            self.has_hit_majority = true;
+            ctx.count(Kind::Decay, "seeds with a damaged majority");
+        }
+    }
+}
+
+/// Checks the repairs, and advances the scenarios that destroy copies.
+pub(crate) fn inspect(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime) {
+    if ctx.is_state_corrupted {
+        return;
+    }
+    ctx.schedule_in(INSPECT_EVERY, Event::InspectDisks);
+    // Commits write most summaries. An idle log gets its last one here.
+    for node in 0..cluster.nodes.len() {
+        if runtime.bit_rot.rng.chance(30) {
+            between_commits(ctx, cluster, node, |disk| disk.with_store(Store::write_summary));
+        }
+    }
+    targets::label(&mut cluster.nodes, &mut runtime.bit_rot);
+    destroy::on_turn(ctx, cluster, &mut runtime.bit_rot);
+    last_copy::on_turn(ctx, cluster, &mut runtime.bit_rot);
+    repair_checks::on_turn(ctx, cluster, runtime, INSPECT_EVERY);
+}
+
+/// Prefers a group whose members are changing.
+fn draw_group(memberships: &Memberships, rng: &mut Rng) -> GroupId {
+    let mut groups: Vec<_> = memberships.open().collect();
+    shuffle(rng, &mut groups);
+    if rng.chance(80) {
+        groups.sort_by_key(|group| !group.initial.is_data());
+    }
+    let changing = groups.iter().find(|group| !group.is_steady()).filter(|_| rng.chance(50));
+    changing.unwrap_or(&groups[0]).id()
+}
+
+/// The nodes that have a replica of a group.
+fn hosts(nodes: &Nodes, group: GroupId) -> Vec<usize> {
+    (0..nodes.len()).filter(|node| nodes[*node].disk.incarnation(group).is_some()).collect()
+}
+
+/// Stops a node for a moment in this many percent of the calls, so that its start meets the damage.
+fn maybe_crash(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize, percent: u64, rng: &mut Rng) {
+    if rng.chance(percent) {
+        if rng.chance(30) {
+            between_commits(ctx, cluster, node, Disk::stop);
+        }
+        let crash = pick(rng, &[Crash::Kill, Crash::PowerLoss { torn: 0 }]);
+        // A replica that lags may get rows that its peer has garbage-collected meanwhile.
+        let mean = pick(rng, &[50_000, 50_000, 1_000_000]);
+        cluster.crash(ctx, node, crash, 1 + exponential(rng, mean));
+    }
+}
+
+/// Calls the disk of a running node, unless it is busy with its log.
+fn between_commits(
+    ctx: &mut Context<'_>,
+    cluster: &mut Cluster,
+    node: usize,
+    call: impl FnOnce(&mut Disk) -> Result<(), Refusal>,
+) {
+    let host = &mut cluster.nodes[node];
+    let is_idle = host.is_up() && !host.paused && !host.syncing;
+    if is_idle && let Err(refusal) = call(&mut host.disk) {
+        cluster.on_disk_failure(ctx, node, &refusal);
+    }
+}
+
+fn trace_fault(ctx: &mut Context<'_>, nodes: &Nodes, node: usize, target: &Target, fault: &Wound) {
+    let id = nodes[node].id;
+    ctx.record(b"wound", || TraceEvent::Node(id, "is wounded", format!("{}: {fault}", target.spot)));
+}

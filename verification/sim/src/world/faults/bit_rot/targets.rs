@@ -1,0 +1,271 @@
+//! The bytes that a disk fault can hit, and what a node loses with them.
+
+use std::ops::Range;
+
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::ledger::Ledger;
+use drachma_protocol::ledger::snapshot::{Log, file};
+use drachma_protocol::lsm::{FileLayout, Part};
+use drachma_protocol::rng::Rng;
+use drachma_protocol::wal::index::Position;
+use drachma_protocol::wal::promise;
+use drachma_protocol::wal::segment::HEADER;
+
+use super::BitRot;
+use crate::disk::device::File;
+use crate::disk::rows::{Label, PAGE};
+use crate::disk::wounds::{Change, Loss, Risk, Spot, Wound, Wounds};
+use crate::draw::{between, pick, shuffle};
+use crate::faults::{Manner, Place};
+use crate::node::Node;
+use crate::world::cluster::nodes::Nodes;
+use crate::world::faults::damage::records;
+
+/// A file, or the part of it that belongs to a [`Place`].
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) spot: Spot,
+    /// Its pages, chunks, records or slots, in order. There is at least one.
+    pub(crate) parts: Vec<Range<usize>>,
+    /// What it has, if it is a file of the history.
+    pub(crate) label: Option<Label>,
+}
+
+/// Which targets a round of damage prefers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum TargetBias {
+    Anywhere,
+    /// Files that a repair or garbage collection has written, and the newest ones.
+    Fresh,
+    /// Rows at or beside those that it has hit on the node before.
+    Near(Log, u64),
+}
+
+impl TargetBias {
+    pub(crate) fn draw(rng: &mut Rng) -> TargetBias {
+        pick(rng, &[TargetBias::Anywhere, TargetBias::Fresh])
+    }
+
+    /// The aim for the next node.
+    pub(crate) fn after(self, hit: &Target) -> TargetBias {
+        hit.label.as_ref().and_then(|label| Some(TargetBias::Near(label.log, label.first?))).unwrap_or(self)
+    }
+
+    /// Puts the preferred targets first.
+    pub(crate) fn order(self, targets: &mut [Target], rng: &mut Rng) {
+        shuffle(rng, targets);
+        match self {
+            TargetBias::Anywhere => {}
+            TargetBias::Fresh => targets.sort_by_key(|target| {
+                let label = target.label.as_ref();
+                std::cmp::Reverse((label.map(|label| (label.is_rewritten, label.slot)), target.spot))
+            }),
+            TargetBias::Near(log, position) => targets.sort_by_key(|target| {
+                let first = target.label.as_ref().filter(|label| label.log == log).and_then(|label| label.first);
+                first.map_or(u64::MAX, |first| first.abs_diff(position))
+            }),
+        }
+    }
+}
+
+impl Target {
+    /// Draws a change of its bytes, unless it would change nothing. Misdirected bytes come from one of the `others`.
+    pub(crate) fn draw_change(
+        &self,
+        host: &Node,
+        (manner, others): (Manner, &[Target]),
+        rng: &mut Rng,
+    ) -> Option<Change> {
+        let written = host.disk.written(self.spot);
+        let part = self.parts[rng.below(self.parts.len() as u64) as usize].clone();
+        let at = between(rng, part.start as u64, part.end as u64 - 1) as usize;
+        // The files are tiny, so some blocks are, too.
+        let size = pick(rng, &[16, 512, 4096]);
+        let within = match self.spot {
+            Spot::File(File::Promise(_)) => part.clone(), // Nothing reads the bytes between its slots.
+            _ => self.parts[0].start..self.parts.last()?.end,
+        };
+        let block = (at / size * size).max(within.start)..((at / size + 1) * size).min(within.end);
+        // A process goes on writing to a segment that has lost its name or its end, which would be a lost disk.
+        let is_open =
+            matches!(self.spot, Spot::File(File::Segment(segment)) if host.is_up() && host.disk.is_last(segment));
+        let change = match manner {
+            Manner::Flip => Change::Bytes(at, vec![written[at] ^ (1 << rng.below(8))]),
+            Manner::Zeros => Change::Bytes(block.start, vec![0; block.len()]),
+            Manner::Misdirected => {
+                let other = &others[rng.below(others.len() as u64) as usize];
+                // Intact bytes at the beginning of a part are the most likely to pass.
+                let (from, to) = match rng.below(3) {
+                    0 => (other.parts[rng.below(other.parts.len() as u64) as usize].start, part),
+                    1 => (part.start, part.start..within.end.min(part.start + 4096)),
+                    _ => (block.start, block),
+                };
+                Change::Bytes(to.start, host.disk.written(other.spot).into_iter().skip(from).take(to.len()).collect())
+            }
+            Manner::LostWrite => match host.disk.previous(self.spot) {
+                Some(previous) => Change::Stale(previous.to_vec()),
+                None => Change::Bytes(part.start, vec![0; part.len()]),
+            },
+            Manner::Truncated | Manner::Missing if is_open => return None,
+            Manner::Truncated => Change::Cut(if rng.chance(30) { part.start } else { at }),
+            Manner::Missing => Change::Missing,
+            Manner::ReadError => Change::Unreadable(block),
+        };
+        change.narrowed(&written)
+    }
+
+    /// What a change may cost its node.
+    pub(crate) fn cost(&self, host: &Node, change: &Change) -> (Loss, Risk) {
+        let size = host.disk.written(self.spot).len();
+        let range = change.range(size);
+        let file = match (self.spot, &self.label) {
+            (Spot::File(file), _) => file,
+            (_, Some(label)) => return (self.rows(label, &range), Risk::None),
+            (_, None) => return (Loss::Nothing, Risk::None),
+        };
+        match file {
+            File::Segment(segment) => {
+                let written = host.disk.written(self.spot);
+                let used = records(&written).last().map_or(0, |(at, length)| at + length);
+                // Checksums of the first version have no seed, so no record after a damaged one is trusted.
+                let end = if written[12..14] == [0, 1] { used } else { range.end.min(used) };
+                let [from, until] = [range.start, end].map(|at| Position { segment, offset: at as u32 });
+                let is_summarised = host.disk.summarised().is_some_and(|summary| until <= summary);
+                let (entries, is_at_end) = host.disk.entries_between(from, until);
+                let is_at_end = is_at_end || from.offset < HEADER && host.disk.is_last(segment);
+                let doubt = if is_at_end { Risk::Doubt } else { Risk::None };
+                (Loss::Entries(entries), if is_summarised { doubt } else { Risk::Loss })
+            }
+            File::Snapshot(group, slot) | File::Twin(group, slot) => {
+                let other =
+                    if matches!(file, File::Twin(..)) { File::Snapshot(group, slot) } else { File::Twin(group, slot) };
+                let hit = |range: &Range<usize>| self.hit(range).collect::<Vec<_>>();
+                let is_spared =
+                    |change: &Change| !self.hit(&change.range(size)).any(|part| hit(&range).contains(&part));
+                let is_covered = host.disk.is_copy(other, file, is_spared);
+                (if is_covered { Loss::Nothing } else { Loss::State(group, slot) }, Risk::None)
+            }
+            File::Map(copy) | File::Identity(copy) => {
+                let other = if matches!(file, File::Map(_)) { File::Map(1 - copy) } else { File::Identity(1 - copy) };
+                (if host.disk.is_copy(other, file, |_| false) { Loss::Nothing } else { Loss::Node }, Risk::None)
+            }
+            File::Promise(_) => (Loss::Promise, Risk::None),
+            _ => (Loss::Nothing, Risk::Loss),
+        }
+    }
+
+    /// The numbers of the parts in a range of bytes.
+    fn hit(&self, range: &Range<usize>) -> impl Iterator<Item = usize> {
+        (0..self.parts.len()).filter(|part| self.parts[*part].start < range.end && range.start < self.parts[*part].end)
+    }
+
+    /// The rows in these bytes of a history file. Its last part is its index, which all pages need.
+    fn rows(&self, label: &Label, range: &Range<usize>) -> Loss {
+        let Some(first) = label.first else { return Loss::Nothing };
+        let hit: Vec<_> = self.hit(range).collect();
+        let pages = label.ends.len();
+        let chunk = pages.div_ceil(16);
+        let (from, until) = match hit.first().zip(hit.last()) {
+            // After garbage collection, a chunk must come whole from one replica. A file has 16.
+            Some((from, last)) if *last < pages => (from / chunk * chunk, (last / chunk + 1) * chunk),
+            _ => (0, pages),
+        };
+        Loss::Rows(label.group, label.log, first + from as u64 * PAGE..first + until as u64 * PAGE, label.slot)
+    }
+}
+
+/// Labels the new history files of all running replicas with their contents.
+pub(crate) fn label(nodes: &mut Nodes, bit_rot: &mut BitRot) {
+    for host in nodes.iter_mut() {
+        let kept: Vec<_> = host.ledgers().flat_map(|(group, ledger)| label_files(host, group, ledger)).collect();
+        for (number, loss) in kept {
+            bit_rot.faults += 1;
+            let id = bit_rot.faults;
+            let change = Change::Bytes(0, Vec::new());
+            host.disk.wound(Spot::History(number), Wound { id, change, loss, risk: Risk::None, is_read: true });
+        }
+    }
+}
+
+/// Returns the holes that repairs have kept in new files, because no peer had these pages. They count as disk faults.
+fn label_files(host: &Node, group: GroupId, ledger: &Ledger) -> Vec<(u64, Loss)> {
+    let files = host.disk.history();
+    let slot = ledger.applied();
+    let mut kept = Vec::new();
+    // A new file before one that has its label has replaced another.
+    let mut labelled = Vec::new();
+    for (log, FileLayout { part, number, rows, ends, .. }) in ledger.files().layout().into_iter().rev() {
+        let Some(file) = files.get(number) else { continue };
+        let first = matches!(part, Part::Rows(_)).then_some(rows.start);
+        if file.content().label.is_some() {
+            labelled.extend(first.map(|_| log));
+        } else if !ends.is_empty() {
+            let is_rewritten = first.is_some() && labelled.contains(&log);
+            file.content().label = Some(Label { group, log, first, ends, slot, is_rewritten });
+            let holes = ledger.files().holes().into_iter().filter(|(of, hole)| (*of, hole.part) == (log, part));
+            let holes = holes.filter(|(_, hole)| !hole.rows.is_empty());
+            kept.extend(holes.map(|(_, hole)| (number, Loss::Rows(group, log, hole.rows, slot))));
+        }
+    }
+    kept
+}
+
+/// The targets of a place on a node. Until it has mirrors and a summary, only its history and snapshots can heal.
+pub(crate) fn find(host: &Node, group: GroupId, place: Place) -> Vec<Target> {
+    if matches!(place, Place::Rows | Place::Indexes) {
+        return history_targets(host, group, place == Place::Rows);
+    }
+    let device = host.disk.device();
+    let summary = host.disk.summarised();
+    let start = host.disk.acknowledged(group).map(|state| state.start);
+    let target = |(file, _): (File, usize)| {
+        let bytes = device.durable(file).filter(|_| !device.wounds_of(file).is_some_and(Wounds::is_missing))?;
+        let parts = match (place, file) {
+            (Place::Snapshots, File::Snapshot(of, slot) | File::Twin(of, slot))
+                if (of, Some(slot)) == (group, start) =>
+            {
+                chunks(bytes)
+            }
+            (Place::Log | Place::Tail, File::Segment(segment)) => {
+                let summary = summary?;
+                let mut parts: Vec<_> = records(bytes).into_iter().map(|(at, n)| at..at + n).collect();
+                if !parts.is_empty() {
+                    parts.insert(0, 0..HEADER as usize);
+                }
+                parts
+                    .retain(|part| (Position { segment, offset: part.end as u32 } > summary) == (place == Place::Tail));
+                parts
+            }
+            (Place::Promises, File::Promise(of)) if of == group && summary.is_some() => {
+                [0, promise::SECOND].map(|at| at..at + promise::SLOT).to_vec()
+            }
+            (Place::Summary, File::Summary) | (Place::Map, File::Map(_)) | (Place::Identity, File::Identity(_)) => {
+                Some(0..bytes.len()).into_iter().collect::<Vec<_>>()
+            }
+            _ => return None,
+        };
+        (!parts.is_empty()).then_some(Target { spot: Spot::File(file), parts, label: None })
+    };
+    device.files().into_iter().filter_map(target).collect()
+}
+
+fn history_targets(host: &Node, group: GroupId, has_rows: bool) -> Vec<Target> {
+    let targets = host.history_files(group).into_iter().filter_map(|(number, file)| {
+        let content = file.content();
+        let label = content.label.clone().filter(|label| label.first.is_some() == has_rows)?;
+        let ends: Vec<_> = [0].into_iter().chain(label.ends.iter().map(|end| *end as usize)).collect();
+        let mut parts: Vec<_> = ends.windows(2).map(|pair| pair[0]..pair[1]).collect();
+        parts.push(*ends.last()?..content.bytes.len());
+        Some(Target { spot: Spot::History(number), parts, label: Some(label) })
+    });
+    targets.collect()
+}
+
+/// The header and the chunks of a snapshot.
+fn chunks(bytes: &[u8]) -> Vec<Range<usize>> {
+    let next = |before: &Range<usize>| {
+        let length = u32::from_be_bytes(*bytes.get(before.end + 4..)?.first_chunk()?);
+        Some(before.end..before.end + file::HEAD + length as usize)
+    };
+    std::iter::successors(Some(0..file::HEADER as usize), next).collect()
+}

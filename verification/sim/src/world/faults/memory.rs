@@ -1,0 +1,19 @@
+//! Nodes that lack memory now and then, until the faults end. Each does so at times of its own, so nothing that is
+//! replicated may depend on it.
+
+use drachma_protocol::rng::Rng;
+use drachma_protocol::role::MemoryState;
+
+use crate::world::context::Context;
+
+/// How long a node keeps its state, in microseconds: several heartbeats, so that its leader hears of it.
+const PERIOD: u64 = 700_000;
+
+/// The state of a node's memory, as reported to its roles.
+pub(crate) fn of_node(ctx: &Context<'_>, node: usize) -> MemoryState {
+    let percent = if ctx.healed || ctx.is_scripted { 0 } else { ctx.swarm.shape.lacks_memory };
+    let drawn = Rng::new((ctx.now / PERIOD) << 16 | node as u64).below(100);
+    let is_low = drawn < 2 * percent;
+    let is_full = drawn < percent;
+    MemoryState { is_low, is_full, backlog: if is_full { 0 } else { u64::MAX } }
+}

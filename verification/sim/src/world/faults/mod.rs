@@ -1,0 +1,166 @@
+//! Injects the faults that the injector draws or a script prescribes. The submodules damage disks, and add the faults
+//! that have schedules of their own.
+
+pub(crate) mod bit_rot;
+pub(crate) mod damage;
+pub(crate) mod forged_maps;
+pub(crate) mod links;
+pub(crate) mod memory;
+pub(crate) mod scripted;
+pub(crate) mod space;
+
+use drachma_protocol::ids::NodeId;
+
+use super::cluster::Cluster;
+use super::context::Context;
+use super::events::Event;
+use super::operators::leadership;
+use super::runtime::Runtime;
+use crate::coverage::Kind;
+use crate::disk::Crash;
+use crate::draw::shuffle;
+use crate::faults::{Act, Harm, Injector, Point, Seen};
+use crate::node::Node;
+use crate::trace_event::TraceEvent;
+use damage::RESTART_DELAY;
+
+/// Time that a process takes to restart, in microseconds.
+const RESTART: u64 = 20_000;
+
+pub(crate) fn schedule_next(ctx: &mut Context<'_>, injector: &mut Injector) {
+    if let Some(gap) = injector.gap() {
+        ctx.schedule_in(gap, Event::Fault);
+    }
+}
+
+/// Draws the next fault and injects it.
+pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, injector: &mut Injector) {
+    if ctx.healed {
+        return;
+    }
+    schedule_next(ctx, injector);
+    // A node without replicas is no target, and is not missed.
+    let is_used =
+        |node: &&Node| cluster.memberships.open().any(|group| group.fact().nodes().any(|other| other == node.id));
+    let used = || cluster.nodes.iter().filter(is_used);
+    let running: Vec<NodeId> = used().filter(|n| n.is_up() && !n.paused).map(|n| n.id).collect();
+    let leaders: Vec<NodeId> = cluster.leaders.values().copied().collect();
+    let down = used().count() - running.len();
+    injector.follow(&cluster.topology);
+    let Some((kind, act)) = injector.act(&Seen { running: &running, down, leaders: &leaders }) else { return };
+    ctx.count(Kind::Fault, kind.name());
+    ctx.record(b"fault", || TraceEvent::World("FAULT", format!("{kind:?}: {act:?}")));
+    inject(ctx, cluster, runtime, act);
+}
+
+/// Carries out an action of the injector or of a script.
+fn inject(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, act: Act) {
+    match act {
+        Act::Cut(links, length) => cluster.transport.cut(ctx, &cluster.nodes, links, length),
+        Act::Clog(clogs) => {
+            for (link, length) in clogs {
+                cluster.transport.network.clog(link, ctx.now + length);
+            }
+        }
+        Act::Swizzle(stops) => {
+            for (node, stop, release) in stops {
+                ctx.schedule_in(stop, Event::Clog { node, until: ctx.now + release });
+            }
+        }
+        Act::Crash(node, crash, length) => {
+            let Some(node) = cluster.nodes.index_of(node) else { return };
+            cluster.crash(ctx, node, crash, length);
+        }
+        Act::CrashAt(node, point, skip, crash, length) => {
+            cluster.traps.set(&cluster.nodes, node, point, skip, (Some(crash), length));
+        }
+        Act::CrashLoop(node, length, crashes) => {
+            cluster.traps.set(&cluster.nodes, Some(node), Point::BeforeSync, 0, (Some(Crash::Kill), length));
+            cluster.traps.crash_loop = crashes;
+        }
+        Act::PauseAt(node, point, skip, length) => cluster.traps.set(&cluster.nodes, node, point, skip, (None, length)),
+        Act::Damage(node, harm, length) => {
+            let Some(node) = cluster.nodes.index_of(node) else { return };
+            damage::inject(ctx, cluster, &mut runtime.maps, &mut runtime.bit_rot, node, harm, length);
+        }
+        Act::Pause(node, length) => {
+            let Some(node) = cluster.nodes.index_of(node) else { return };
+            cluster.nodes.pause(ctx, node, length);
+        }
+        Act::Slow(node, step, length) => {
+            let Some(node) = cluster.nodes.index_of(node) else { return };
+            cluster.nodes[node].slow = step;
+            ctx.schedule_in(length, Event::EndSlowdown { node, slow: step });
+        }
+        Act::Blackout(crash, downtimes) => {
+            for (node, length) in downtimes {
+                let Some(node) = cluster.nodes.index_of(node) else { continue };
+                cluster.crash(ctx, node, crash, length);
+            }
+        }
+        Act::ClockJump(node, by) => {
+            let Some(node) = cluster.nodes.index_of(node) else { return };
+            cluster.nodes[node].clocks.jump(ctx.now, by);
+            cluster.nodes.arm_timers(ctx, node);
+        }
+        Act::ClockDrift(node, rate) => {
+            let Some(node) = cluster.nodes.index_of(node) else { return };
+            cluster.nodes[node].clocks.set_rate(ctx.now, rate);
+            cluster.nodes.arm_timers(ctx, node);
+        }
+        Act::Weather(links, weather, length) => {
+            cluster.transport.network.add_weather(&links, weather);
+            ctx.schedule_in(length, Event::EndLinkFaults(links, weather));
+        }
+        Act::Rot(node) => {
+            let Some(node) = cluster.nodes.index_of(node) else { return };
+            damage::inject(ctx, cluster, &mut runtime.maps, &mut runtime.bit_rot, node, Harm::Rot, RESTART_DELAY);
+        }
+        Act::Restart(node) => {
+            let Some(node) = cluster.nodes.index_of(node) else { return };
+            if cluster.nodes[node].is_up() {
+                cluster.crash(ctx, node, Crash::Kill, RESTART);
+            } else {
+                let boot = cluster.nodes[node].boot;
+                ctx.schedule_in(RESTART, Event::Start { node, boot });
+            }
+        }
+        Act::Resume(node) => {
+            let Some(node) = cluster.nodes.index_of(node) else { return };
+            runtime.resume(ctx, cluster, node);
+        }
+        Act::LeaderTransfer(group) => leadership::transfer(ctx, cluster, group),
+        Act::MoveShard(source, target, number) => {
+            runtime.shard_operator.move_shard(ctx, cluster, source, target, number)
+        }
+        Act::ChangeMembers(group, call) => runtime.member_operator.order_until_changed(ctx, cluster, group, call),
+        Act::AddGroup(fact) => runtime.member_operator.bootstrap_group(fact),
+        Act::RemoveGroup(group) => {
+            runtime.member_operator.close_group(ctx, cluster, &mut runtime.shard_operator, group)
+        }
+        Act::WallClock => set_wall_clocks(ctx, cluster),
+    }
+}
+
+/// Sets the wall clocks: some wrong, the others correct. In most runs only those of a minority of each group are
+/// wrong, including those whose old readings may still count.
+fn set_wall_clocks(ctx: &mut Context<'_>, cluster: &mut Cluster) {
+    let now = ctx.now;
+    let mut order = (0..cluster.nodes.len()).collect::<Vec<usize>>();
+    shuffle(&mut ctx.rng, &mut order);
+    for node in order {
+        let id = cluster.nodes[node].id;
+        let is_wrong = |other| {
+            other == id || cluster.nodes.index_of(other).is_some_and(|index| cluster.nodes[index].clocks.was_wrong(now))
+        };
+        let is_bearable = cluster.groups_with(id).all(|group| group.tolerates(is_wrong));
+        // Otherwise the same clocks would be wrong for ever.
+        let is_corrected = cluster.nodes[node].clocks.was_wrong(now) && ctx.rng.chance(50);
+        let host = &mut cluster.nodes[node];
+        if ctx.swarm.wrong_majority || is_bearable && !is_corrected {
+            host.clocks.set_wrong(now, &mut host.rng);
+        } else {
+            host.clocks.set_right(now);
+        }
+    }
+}

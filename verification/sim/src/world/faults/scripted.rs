@@ -1,0 +1,72 @@
+//! Runs a fault script on a simulated cluster: the script's director sees the state of the world, and the world carries
+//! out its actions.
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::placement::cluster::GroupFact;
+
+use crate::script::{Director, Seen};
+use crate::trace_event::TraceEvent;
+use crate::world::cluster::Cluster;
+use crate::world::cluster::memberships::Membership;
+use crate::world::context::Context;
+use crate::world::events::Event;
+use crate::world::runtime::Runtime;
+use crate::world::{Outcome, World};
+
+/// Interval at which the director checks the cluster, in microseconds.
+const POLL_EVERY: u64 = 5_000;
+
+/// The actions of a script.
+#[derive(Clone, Debug, Default)]
+pub struct Performed {
+    /// Start and duration in microseconds, and a description.
+    pub done: Vec<(u64, u64, String)>,
+    /// The steps that were never due, counted from 1.
+    pub missed: Vec<usize>,
+}
+
+/// A running script.
+pub(crate) struct ScriptRunner {
+    director: Director,
+    /// Start and duration in microseconds, and a description.
+    done: Vec<(u64, u64, String)>,
+}
+
+impl World<'_> {
+    /// Runs to the end with a script instead of drawn faults.
+    pub fn run_script(mut self, director: Director) -> (Outcome, Performed) {
+        self.script = Some(ScriptRunner { director, done: Vec::new() });
+        self.ctx.is_scripted = true;
+        self.ctx.schedule_at(0, Event::PollScript);
+        self.run_catching_panics();
+        let scripted = self.script.take();
+        let performed =
+            scripted.map(|ScriptRunner { director, done, .. }| Performed { done, missed: director.missed() });
+        (self.outcome(), performed.unwrap_or_default())
+    }
+}
+
+impl ScriptRunner {
+    /// Shows the director the cluster and the number of commits so far, and injects the faults that are due.
+    pub(crate) fn poll(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, committed: u64) {
+        if ctx.healed {
+            return;
+        }
+        ctx.schedule_in(POLL_EVERY, Event::PollScript);
+
+        let up = || cluster.nodes.iter().filter(|node| node.is_up());
+        let running: Vec<NodeId> = up().filter(|node| !node.paused).map(|node| node.id).collect();
+        let paused: Vec<NodeId> = up().filter(|node| node.paused).map(|node| node.id).collect();
+        let groups: Vec<GroupFact> = cluster.memberships.data().map(Membership::fact).collect();
+        let view = Seen { groups: &groups, leaders: &cluster.leaders, running: &running, paused: &paused, committed };
+
+        let cues = self.director.due(ctx.now, &view);
+        self.done.extend(cues.iter().map(|cue| (ctx.now, cue.length, cue.text.clone())));
+        for cue in cues {
+            ctx.record(b"cue", || TraceEvent::World("SCRIPT", cue.text.clone()));
+            for act in cue.acts {
+                super::inject(ctx, cluster, runtime, act);
+            }
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Nearly full disks. Until the faults end, their groups must take no shards, and their learners no entries.
+//!
+//! Where nodes lack memory now and then, other disks are also full for a while, each at times of its own.
+
+use drachma_protocol::message::command::Command;
+use drachma_protocol::message::moves::{CopyState, MoveCommand, MoveMessage};
+use drachma_protocol::message::{Message, TxnMessage};
+use drachma_protocol::rng::Rng;
+use drachma_protocol::role::FreeSpace;
+
+use crate::checkers::Class;
+use crate::coverage::{self, Kind};
+use crate::world::cluster::nodes::Nodes;
+use crate::world::context::Context;
+
+const RESERVE: u64 = 1 << 30;
+/// How long a disk keeps its state, in microseconds: long enough for its leader to hand over.
+const PERIOD: u64 = 1_100_000;
+
+/// A script defines its faults itself.
+fn has_drawn_faults(ctx: &Context<'_>) -> bool {
+    !ctx.healed && !ctx.is_scripted && !ctx.swarm.kinds.is_empty()
+}
+
+/// The free space on a node's disk, as reported to its replicas.
+pub(crate) fn free_space(ctx: &Context<'_>, nodes: &Nodes, node: usize) -> FreeSpace {
+    let percent = ctx.swarm.shape.lacks_memory;
+    let free = match Rng::new(!((ctx.now / PERIOD) << 16 | node as u64)).below(400) {
+        _ if !has_drawn_faults(ctx) => return FreeSpace::UNLIMITED,
+        _ if nodes[node].is_tight => RESERVE,
+        drawn if drawn < percent => 0,
+        drawn if drawn < 2 * percent => RESERVE / 2,
+        _ => return FreeSpace::UNLIMITED,
+    };
+    FreeSpace { free, reserve: RESERVE }
+}
+
+/// Counts a refusal, which unlike the other states of a copy does not come from the log.
+pub(crate) fn count_refused_copy(ctx: &mut Context<'_>, message: &Message) {
+    if let Message::Txn(TxnMessage::Move(MoveMessage::Progress(progress))) = message
+        && progress.state == CopyState::DiskFull
+    {
+        ctx.count(Kind::Copy, coverage::copy(progress.state));
+    }
+}
+
+/// Checks that a leader without disk space proposes no part of a copy. It may not have heard about its followers'
+/// disks, so they are not checked.
+pub(crate) fn check_proposals(ctx: &mut Context<'_>, nodes: &Nodes, node: usize, commands: &[Command]) {
+    // The offer of a restore has no size, and a repeated seal no rows.
+    let is_restored = !ctx.swarm.shape.ancestors.is_empty();
+    let copies = |command: &Command| match command {
+        Command::Move(MoveCommand::Expect(_)) => !is_restored,
+        Command::Move(MoveCommand::Import(piece)) => !is_restored || !piece.rows.is_empty(),
+        _ => false,
+    };
+    if nodes[node].is_tight && has_drawn_faults(ctx) && commands.iter().any(copies) {
+        let text = format!("{} takes the copy of a shard, and its disk has no room", nodes[node].id);
+        ctx.fail("moves", Class::Safety, text);
+    }
+}

@@ -1,0 +1,45 @@
+//! An operator who transfers leaderships.
+
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::client::{Call, Request};
+use drachma_protocol::message::operator::{LeaderTransferCall, OperatorCall};
+
+use super::MAINTENANCE_CLIENT;
+use crate::leader_mover::LeaderMover;
+use crate::world::cluster::Cluster;
+use crate::world::context::Context;
+use crate::world::events::Event;
+use crate::world::runtime::placement::PlacerMonitor;
+
+/// Orders a leadership transfer, now and then in the placement group.
+pub(crate) fn on_turn(
+    ctx: &mut Context<'_>,
+    cluster: &mut Cluster,
+    placer_monitor: &PlacerMonitor,
+    leader_mover: &mut LeaderMover,
+) {
+    let Some(mean) = ctx.swarm.moves.filter(|_| !ctx.healed) else { return };
+    let placement = placer_monitor.catalog(&cluster.memberships).map(|(group, _)| group);
+    if let Some(group) = placement.filter(|_| ctx.rng.chance(20)) {
+        transfer(ctx, cluster, group);
+    } else {
+        let (node, correlation, request) = leader_mover.ask(&cluster.topology, &cluster.leaders);
+        cluster.transport.send_request(ctx, ctx.swarm.client_count + MAINTENANCE_CLIENT, node, correlation, &request);
+    }
+    let pause = leader_mover.pause(mean);
+    ctx.schedule_in(pause, Event::LeaderTransfer);
+}
+
+/// An operator asks the leader of a group to transfer its leadership.
+pub(crate) fn transfer(ctx: &mut Context<'_>, cluster: &mut Cluster, group: GroupId) {
+    let Some(leader) = cluster.leaders.get(&group).copied() else { return };
+    let call = Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target: None }));
+    let correlation = ctx.rng.next_u64();
+    cluster.transport.send_request(
+        ctx,
+        ctx.swarm.client_count + MAINTENANCE_CLIENT,
+        leader,
+        correlation,
+        &Request { group, call },
+    );
+}

@@ -1,0 +1,20 @@
+//! Simulated operators, who administer the cluster while it suffers faults. They do not coordinate with each other.
+
+pub(crate) mod creation;
+pub(crate) mod disks;
+pub(crate) mod joins;
+pub(crate) mod leadership;
+pub(crate) mod members;
+pub(crate) mod moves;
+pub(crate) mod submitter;
+pub(crate) mod upgrade;
+
+/// The client number of the operators who transfer leaderships and replace disks, counted from the first after the
+/// ordinary clients.
+const MAINTENANCE_CLIENT: u32 = 1;
+/// The same for the operator who moves shards.
+const SHARDS_CLIENT: u32 = 2;
+/// The same for the operator who changes members.
+pub(crate) const MEMBERS_CLIENT: u32 = 3;
+/// The same for the operator who submits events to the placement group.
+const SUBMITTER_CLIENT: u32 = 4;
