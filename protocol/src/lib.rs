@@ -4,7 +4,8 @@
 //! randomness. Every role is a state machine behind [`role::Role`]: it takes inputs and returns effects, which the
 //! shell (the `actors` crate) or the simulator (`sim`) carries out. This makes every decision testable.
 //!
-//! It re-exports the values and messages of [`drachma_types`]. Each layer uses only these, and the layers above it in this table:
+//! It re-exports the values and messages of [`drachma_types`]. Each layer uses only these, and the layers above it in
+//! this table:
 //!
 //! | layer | modules |
 //! |---|---|

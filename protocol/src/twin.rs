@@ -1,4 +1,4 @@
-//! Small files that a node stores twice, because no other node has their contents.
+//! Mirrored files: small files that a node stores twice, because no other node has their contents.
 //!
 //! | bytes of a copy | field |
 //! |---|---|
@@ -8,14 +8,14 @@
 //! | 8 | counter: higher with each replacement |
 //! | the rest | the contents |
 //!
-//! A node replaces one copy after the other, each atomically, and acts only when both are durable. So after a crash either copy will
-//! do, and after a lost write the one with the higher counter is right.
+//! A node replaces one copy after the other, each atomically, and acts only when both are durable. So after a crash
+//! either copy will do, and after a lost write the one with the higher counter is right.
 
 use crate::placement::cluster::ClusterMap;
 use crate::wire::checksum;
 
-/// Whether a node with this map adds the files that let it heal damage: the twins, and the summary of its log. A new
-/// directory has none until the node knows that its cluster has begun.
+/// Whether a node with this map should write the files that let it repair damage: the mirrors, and the summary of its
+/// log. A new directory has none until the node knows that its cluster is bootstrapped.
 pub fn needs_new_files(map: &ClusterMap) -> bool {
     map.access.is_some() || map.open_groups().any(|fact| !fact.may_found())
 }
@@ -23,11 +23,11 @@ pub fn needs_new_files(map: &ClusterMap) -> bool {
 /// The format of a kind of file.
 #[derive(Clone, Copy, Debug)]
 pub struct Format {
-    /// How each copy begins.
+    /// The magic bytes at the start of each copy.
     pub title: &'static [u8],
     /// The version that this build writes.
     pub version: u16,
-    /// The version in a new directory, which has no counter and no twin. It is read with the counter 0.
+    /// The version used in a new directory, where the file has no counter and no mirror. It is read with the counter 0.
     pub single_version: Option<u16>,
 }
 
@@ -46,13 +46,13 @@ pub enum Flaw {
 /// The newest intact contents of two copies.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Newest<'a> {
-    /// Their counter; 0 for a file that has never had a twin.
+    /// The replacement counter; 0 for a file that has never had a mirror.
     pub counter: u64,
     /// The contents.
     pub contents: &'a [u8],
     /// For each copy, whether it must be written again: it is damaged, missing or older.
     pub is_bad: [bool; 2],
-    /// Whether the only flaw is a twin that lacks the last replacement, as after a crash. That is no sign of damage.
+    /// Whether the mirror merely lacks the last replacement, as after a crash. That is not a sign of damage.
     pub is_interrupted: bool,
 }
 
@@ -88,11 +88,12 @@ impl Format {
         }
     }
 
-    /// Chooses between two copies, each `None` if it is missing or unreadable. `check` rejects intact contents that do not belong
-    /// here, such as another node's.
+    /// Chooses between two copies, each `None` if it is missing or unreadable. `check` rejects intact contents that do
+    /// not belong here, such as another node's.
     ///
     /// # Errors
-    /// If either copy is of an unknown version, since it may be the newer one. If both are unusable: the flaw of the first.
+    /// If either copy is of an unknown version, since it may be the newer one. If both are unusable, the error of the
+    /// first is returned.
     pub fn newest<'a>(
         &self,
         copies: [Option<&'a [u8]>; 2],
@@ -103,16 +104,16 @@ impl Format {
             check(contents).map(|()| (counter, contents)).map_err(Flaw::Damaged)
         });
         let newest = match decoded {
-            [Err(flaw @ Flaw::Version(_)), _] | [_, Err(flaw @ Flaw::Version(_))] | [Err(flaw), Err(_)] => {
-                return Err(flaw);
+            [Err(error @ Flaw::Version(_)), _] | [_, Err(error @ Flaw::Version(_))] | [Err(error), Err(_)] => {
+                return Err(error);
             }
-            [Ok(first), Ok(twin)] if twin.0 > first.0 => twin,
+            [Ok(first), Ok(mirror)] if mirror.0 > first.0 => mirror,
             [Ok(only), _] | [_, Ok(only)] => only,
         };
         let (counter, contents) = newest;
         let is_bad = decoded.map(|copy| counter > 0 && copy != Ok(newest));
-        let of_twin = if copies[1].is_none() { Some(0) } else { decoded[1].ok().map(|twin| twin.0) };
-        Ok(Newest { counter, contents, is_bad, is_interrupted: counter > 0 && of_twin == Some(counter - 1) })
+        let mirror_counter = if copies[1].is_none() { Some(0) } else { decoded[1].ok().map(|mirror| mirror.0) };
+        Ok(Newest { counter, contents, is_bad, is_interrupted: counter > 0 && mirror_counter == Some(counter - 1) })
     }
 }
 
@@ -124,9 +125,9 @@ mod tests {
 
     const FORMAT: Format = Format { title: b"test\n", version: 2, single_version: Some(1) };
 
-    fn newest(first: Option<&[u8]>, twin: Option<&[u8]>) -> Result<(u64, Vec<u8>, [bool; 2]), Flaw> {
+    fn newest(first: Option<&[u8]>, mirror: Option<&[u8]>) -> Result<(u64, Vec<u8>, [bool; 2]), Flaw> {
         let check = |contents: &[u8]| if contents == b"foreign" { Err("foreign") } else { Ok(()) };
-        FORMAT.newest([first, twin], check).map(|it| (it.counter, it.contents.to_vec(), it.is_bad))
+        FORMAT.newest([first, mirror], check).map(|copy| (copy.counter, copy.contents.to_vec(), copy.is_bad))
     }
 
     #[test]
@@ -135,7 +136,7 @@ mod tests {
         let found = |is_bad| Ok((2, b"new!".to_vec(), is_bad));
         assert_eq!(newest(Some(&new), Some(&new)), found([false, false]));
         assert_eq!(newest(Some(&single), None), Ok((0, b"zero".to_vec(), [false, false])));
-        let is_interrupted = |first, twin| FORMAT.newest([Some(first), twin], |_| Ok(())).unwrap().is_interrupted;
+        let is_interrupted = |first, mirror| FORMAT.newest([Some(first), mirror], |_| Ok(())).unwrap().is_interrupted;
         assert!(is_interrupted(&new[..], Some(&old[..])) && is_interrupted(&old[..], None));
         assert!(!is_interrupted(&old[..], Some(&new[..])) && !is_interrupted(&new[..], None));
         let flipped = (0..new.len() * 8).map(|bit| {

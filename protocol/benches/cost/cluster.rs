@@ -84,7 +84,7 @@ impl Cluster {
                     first_level: FORMAT,
                     first_members: None,
                 };
-                let mut add = |role, it| roles.insert(Address { node, group: *group, role }, it);
+                let mut add = |role, machine| roles.insert(Address { node, group: *group, role }, machine);
                 add(RoleKind::Coordinator, Box::new(Coordinator::new(txn(RoleKind::Coordinator))));
                 add(RoleKind::Participant, Box::new(Participant::new(txn(RoleKind::Participant))));
                 add(RoleKind::Mover, Box::new(Mover::new(txn(RoleKind::Mover))));

@@ -225,7 +225,8 @@ fn transactions(rounds: usize) -> usize {
     rounds * SINGLES
 }
 
-/// Two groups that commit many holds at a time, each for an account of the other group. No two holds of a round share an account.
+/// Two groups that commit many holds at a time, each for an account of the other group. No two holds of a round share
+/// an account.
 fn holds_across(rounds: usize) -> usize {
     const TOGETHER: usize = 128;
     let mut cluster = Cluster::new(vec![GROUP, OTHER]);

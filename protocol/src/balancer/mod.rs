@@ -1,11 +1,12 @@
 //! The placer's policies: when to move leaders and shards, when to replace a node, and which copies are allowed.
 //!
-//! The placer asks every node for a [report](crate::message::load::NodeReport), and gives the answers to its [`Observer`].
-//! [`assess`] then proposes at most one event. Nothing here is replicated: a new placer starts with a new observer, and so
-//! waits for a whole period of load, and for a whole `dead_after` of silence (hazards P10, P13).
+//! The placer asks every node for a [report](crate::message::load::NodeReport), and gives the answers to its
+//! [`Observer`]. [`assess`] then proposes at most one event. Nothing here is replicated: a new placer starts with a new
+//! observer, and so waits for a whole period of load, and for a whole `dead_after` of silence.
 //!
-//! - `repair` replaces a dead node, or one with a failing disk, by a spare. It comes first, and has its own switch (hazard P15).
-//! - `balance` has one objective, the load of the busiest group (hazard P9); `relief` searches the shards that lower it.
+//! - `repair` replaces a dead node, or one with a failing disk, by a spare. It comes first, and has its own switch.
+//! - `balance` has one objective, so that no two goals undo each other's moves: to lower the load of the busiest group.
+//!   `rebalance` searches for the shards to move.
 //! - [`Observer::check_copy`] and [`check_zones`] also apply to the events of operators.
 
 mod balance;
@@ -89,9 +90,9 @@ impl Action {
         match self {
             Action::MoveShards(moves) => {
                 let targets: BTreeSet<GroupId> = moves.iter().map(|(_, to)| *to).collect();
-                let shards = |target| moves.iter().filter(move |(_, to)| *to == target).map(|(it, _)| it.to_string());
-                let command =
-                    |to| format!("drachma shard move {} {to}", shards(to).into_iter().collect::<Vec<_>>().join(","));
+                let shards =
+                    |target| moves.iter().filter(move |(_, to)| *to == target).map(|(shard, _)| shard.to_string());
+                let command = |to| format!("drachma shard move {} {to}", shards(to).collect::<Vec<_>>().join(","));
                 targets.into_iter().map(command).collect()
             }
             Action::MoveLeader(group, node) => vec![format!("drachma leader move {group} {node}")],
@@ -101,21 +102,22 @@ impl Action {
 }
 
 /// Returns the conclusions for operators, and the event to submit now, if any.
-pub fn assess(observer: &Observer, situation: &Situation<'_>) -> (Outlook, Option<Proposal>) {
-    let map = situation.map;
+pub fn assess(observer: &Observer, input: &Situation<'_>) -> (Outlook, Option<Proposal>) {
+    let map = input.map;
     let crowding =
         |fact: &GroupFact| Some(Crowding { group: fact.group, zone: map.majority_zone(&fact.voters)?.to_owned() });
-    let groups = balance::figures(observer, situation);
+    let groups = balance::figures(observer, input);
     let crowded = map.open_groups().filter_map(crowding).collect();
-    let mut outlook = Outlook { groups, crowded, ..Outlook::default() };
-    let repair = repair::propose(observer, situation, &mut outlook);
-    let mode = situation.policy.balance();
-    let step = (mode != BalanceMode::Off).then(|| balance::propose(observer, situation, &mut outlook)).flatten();
-    outlook.advice = step.as_ref().map(|it| Advice { commands: it.action.commands(), reason: it.reason.clone() });
-    (outlook, repair.or(step.filter(|_| mode == BalanceMode::On)))
+    let mut status = Outlook { groups, crowded, ..Outlook::default() };
+    let repair = repair::propose(observer, input, &mut status);
+    let mode = input.policy.balance();
+    let step = (mode != BalanceMode::Off).then(|| balance::propose(observer, input, &mut status)).flatten();
+    assert!(step.is_none() || !input.has_events, "balancing is proposed while an event is open");
+    status.advice = step.as_ref().map(|step| Advice { commands: step.action.commands(), reason: step.reason.clone() });
+    (status, repair.or(step.filter(|_| mode == BalanceMode::On)))
 }
 
-/// A duration in its largest unit that has at least two whole ones.
+/// Formats a duration in the largest unit that fits into it at least twice.
 fn rough(span: Span) -> String {
     let units = [(3_600_000_000, "h"), (60_000_000, "min"), (1_000_000, "s")];
     let (size, unit) = units.into_iter().find(|(size, _)| span.0 >= 2 * size).unwrap_or((1_000, "ms"));

@@ -20,7 +20,7 @@ fn report_timeout(policy: &Policy) -> Span {
     Span(3 * policy.get(Setting::ReportEvery) + ANSWER_TIMEOUT.0)
 }
 
-/// What one placer has heard while it has been serving.
+/// The reports of nodes and groups that a placer has collected during one leadership.
 #[derive(Clone, Debug, Default)]
 pub struct Observer {
     /// When all nodes were last polled; `None` before the first time.
@@ -41,7 +41,7 @@ pub(super) struct NodeState {
     up: Span,
     disk: Option<DiskUse>,
     pub(super) is_disk_failing: bool,
-    /// The highest format level that it knew by then.
+    /// The highest format version that it supported by then.
     pub(super) known_level: u8,
     /// When an open event was last seen to replace it.
     pub(super) was_replaced: Option<Time>,
@@ -86,16 +86,16 @@ impl Observer {
     }
 
     /// The nodes to ask for a report now: all of them at the [next poll](Self::next_poll), and new ones at once.
-    pub fn poll(&mut self, situation: &Situation<'_>) -> Vec<NodeId> {
-        let Situation { now, map, policy, .. } = *situation;
+    pub fn poll(&mut self, input: &Situation<'_>) -> Vec<NodeId> {
+        let Situation { now, map, policy, .. } = *input;
         if self.polled.is_some_and(|polled| now.since(polled) > report_timeout(policy)) {
-            // The others may have been silent only because this node did not ask, or did not listen (hazard P13).
+            // The others may have been silent only because this node did not ask, or did not listen.
             self.groups.clear();
             for state in self.nodes.values_mut() {
                 *state = NodeState { disk: state.disk, ..NodeState::new(now) };
             }
         }
-        if situation.has_events {
+        if input.has_events {
             self.restart_periods();
         }
         let is_due = now >= self.next_poll(policy);
@@ -105,7 +105,7 @@ impl Observer {
                 asked.push(node);
             }
             let state = self.nodes.entry(node).or_insert(NodeState::new(now));
-            if situation.replaced.contains_key(&node) {
+            if input.replaced.contains_key(&node) {
                 state.was_replaced = Some(now);
             }
         }
@@ -117,7 +117,7 @@ impl Observer {
         asked
     }
 
-    /// Discards the measured load, because an event has changed it, or may have (hazard P10).
+    /// Discards the measured load, because an event has changed it, or may have.
     pub fn restart_periods(&mut self) {
         for state in self.groups.values_mut() {
             state.period = Period::default();
@@ -126,10 +126,10 @@ impl Observer {
     }
 
     /// Takes in a node's report. About a group, only a voter with a full replica is believed.
-    pub fn on_report(&mut self, from: NodeId, report: &NodeReport, situation: &Situation<'_>) {
-        let Situation { now, map, policy, .. } = *situation;
+    pub fn on_report(&mut self, from: NodeId, report: &NodeReport, input: &Situation<'_>) {
+        let Situation { now, map, policy, .. } = *input;
         let Some(state) = self.nodes.get_mut(&from) else { return };
-        // A node that was unreachable is as new as one that has restarted (hazard P12).
+        // A node that was unreachable is as new as one that has restarted.
         state.up = match (state.reported, now.since(state.reported.unwrap_or(state.watched))) {
             (_, gap) if gap > report_timeout(policy) => Span(0),
             (Some(_), gap) => report.uptime.min(Span(state.up.0.saturating_add(gap.0))),
@@ -145,14 +145,14 @@ impl Observer {
                 fact.stage == GroupStage::Open && fact.voters.contains(&from) && !fact.witnesses.contains(&from)
             };
             if let Some(fact) = map.group(report.group).filter(may_lead) {
-                self.on_group(from, fact, report, situation);
+                self.on_group(from, fact, report, input);
             }
         }
     }
 
-    fn on_group(&mut self, from: NodeId, fact: &GroupFact, report: &GroupReport, situation: &Situation<'_>) {
-        let Situation { now, policy, shards, .. } = *situation;
-        if self.group(fact.group, situation).is_some_and(|known| known.ballot > report.ballot) {
+    fn on_group(&mut self, from: NodeId, fact: &GroupFact, report: &GroupReport, input: &Situation<'_>) {
+        let Situation { now, policy, shards, .. } = *input;
+        if self.group(fact.group, input).is_some_and(|known| known.ballot > report.ballot) {
             return; // A leader that has not noticed its successor.
         }
         let last = self.groups.remove(&fact.group);
@@ -166,26 +166,30 @@ impl Observer {
                 state.heard = now;
             }
         }
+
+        // The load is used only if the report and the map agree on the group's shards.
         let load = &report.load;
-        let agrees = load.pairs.len() <= PAIRS_LIMIT
-            && load.shards.iter().map(|it| it.shard).eq(shards.shards_of(fact.group))
+        let matches_map = load.pairs.len() <= PAIRS_LIMIT
+            && load.shards.iter().map(|size| size.shard).eq(shards.shards_of(fact.group))
             && load.pairs.iter().all(|(_, other)| shards.ownership(*other).is_some());
-        let terms = |shards: &[ShardSize]| shards.iter().map(|it| (it.shard, it.term)).collect::<Vec<_>>();
+        let generations = |shards: &[ShardSize]| shards.iter().map(|size| (size.shard, size.term)).collect::<Vec<_>>();
         let mut state = GroupState {
             leader: from,
             ballot: report.ballot,
             reported: now,
             silent,
-            shards: if agrees { load.shards.clone() } else { known_shards },
-            continues: agrees,
+            shards: if matches_map { load.shards.clone() } else { known_shards },
+            continues: matches_map,
             latest: None,
             period: Period::default(),
         };
-        // The first report of a leader, and the first after a move, also measure the time before (hazard P10).
-        if let Some(last) = last.filter(|last| last.ballot == report.ballot && agrees && load.span > Span(0)) {
+
+        // A leader's first report, and the first one after a move, include earlier traffic, so they restart the
+        // period.
+        if let Some(last) = last.filter(|last| last.ballot == report.ballot && matches_map && load.span > Span(0)) {
             let slice = Slice::of(report, now.since(last.reported));
             state.latest = Some((slice.busy, slice.load));
-            if last.continues && terms(&last.shards) == terms(&load.shards) {
+            if last.continues && generations(&last.shards) == generations(&load.shards) {
                 state.period = last.period;
                 state.period.push(slice, policy.span(Setting::SkewFor));
             }
@@ -205,19 +209,20 @@ impl Observer {
 
     /// The estimated bytes of a copy of a group, as it last reported them.
     pub fn bytes(&self, group: GroupId) -> u64 {
-        self.shards(group).iter().map(|it| it.bytes).fold(0, u64::saturating_add)
+        self.shards(group).iter().map(|size| size.bytes).fold(0, u64::saturating_add)
     }
 
-    /// A group with a current report. A missing report is not a load of zero (hazard P10).
-    pub(super) fn group(&self, group: GroupId, situation: &Situation<'_>) -> Option<&GroupState> {
-        self.groups.get(&group).filter(|state| situation.now.since(state.reported) <= report_timeout(situation.policy))
+    /// A group with a current report. A missing report is not a load of zero.
+    pub(super) fn group(&self, group: GroupId, input: &Situation<'_>) -> Option<&GroupState> {
+        self.groups.get(&group).filter(|state| input.now.since(state.reported) <= report_timeout(input.policy))
     }
 
     pub(super) fn node(&self, node: NodeId) -> Option<&NodeState> {
         self.nodes.get(&node)
     }
 
-    /// Until when a node's first report is still expected, if any is. No copy may begin before, because its disk is unknown.
+    /// The deadline for the first report of newly polled nodes, if one is outstanding. No copy may begin before then,
+    /// because their disk usage is unknown.
     pub fn awaits(&self, now: Time) -> Option<Time> {
         let new = self.nodes.values().filter(|state| state.reported.is_none());
         new.map(|state| state.watched + ANSWER_TIMEOUT).max().filter(|end| now < *end)
@@ -229,8 +234,8 @@ impl Observer {
     }
 
     /// Whether a node has missed several polls, and no leader hears it.
-    pub(super) fn is_silent(&self, node: NodeId, situation: &Situation<'_>) -> bool {
-        self.silence(node, situation.now) > report_timeout(situation.policy)
+    pub(super) fn is_silent(&self, node: NodeId, input: &Situation<'_>) -> bool {
+        self.silence(node, input.now) > report_timeout(input.policy)
     }
 
     /// Whether a node's last report said that its disk is failing.
@@ -239,10 +244,11 @@ impl Observer {
     }
 
     /// Whether a node has been up for `up_for`, still reports, and is not in maintenance.
-    pub(super) fn is_steady(&self, node: NodeId, situation: &Situation<'_>) -> bool {
-        let Situation { now, policy, .. } = *situation;
+    pub(super) fn is_steady(&self, node: NodeId, input: &Situation<'_>) -> bool {
+        let Situation { now, policy, .. } = *input;
         let is_current = |reported: Time| now.since(reported) <= report_timeout(policy);
-        let is_up = |it: &NodeState| it.reported.is_some_and(is_current) && it.up >= policy.span(Setting::UpFor);
-        self.node(node).is_some_and(is_up) && !self.is_silent(node, situation) && !situation.maintenance.contains(&node)
+        let is_up =
+            |state: &NodeState| state.reported.is_some_and(is_current) && state.up >= policy.span(Setting::UpFor);
+        self.node(node).is_some_and(is_up) && !self.is_silent(node, input) && !input.maintenance.contains(&node)
     }
 }

@@ -13,7 +13,7 @@ const SLICES: u64 = 12;
 /// The cost of one group's side of a transfer across groups, relative to a transfer within a group.
 pub(super) const SIDE_COST: f64 = COST_OF_SINGLES / 2.0;
 
-/// The means over a stretch of time.
+/// A group's mean load over an interval.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Slice {
     span: Span,
@@ -33,7 +33,7 @@ impl Slice {
     /// The slice of one report, which covers `span` of the placer's time.
     pub(super) fn of(report: &GroupReport, span: Span) -> Slice {
         let load = &report.load;
-        let is_own = |shard: &ShardId| load.shards.binary_search_by_key(shard, |it| it.shard).is_ok();
+        let is_own = |shard: &ShardId| load.shards.binary_search_by_key(shard, |size| size.shard).is_ok();
         let pairs: Vec<_> = load.pairs.iter().copied().filter(|(own, _)| is_own(own)).collect();
         let across = pairs.iter().filter(|(_, other)| !is_own(other)).count() as f64 / pairs.len().max(1) as f64;
         let rate = load.operations as f64 * 1e6 / load.span.0.max(1) as f64;
@@ -101,7 +101,7 @@ impl Period {
     /// The account that is the most frequent one in the newest slice, with its share of the period's operations.
     pub(super) fn hottest(&self) -> Option<(AccountId, f64)> {
         let (account, _) = self.slices.back()?.hottest?;
-        let counts = self.slices().filter_map(|slice| slice.hottest).filter(|(it, _)| *it == account);
+        let counts = self.slices().filter_map(|slice| slice.hottest).filter(|(other, _)| *other == account);
         let all: usize = self.slices().map(|slice| slice.pairs.len()).sum();
         Some((account, (counts.map(|(_, count)| f64::from(count)).sum::<f64>() / all.max(1) as f64).min(1.0)))
     }

@@ -1,16 +1,17 @@
 //! Searches the shards whose moves relieve an overloaded group most.
 //!
-//! A move changes the cost of the shard's transfers, because some then cross groups, and others no longer do. The source takes part
-//! in all of them, so its own sample predicts the new loads of source and target. Shards that mostly pay each other only help if
-//! they move together, so each step of the search takes a shard with its closest partners.
+//! A move changes the cost of the shard's transfers, because some then cross groups, and others no longer do. The
+//! source takes part in all of them, so its own sample predicts the new loads of source and target. Shards that mostly
+//! pay each other only help if they move together, so each step of the search takes a shard with its closest partners.
 
 use super::period::{Period, SIDE_COST};
 use crate::ids::{GroupId, ShardId};
 use crate::message::load::ShardSize;
 use crate::placement::map::ShardMap;
 
-/// Maximum number of shards in one step of balancing: the first if that gains enough, else the second. With random partners, the
-/// first shards that leave a large group turn as many of its transfers into costlier ones across groups as they take away.
+/// Maximum number of shards in one step of balancing: the first if that gains enough, else the second. With random
+/// partners, the first shards that leave a large group turn as many of its transfers into costlier ones across groups
+/// as they take away.
 pub(super) const SHARD_LIMITS: [usize; 2] = [8, CANDIDATES];
 /// The search considers this many of the source's busiest shards, and of the idlest targets. That bounds its time.
 const CANDIDATES: usize = 24;
@@ -61,12 +62,12 @@ struct Step {
     source_load: f64,
     target_load: f64,
     bytes: u64,
-    /// The fall of the higher of both loads, per shard.
+    /// How far the higher of the two new loads is below the source's present load, per shard.
     worth: f64,
 }
 
 impl Step {
-    /// Its worth. While the source stays the busiest, that is the same for every target, and then the idlest one wins.
+    /// The score of the step. While the source stays the busiest, every target gains the same, and the idlest one wins.
     fn rank(&self) -> f64 {
         self.worth - self.target_load * 1e-3
     }
@@ -80,31 +81,37 @@ struct Search {
 }
 
 impl Relief {
-    /// The best moves of up to `limit` of `shards`, from the source's lowest load in the period. `has_room` says whether a target can take
-    /// some bytes.
+    /// Greedily chooses up to `limit` of `shards` to move, starting from the source's lowest load in the period.
+    /// `has_space` says whether a target can take a number of bytes.
     pub(super) fn search(
         period: &Period,
         (source, shards): (GroupId, &[ShardSize]),
         limit: usize,
         targets: &[Target],
         map: &ShardMap,
-        has_room: &dyn Fn(GroupId, u64) -> bool,
+        has_space: &dyn Fn(GroupId, u64) -> bool,
     ) -> Relief {
-        let mut targets: Vec<Target> = targets.iter().copied().filter(|it| has_room(it.group, 0)).collect();
+        assert!(targets.iter().all(|target| target.group != source), "a group is its own target");
+        let mut targets: Vec<Target> = targets.iter().copied().filter(|target| has_space(target.group, 0)).collect();
         targets.sort_by(|one, two| one.load.total_cmp(&two.load));
         targets.truncate(TARGETS);
-        let load = period.lowest(|it| it.load);
+        let load = period.lowest(|slice| slice.load);
         let candidates = candidates(period, (source, shards), &targets, map);
-        let mut search = Search { load, candidates, targets: targets.into_iter().map(|it| (it, None)).collect() };
+        let mut search =
+            Search { load, candidates, targets: targets.into_iter().map(|target| (target, None)).collect() };
+
+        // Stop once a target would be the busiest group, or no step gains enough.
         let mut moves = Vec::new();
-        let least = load * LEAST_WORTH;
+        let min_gain = load * LEAST_WORTH;
         while search.load >= search.highest()
-            && let Some(step) = search.best(limit - moves.len(), has_room).filter(|step| step.worth > least)
+            && let Some(step) = search.best(limit - moves.len(), has_space).filter(|step| step.worth > min_gain)
         {
             let target = search.targets[step.target].0.group;
             moves.extend(step.members.iter().map(|member| (search.candidates[*member].size.shard, target)));
             search.take(&step);
         }
+        assert!(moves.len() <= limit, "the plan moves more shards than allowed");
+
         moves.sort_unstable();
         let bytes = search.targets.iter().filter_map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
         Relief { moves, highest: search.highest(), bytes }
@@ -118,13 +125,16 @@ fn candidates(
     targets: &[Target],
     map: &ShardMap,
 ) -> Vec<Candidate> {
-    let scale = period.lowest(|it| it.load) / period.slices().map(|it| it.load).sum::<f64>().max(f64::EPSILON);
+    let scale =
+        period.lowest(|slice| slice.load) / period.slices().map(|slice| slice.load).sum::<f64>().max(f64::EPSILON);
     let samples = || {
         period.slices().flat_map(move |slice| {
             let weight = scale * slice.rate / slice.pairs.len() as f64;
             slice.pairs.iter().map(move |(one, two)| (usize::from(one.0), usize::from(two.0), weight))
         })
     };
+
+    // Rank the shards by their traffic.
     let mut weights = vec![0.0; map.owners.len()];
     for (one, two, weight) in samples() {
         weights[one] += weight / 2.0;
@@ -141,6 +151,8 @@ fn candidates(
         let with = [0.0; CANDIDATES];
         all.push(Candidate { size, within: 0.0, outside: 0.0, with_source: 0.0, with_target, with, has_moved: false });
     }
+
+    // Break each candidate's traffic down by the location of the other shard.
     for (one, two, weight) in samples() {
         for (own, other) in [(one, two), (two, one)] {
             let Some(candidate) = index[own].map(|at| &mut all[at]) else { continue };
@@ -165,35 +177,40 @@ fn candidates(
 impl Search {
     /// The highest load among the source and the targets that get a shard.
     fn highest(&self) -> f64 {
-        self.targets.iter().filter(|(_, bytes)| bytes.is_some()).map(|(it, _)| it.load).fold(self.load, f64::max)
+        self.targets
+            .iter()
+            .filter(|(_, bytes)| bytes.is_some())
+            .map(|(target, _)| target.load)
+            .fold(self.load, f64::max)
     }
 
-    /// The step of at most `room` shards with the greatest worth.
-    fn best(&self, room: usize, has_room: &dyn Fn(GroupId, u64) -> bool) -> Option<Step> {
-        let left = || (0..self.candidates.len()).filter(|at| !self.candidates[*at].has_moved);
+    /// The best step of at most `limit` shards. Starting from each candidate, it adds the closest partner one at a
+    /// time, and tries each of these sets with each target.
+    fn best(&self, limit: usize, has_space: &dyn Fn(GroupId, u64) -> bool) -> Option<Step> {
+        let remaining = || (0..self.candidates.len()).filter(|at| !self.candidates[*at].has_moved);
         let mut best: Option<Step> = None;
-        for seed in left() {
+        for seed in remaining() {
             let mut members = Vec::new();
             let mut next = Some(seed);
-            let mut pull = [0.0; CANDIDATES];
+            let mut affinity = [0.0; CANDIDATES];
             // The operations between two members.
             let mut between = 0.0;
-            while let Some(member) = next.filter(|_| members.len() < room) {
+            while let Some(member) = next.filter(|_| members.len() < limit) {
                 members.push(member);
-                between += pull[member];
-                for (sum, weight) in pull.iter_mut().zip(self.candidates[member].with) {
+                between += affinity[member];
+                for (sum, weight) in affinity.iter_mut().zip(self.candidates[member].with) {
                     *sum += weight;
                 }
                 for target in 0..self.targets.len() {
                     let step = self.step(&members, between, target);
                     if best.as_ref().is_none_or(|best| step.rank() > best.rank())
-                        && has_room(self.targets[target].0.group, step.bytes)
+                        && has_space(self.targets[target].0.group, step.bytes)
                     {
                         best = Some(Step { members: members.clone(), ..step });
                     }
                 }
-                let partners = left().filter(|at| pull[*at] > 0.0 && !members.contains(at));
-                next = partners.max_by(|one, two| pull[*one].total_cmp(&pull[*two]));
+                let partners = remaining().filter(|at| affinity[*at] > 0.0 && !members.contains(at));
+                next = partners.max_by(|one, two| affinity[*one].total_cmp(&affinity[*two]));
             }
         }
         best
@@ -202,15 +219,15 @@ impl Search {
     /// The result of moving `members` to a target. Leaves its own `members` empty, because most steps are discarded.
     fn step(&self, members: &[usize], between: f64, target: usize) -> Step {
         let all = || members.iter().map(|member| &self.candidates[*member]);
-        let within = all().map(|it| it.within).sum::<f64>() + between;
-        let with_source = all().map(|it| it.with_source).sum::<f64>() - 2.0 * between;
-        let with_target = all().map(|it| it.with_target[target]).sum::<f64>();
-        let with_others = all().map(|it| it.outside - it.with_source).sum::<f64>() - with_target;
+        let within = all().map(|shard| shard.within).sum::<f64>() + between;
+        let with_source = all().map(|shard| shard.with_source).sum::<f64>() - 2.0 * between;
+        let with_target = all().map(|shard| shard.with_target[target]).sum::<f64>();
+        let with_others = all().map(|shard| shard.outside - shard.with_source).sum::<f64>() - with_target;
         let source_load =
             self.load - within + with_source * (SIDE_COST - 1.0) - (with_target + with_others) * SIDE_COST;
         let (Target { load, .. }, bytes) = self.targets[target];
         let target_load = load + within + (with_source + with_others) * SIDE_COST - with_target * (SIDE_COST - 1.0);
-        let bytes = all().map(|it| it.size.bytes).fold(bytes.unwrap_or_default(), u64::saturating_add);
+        let bytes = all().map(|shard| shard.size.bytes).fold(bytes.unwrap_or_default(), u64::saturating_add);
         let worth = (self.load - source_load.max(target_load)) / members.len() as f64;
         Step { members: Vec::new(), target, source_load, target_load, bytes, worth }
     }
@@ -221,6 +238,7 @@ impl Search {
         target.load = step.target_load;
         *bytes = Some(step.bytes);
         for member in &step.members {
+            assert!(!self.candidates[*member].has_moved, "the plan moves a shard twice");
             self.candidates[*member].has_moved = true;
             for other in &mut self.candidates {
                 other.with_source -= other.with[*member];

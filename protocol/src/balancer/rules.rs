@@ -7,13 +7,13 @@ use crate::placement::policy::Setting;
 use crate::planted::{Bug, planted};
 
 impl Observer {
-    /// Checks the nodes that are to get `bytes` more, before the copy begins: their disks must stay within `disk_limit`
-    /// (hazard P11). The disk of a node that is down is unknown, and refuses nothing.
+    /// Checks, before a copy begins, that the disks of `nodes` stay within `disk_limit` with `bytes` more. A node whose
+    /// disk usage is unknown passes.
     ///
     /// # Errors
     /// Which disk would be too full.
-    pub fn check_copy(&self, nodes: &[NodeId], bytes: u64, situation: &Situation<'_>) -> Result<(), String> {
-        let limit = planted!(Bug::DiskLimitIgnored => 100, else situation.policy.get(Setting::DiskLimit));
+    pub fn check_copy(&self, nodes: &[NodeId], bytes: u64, input: &Situation<'_>) -> Result<(), String> {
+        let limit = planted!(Bug::DiskLimitIgnored => 100, else input.policy.get(Setting::DiskLimit));
         match self.fullest(nodes, bytes).filter(|(_, percent)| *percent > limit) {
             Some((node, percent)) => {
                 Err(format!("the disk of {node} would be {percent} % full; disk_limit is {limit} %"))
@@ -22,9 +22,9 @@ impl Observer {
         }
     }
 
-    /// Why a running copy to these nodes must be cancelled, if a disk is beyond `disk_cancel` (hazard P11).
-    pub fn overflow(&self, nodes: &[NodeId], situation: &Situation<'_>) -> Option<String> {
-        let limit = situation.policy.get(Setting::DiskCancel).max(situation.policy.get(Setting::DiskLimit));
+    /// Why a running copy to these nodes must be cancelled, if a disk is beyond `disk_cancel`.
+    pub fn overflow(&self, nodes: &[NodeId], input: &Situation<'_>) -> Option<String> {
+        let limit = input.policy.get(Setting::DiskCancel).max(input.policy.get(Setting::DiskLimit));
         let (node, percent) = self.fullest(nodes, 0).filter(|(_, percent)| *percent > limit)?;
         Some(format!("the disk of {node} is {percent} % full; disk_cancel is {limit} %"))
     }
@@ -35,7 +35,7 @@ impl Observer {
     }
 }
 
-/// Checks a change of a group's voters, `before` being empty for a new group (hazard P14). A zone that has a majority already may
+/// Checks a change of a group's voters, `before` being empty for a new group. A zone that has a majority already may
 /// keep it, but gets no further voter: with two zones, a dead node can still be replaced.
 ///
 /// # Errors

@@ -46,7 +46,7 @@ struct Cluster {
     /// Used GiB of 100; a shard has 1 GiB.
     disks: BTreeMap<NodeId, u64>,
     spares: Vec<NodeId>,
-    /// Nodes that do not know the test level.
+    /// Nodes that do not know the format version of the test.
     old: Vec<NodeId>,
     failing: Vec<NodeId>,
     maintenance: Vec<NodeId>,
@@ -180,7 +180,8 @@ impl Cluster {
     }
 
     fn report(&mut self, node: NodeId) -> NodeReport {
-        let led: Vec<GroupId> = self.leaders.iter().filter(|(_, it)| it.0 == node).map(|(group, _)| *group).collect();
+        let led: Vec<GroupId> =
+            self.leaders.iter().filter(|(_, leader)| leader.0 == node).map(|(group, _)| *group).collect();
         let used = self.disks.get(&node).copied().unwrap_or(30);
         NodeReport {
             uptime: Span((self.seconds - self.started.get(&node).unwrap_or(&0)) * SECOND),
@@ -224,7 +225,7 @@ impl Cluster {
             }
             let proposal;
             (self.outlook, proposal) = self.with(|observer, situation| assess(observer, situation));
-            for proposal in proposal {
+            if let Some(proposal) = proposal {
                 self.execute(proposal);
             }
         }
@@ -276,7 +277,7 @@ impl Cluster {
     }
 
     fn dead(&self) -> Vec<(u16, &str)> {
-        self.outlook.dead.iter().map(|it| (it.node.0, it.obstacle.as_deref().unwrap_or_default())).collect()
+        self.outlook.dead.iter().map(|dead| (dead.node.0, dead.obstacle.as_deref().unwrap_or_default())).collect()
     }
 }
 
@@ -324,7 +325,7 @@ fn advice_is_what_on_would_do_and_changes_nothing() {
     assert_eq!((&advice.commands, &advice.reason), (&actions[0].commands(), &on.done[0].1.reason));
     assert!(advice.commands[0].starts_with("drachma shard move s") && advice.commands[0].ends_with(" g2"));
     assert_eq!((advised.outlook.overloaded, off.outlook.advice), (Some(G1), None));
-    assert_eq!(off.outlook.groups.iter().map(|it| it.of_mean).collect::<Vec<_>>(), [240, 30, 30]);
+    assert_eq!(off.outlook.groups.iter().map(|figures| figures.of_mean).collect::<Vec<_>>(), [240, 30, 30]);
 }
 
 #[test]
@@ -337,7 +338,7 @@ fn the_search_predicts_what_the_cost_model_of_new_groups_does() {
     let moves: BTreeMap<u16, GroupId> = cluster.moves().into_iter().map(|(_, shard, to)| (shard.0, to)).collect();
     let partner = |shard: u16| if shard.is_multiple_of(6) { shard + 3 } else { shard - 3 };
     assert!(moves.len() == 8 && moves.iter().all(|(shard, to)| moves.get(&partner(*shard)) == Some(to)), "{moves:?}");
-    let pairs = cluster.traffic.iter().flat_map(|it| vec![(ShardId(it.0), ShardId(it.1)); it.2 as usize]);
+    let pairs = cluster.traffic.iter().flat_map(|flow| vec![(ShardId(flow.0), ShardId(flow.1)); flow.2 as usize]);
     let capacity = Traffic::Sampled(pairs.collect()).load(&cluster.shards.owners).capacity(COST_OF_SINGLES);
     let promised = cluster.done[0].1.reason.split(' ').rev().nth(4).unwrap().parse::<f64>().unwrap();
     assert!((promised - 80.0 / capacity).abs() < 4.0, "{promised} % promised, capacity {capacity}");
@@ -360,7 +361,7 @@ fn a_load_that_changes_sides_moves_shards_ever_more_rarely() {
     let rates = [per_hour(0, 2), per_hour(2, 8), per_hour(8, 32)];
     assert!(rates[0] > 1.5 * rates[1] && rates[1] > 1.5 * rates[2] && rates[2] > 0.0, "{rates:?}");
     for shard in (0..SHARDS).map(ShardId) {
-        let times: Vec<u64> = moves.iter().filter(|it| it.1 == shard).map(|it| it.0).collect();
+        let times: Vec<u64> = moves.iter().filter(|moved| moved.1 == shard).map(|moved| moved.0).collect();
         assert!(times.windows(2).zip(0..).all(|(two, returns)| two[1] - two[0] >= HOUR << returns), "{times:?}");
     }
 }
@@ -373,8 +374,8 @@ fn bursts_idle_groups_and_small_gains_move_nothing() {
         assert_eq!(bursts.run(45), []);
     }
     let mut idle = Cluster::skewed();
-    for it in idle.traffic.iter_mut() {
-        it.2 /= 2.0;
+    for flow in idle.traffic.iter_mut() {
+        flow.2 /= 2.0;
     }
     assert!(idle.run(5 * MINUTE).is_empty() && idle.outlook.overloaded.is_none());
     // All shards of g1 pay each other, so their transfers would cross groups.
@@ -437,7 +438,7 @@ fn a_missing_report_is_not_a_load_of_zero() {
     cluster.run(2 * MINUTE);
     cluster.cut_from_placer = ids([7]);
     assert!(cluster.run(5 * MINUTE).is_empty() && cluster.outlook.overloaded.is_none());
-    assert_eq!(cluster.outlook.groups.iter().map(|it| it.group).collect::<Vec<_>>(), [G1, G2]);
+    assert_eq!(cluster.outlook.groups.iter().map(|figures| figures.group).collect::<Vec<_>>(), [G1, G2]);
 }
 
 #[test]
@@ -445,11 +446,14 @@ fn no_copy_fills_a_disk() {
     let mut cluster = Cluster::skewed();
     cluster.disks = [(NodeId(5), 79), (NodeId(9), 81)].into();
     assert_eq!(cluster.run(2 * MINUTE), [], "one shard gains too little");
-    assert_eq!(cluster.obstacle().split_once(" would be").map(|it| it.0.starts_with("the disk of n")), Some(true));
+    assert_eq!(
+        cluster.obstacle().split_once(" would be").map(|parts| parts.0.starts_with("the disk of n")),
+        Some(true)
+    );
     cluster.disks.insert(NodeId(5), 75);
     cluster.run(5);
     assert_eq!(cluster.moves().iter().map(|(.., to)| *to).collect::<Vec<_>>(), [G2; 5]);
-    let check = |cluster: &mut Cluster| cluster.with(|observer, it| observer.check_copy(&ids([8, 9]), 0, it));
+    let check = |cluster: &mut Cluster| cluster.with(|observer, input| observer.check_copy(&ids([8, 9]), 0, input));
     assert_eq!(check(&mut cluster), Err("the disk of n9 would be 81 % full; disk_limit is 80 %".into()));
     cluster.policy.set(Setting::DiskLimit, 85);
     assert_eq!(check(&mut cluster), Ok(()));
@@ -587,7 +591,8 @@ fn one_observer_a_reboot_or_maintenance_is_no_death() {
 
 #[test]
 fn a_new_or_stalled_placer_counts_from_zero() {
-    let changes: [fn(&mut Cluster); 2] = [|it| it.observer = Observer::default(), |it| it.seconds += 20 * MINUTE];
+    let changes: [fn(&mut Cluster); 2] =
+        [|cluster| cluster.observer = Observer::default(), |cluster| cluster.seconds += 20 * MINUTE];
     for change in changes {
         let mut cluster = Cluster::new();
         cluster.down = ids([5]);
@@ -613,7 +618,7 @@ fn no_step_puts_a_majority_into_one_zone() {
         let mut cluster = Cluster::new();
         cluster.set_zones(zones);
         cluster.down = ids([5]);
-        (cluster.run(11 * MINUTE), cluster.dead().first().map(|it| it.1.to_owned()))
+        (cluster.run(11 * MINUTE), cluster.dead().first().map(|dead| dead.1.to_owned()))
     };
     assert_eq!(after("abcabcabcdb").0, replace(5, 11), "the same zone is best");
     assert_eq!(after("abcabcabcad").0, replace(5, 11));
@@ -649,13 +654,13 @@ fn a_failing_disk_is_replaced_at_once_by_the_rules_for_dead_nodes() {
         cluster.failing = ids([5]);
         change(&mut cluster);
         let actions = cluster.run(20).into_iter().take(1).collect::<Vec<_>>();
-        (actions, cluster.outlook.failing.iter().filter_map(|it| it.obstacle.clone()).collect::<String>())
+        (actions, cluster.outlook.failing.iter().filter_map(|failing| failing.obstacle.clone()).collect::<String>())
     };
     assert_eq!(run(|_| {}), (replace(5, 10), String::new()));
-    assert_eq!(run(|it| it.maintenance = ids([5])), (vec![], String::new()));
-    assert_eq!(run(|it| it.replaced = ids([4])), (vec![], String::new()), "one at a time");
-    assert_eq!(run(|it| _ = it.policy.set(Setting::Repair, 0)), (vec![], "repair is off".to_owned()));
-    let (actions, why) = run(|it| it.failing.extend(it.spares.clone()));
+    assert_eq!(run(|cluster| cluster.maintenance = ids([5])), (vec![], String::new()));
+    assert_eq!(run(|cluster| cluster.replaced = ids([4])), (vec![], String::new()), "one at a time");
+    assert_eq!(run(|cluster| _ = cluster.policy.set(Setting::Repair, 0)), (vec![], "repair is off".to_owned()));
+    let (actions, why) = run(|cluster| cluster.failing.extend(cluster.spares.clone()));
     assert!(actions.is_empty() && why.starts_with("no spare is free"), "a failing spare is not used: {why}");
 }
 
@@ -693,7 +698,7 @@ fn only_a_full_voter_is_believed_about_a_group_and_no_report_panics() {
             GroupLoad { span: Span(1), operations: u64::MAX, pairs, shards, hottest: Some((AccountId(1), u32::MAX)) };
         GroupReport { ballot: Ballot { round: u64::MAX, ..honest.ballot }, busy: 255, load, ..honest.clone() }
     };
-    let huge: Vec<ShardSize> = honest.load.shards.iter().map(|it| ShardSize { bytes: u64::MAX, ..*it }).collect();
+    let huge: Vec<ShardSize> = honest.load.shards.iter().map(|size| ShardSize { bytes: u64::MAX, ..*size }).collect();
     let reports = [
         wild(vec![(ShardId(0), ShardId(u16::MAX))], huge.clone()),
         wild(vec![(ShardId(0), ShardId(0)); PAIRS_LIMIT + 1], huge.clone()),
@@ -713,7 +718,7 @@ fn only_a_full_voter_is_believed_about_a_group_and_no_report_panics() {
             };
             cluster.with(|observer, situation| observer.on_report(NodeId(from), &report, situation));
             assert_eq!(cluster.run(5), []);
-            let believed = cluster.with(|observer, it| observer.group(G1, it).map(|state| state.leader));
+            let believed = cluster.with(|observer, input| observer.group(G1, input).map(|state| state.leader));
             assert_eq!(believed, Some(NodeId(leader)));
         }
     }

@@ -78,8 +78,8 @@ impl Init {
     /// Decides on the answers to one round of questions, all of which were asked after the previous step.
     pub fn step(&mut self, answers: BTreeMap<NodeId, Answer>) -> Step {
         let step = self.decide(&answers).unwrap_or_else(Step::Refuse);
-        if let Step::Create(charter, _) = &step {
-            self.recorded = Some(charter.cluster);
+        if let Step::Create(spec, _) = &step {
+            self.recorded = Some(spec.cluster);
             // The cluster that was given up may never have left the state of being bound.
             self.replaces = None;
         }
@@ -98,6 +98,7 @@ impl Init {
                 None => silent.push(*node),
             }
         }
+
         if let Some(cluster) = existing {
             // A founder whose configuration was edited since it was bound takes the right one from its peers instead.
             empty.retain(|founder| {
@@ -105,6 +106,7 @@ impl Init {
             });
             return Ok(if empty.is_empty() { Step::Done(cluster) } else { Step::Send(orders(&empty, None)) });
         }
+
         if let Some(other) = empty.iter().find(|founder| founder.shape != self.shape) {
             return Err(Refusal::OtherShape(other.binding.node, other.shape.clone()));
         }
@@ -135,16 +137,16 @@ impl Init {
             return Err(Refusal::Recorded(recorded));
         }
         // Runs may bring different users, so the first founder decides between them.
-        let Some(charter) = founders[0].binding.charter_of(cluster) else {
-            let charter = Charter { cluster, shape: self.shape.clone(), users: self.users.clone() };
-            return Ok(Step::Send(orders(&founders[..1], Some(&charter))));
+        let Some(spec) = founders[0].binding.charter_of(cluster) else {
+            let spec = Charter { cluster, shape: self.shape.clone(), users: self.users.clone() };
+            return Ok(Step::Send(orders(&founders[..1], Some(&spec))));
         };
         let mut unbound = founders.clone();
-        unbound.retain(|founder| founder.binding.charter.as_ref() != Some(charter));
+        unbound.retain(|founder| founder.binding.charter.as_ref() != Some(spec));
         if unbound.is_empty() {
-            return Ok(Step::Create(charter.clone(), orders(&founders, None)));
+            return Ok(Step::Create(spec.clone(), orders(&founders, None)));
         }
-        Ok(Step::Send(orders(&unbound, Some(charter))))
+        Ok(Step::Send(orders(&unbound, Some(spec))))
     }
 }
 

@@ -17,8 +17,8 @@ pub struct Charter {
 }
 wire_struct!(Charter { cluster, shape, users });
 
-/// The state of a disk without data. It is only stored once it has a charter, so that no image of a machine that merely
-/// waits can bring its random number back.
+/// The state of a disk without data. It is only stored once it is bound to a cluster, so that a machine image taken
+/// earlier cannot duplicate its random number.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Binding {
     /// The node.
@@ -38,9 +38,9 @@ impl Binding {
         Binding { node, disk: random, generation: 0, charter: None }
     }
 
-    /// The charter, if it is that of `cluster`.
+    /// The specification that this disk is bound to, if it is that of `cluster`.
     pub fn charter_of(&self, cluster: ClusterId) -> Option<&Charter> {
-        self.charter.as_ref().filter(|charter| charter.cluster == cluster)
+        self.charter.as_ref().filter(|spec| spec.cluster == cluster)
     }
 }
 
@@ -59,7 +59,7 @@ wire_struct!(EmptyNode { binding, shape });
 pub struct Order {
     /// The founder as `init` has seen it. It ignores the order if it has changed since.
     pub seen: EmptyNode,
-    /// The charter to bind the disk to. With `None`, the founder creates the cluster to which it is bound.
+    /// The specification to bind the disk to. With `None`, the founder creates the cluster to which it is bound.
     pub bind: Option<Charter>,
 }
 wire_struct!(Order { seen, bind });
@@ -93,11 +93,11 @@ impl EmptyNode {
             return None;
         }
         match order.bind {
-            Some(charter) => {
+            Some(spec) => {
                 let generation = self.binding.generation.checked_add(1)?;
-                Some(Action::Store(Binding { generation, charter: Some(charter), ..self.binding }))
+                Some(Action::Store(Binding { generation, charter: Some(spec), ..self.binding }))
             }
-            None => self.binding.charter.clone().filter(|charter| charter.shape == self.shape).map(Action::Create),
+            None => self.binding.charter.clone().filter(|spec| spec.shape == self.shape).map(Action::Create),
         }
     }
 
@@ -106,7 +106,7 @@ impl EmptyNode {
         match (present.node(self.binding.node), self.binding.charter_of(cluster)) {
             (None, _) => Admission::NewNode,
             (Some(fact), _) if fact.is_removed => Admission::Removed,
-            (Some(_), Some(charter)) => Admission::Founder(charter.clone()),
+            (Some(_), Some(spec)) => Admission::Founder(spec.clone()),
             (Some(_), None) => Admission::WithoutVote,
         }
     }

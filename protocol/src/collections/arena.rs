@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use super::chunk::Chunk;
 
-/// A list that grows and shrinks at its end, and whose rows can be changed in place. Allocates, shares and copies `CHUNK` rows at a time.
+/// A list that grows and shrinks at its end, and whose rows can be changed in place. Allocates, shares and copies
+/// `CHUNK` rows at a time.
 #[derive(Clone)]
 pub(crate) struct Arena<T, const CHUNK: usize> {
     chunks: Vec<Chunk<T>>,
@@ -102,8 +103,8 @@ impl<T, const CHUNK: usize> Frozen<T, CHUNK> {
         &self.chunks[position / CHUNK][position % CHUNK]
     }
 
-    /// The first position from `position` on whose chunk this copy does not share with an `older` one of the same arena.
-    /// Compares at most `chunks` pointers.
+    /// The first position from `position` on whose chunk this copy does not share with an `older` one of the same
+    /// arena. Compares at most `chunks` pointers.
     pub(crate) fn skip_shared(&self, older: &Frozen<T, CHUNK>, position: usize, chunks: usize) -> usize {
         let first = position / CHUNK;
         let pairs = self.chunks.iter().zip(&older.chunks).skip(first).take(chunks);

@@ -15,7 +15,7 @@ pub(crate) enum Chunk<T> {
 }
 
 impl<T: Clone> Chunk<T> {
-    /// An empty chunk with room for `rows` rows.
+    /// An empty chunk with capacity for `rows` rows.
     pub(crate) fn with_capacity(rows: usize) -> Chunk<T> {
         Chunk::Own(Vec::with_capacity(rows))
     }

@@ -75,7 +75,7 @@ impl<T: Clone> Fifo<T> {
             self.last_bytes = 0;
         }
         self.segments.back_mut().expect("there is a segment").1.own().push(row);
-        self.last_bytes = self.last_bytes + bytes;
+        self.last_bytes += bytes;
         self.numbers.end = number + 1;
         number
     }
@@ -122,7 +122,7 @@ mod tests {
                 copies.push((fifo.freeze(), fifo.numbers()));
             }
         }
-        assert!(copies.iter().all(|(copy, numbers)| rows(copy) == numbers.clone().into_iter().collect::<Vec<_>>()));
-        assert_eq!(rows(&fifo), fifo.numbers().into_iter().collect::<Vec<_>>());
+        assert!(copies.iter().all(|(copy, numbers)| rows(copy) == numbers.clone().collect::<Vec<_>>()));
+        assert_eq!(rows(&fifo), fifo.numbers().collect::<Vec<_>>());
     }
 }

@@ -1,4 +1,5 @@
-//! A compact hash index of replicated state. Like a [`Table`](super::table::Table), it is seeded, and grows part by part.
+//! A compact hash index of replicated state. Like a [`Table`](super::table::Table), it is seeded, and grows part by
+//! part.
 
 use std::hash::{BuildHasher, Hash};
 
@@ -40,7 +41,7 @@ impl<const BITS: u32> Part<BITS> {
         self.lines[line].0[at] = word;
     }
 
-    /// Makes room for one more entry.
+    /// Counts one more entry, and doubles the capacity once three quarters are used.
     fn reserve(&mut self) {
         self.len += 1;
         if self.len * 4 > self.lines.len() * Line::default().0.len() * 3 {
@@ -69,8 +70,8 @@ impl<const BITS: u32> Index<BITS> {
         (hash as usize & (self.parts.len() - 1), hash >> BITS)
     }
 
-    /// Reads a word of the line that may contain `key`. Calling this for many keys in a tight loop makes memory fetch
-    /// all their lines at the same time.
+    /// Reads a word of the line that may contain `key`. Calling this for many keys in a tight loop prefetches all their
+    /// lines in parallel.
     pub fn peek<K: Hash>(&self, key: &K) -> u64 {
         self.peek_hash(self.hasher.hash_one(key))
     }
@@ -82,21 +83,21 @@ impl<const BITS: u32> Index<BITS> {
         part.lines_of(upper).next().map_or(0, |line| part.lines[line].0[0])
     }
 
-    /// The number of `key`. `is` checks whether the row with a given number has that key.
-    pub fn find<K: Hash>(&self, key: &K, is: impl FnMut(u64) -> bool) -> Option<u64> {
-        self.find_hash(self.hasher.hash_one(key), is)
+    /// The row number of `key`. `has_key` checks whether the row with a given number has that key.
+    pub fn find<K: Hash>(&self, key: &K, has_key: impl FnMut(u64) -> bool) -> Option<u64> {
+        self.find_hash(self.hasher.hash_one(key), has_key)
     }
 
     /// The same for a key's [hash](Index::peek_hash).
-    pub(crate) fn find_hash(&self, hash: u64, mut is: impl FnMut(u64) -> bool) -> Option<u64> {
+    pub(crate) fn find_hash(&self, hash: u64, mut has_key: impl FnMut(u64) -> bool) -> Option<u64> {
         let (part, upper) = self.place(hash);
         let part = &self.parts[part];
         for line in part.lines_of(upper) {
             let Line(words) = &part.lines[line];
             // No branch per word, because most lines do not contain the key.
-            if words.iter().fold(false, |alike, word| alike | (word >> BITS == upper)) {
+            if words.iter().fold(false, |any_match, word| any_match | (word >> BITS == upper)) {
                 let numbers = words.iter().filter(|word| *word >> BITS == upper && **word != 0);
-                let found = numbers.map(|word| (word & ((1 << BITS) - 1)) - 1).find(|number| is(*number));
+                let found = numbers.map(|word| (word & ((1 << BITS) - 1)) - 1).find(|number| has_key(*number));
                 if found.is_some() {
                     return found;
                 }

@@ -11,7 +11,8 @@ pub(crate) mod turns;
 
 pub use drachma_types::table;
 
-/// A hash table for the volatile state of roles. Its order only depends on the insertions and removals, never on the hashes.
+/// A hash table for the volatile state of roles. Its order only depends on the insertions and removals, never on the
+/// hashes.
 pub(crate) type DenseMap<K, V> = indexmap::IndexMap<K, V, foldhash::fast::FixedState>;
 
 /// An empty table. `seed` should be secret if clients choose the keys.

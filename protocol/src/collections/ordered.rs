@@ -1,13 +1,13 @@
 //! A sorted index that stores no keys.
 
-/// The most numbers in a chunk. An insertion moves half of them on average.
+/// Maximum number of entries in a chunk. An insertion moves half of them on average.
 const CHUNK: usize = if cfg!(test) { 4 } else { 256 };
 
-/// Numbers of rows that are stored elsewhere, sorted by a key that the caller derives from each. An entry takes 4 to 8 bytes,
-/// however long its key is. A key must not change while its number is here, and no two may be equal.
+/// Numbers of rows that are stored elsewhere, sorted by a key that the caller derives from each. An entry takes 4 to 8
+/// bytes, however long its key is. A key must not change while its number is here, and no two may be equal.
 #[derive(Clone, Default)]
 pub(crate) struct Ordered {
-    /// None is empty.
+    /// No chunk is empty.
     chunks: Vec<Vec<u32>>,
 }
 

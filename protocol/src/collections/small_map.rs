@@ -55,11 +55,11 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
         match self {
             SmallMap::Few(few) => {
-                let place = few.iter().position(|(other, _)| *other >= key).unwrap_or(few.len());
-                if few.get(place).is_none_or(|(other, _)| *other != key) {
-                    few.insert(place, (key, new));
+                let index = few.iter().position(|(other, _)| *other >= key).unwrap_or(few.len());
+                if few.get(index).is_none_or(|(other, _)| *other != key) {
+                    few.insert(index, (key, new));
                 }
-                &mut few[place].1
+                &mut few[index].1
             }
             SmallMap::Many(many) => many.entry(key).or_insert(new),
         }
@@ -76,7 +76,7 @@ impl<K: Ord, V> SmallMap<K, V> {
     /// Removes a key and returns its value.
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
         match self {
-            SmallMap::Few(few) => few.iter().position(|(other, _)| other == key).map(|place| few.remove(place).1),
+            SmallMap::Few(few) => few.iter().position(|(other, _)| other == key).map(|index| few.remove(index).1),
             SmallMap::Many(many) => many.remove(key),
         }
     }
@@ -94,8 +94,8 @@ impl<K: Ord, V> SmallMap<K, V> {
     pub(crate) fn range_from<'a>(&'a self, from: &K) -> impl Iterator<Item = (&'a K, &'a V)> {
         let (few, many) = match self {
             SmallMap::Few(few) => {
-                let place = few.iter().position(|(key, _)| key >= from).unwrap_or(few.len());
-                (Some(few[place..].iter().map(|(key, value)| (key, value))), None)
+                let index = few.iter().position(|(key, _)| key >= from).unwrap_or(few.len());
+                (Some(few[index..].iter().map(|(key, value)| (key, value))), None)
             }
             SmallMap::Many(many) => (None, Some(many.range(from..))),
         };

@@ -1,10 +1,10 @@
-//! Counts who holds the places of a shared queue.
+//! Counts how much of a shared queue's capacity each user holds.
 
 use std::collections::BTreeMap;
 
 use crate::share::Pool;
 
-/// The places that are taken, in all and by user. A place may have no user.
+/// The capacity in use, in total and by user. Some of it may belong to no user.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally<U> {
     all: usize,
@@ -18,57 +18,55 @@ impl<U> Default for Tally<U> {
 }
 
 impl<U: Clone + Ord> Tally<U> {
-    /// The places of a user.
+    /// The amount that a user holds.
     pub(crate) fn of(&self, user: Option<&U>) -> usize {
         user.and_then(|user| self.users.get(user)).copied().unwrap_or(0)
     }
 
-    /// A user's view of `limit` places, which the tallies count together.
+    /// A user's view of a capacity of `limit`, whose use is the sum of `tallies`.
     pub(crate) fn pool(tallies: &[&Tally<U>], user: Option<&U>, limit: usize) -> Pool {
         let used = tallies.iter().map(|tally| tally.all).sum();
         Pool { limit, used, own: user.map(|_| tallies.iter().map(|tally| tally.of(user)).sum()) }
     }
 
-    pub(crate) fn add(&mut self, user: Option<&U>, places: usize) {
-        self.all += places;
+    pub(crate) fn add(&mut self, user: Option<&U>, amount: usize) {
+        self.all += amount;
         if let Some(user) = user {
-            *self.users.entry(user.clone()).or_default() += places;
+            *self.users.entry(user.clone()).or_default() += amount;
         }
     }
 
-    pub(crate) fn remove(&mut self, user: Option<&U>, places: usize) {
-        self.all -= places;
+    pub(crate) fn remove(&mut self, user: Option<&U>, amount: usize) {
+        self.all -= amount;
         if let Some(own) = user.and_then(|user| self.users.get_mut(user)) {
-            *own -= places;
+            *own -= amount;
         }
     }
-}
 
-impl<U: Clone + Ord> Tally<U> {
-    /// All places that are taken.
+    /// The total amount in use.
     pub(crate) fn total(&self) -> usize {
         self.all
     }
 
-    /// The users that have places, each with their number.
+    /// The users that hold anything, each with the amount.
     pub(crate) fn owners(&self) -> impl Iterator<Item = (&U, usize)> {
-        self.users.iter().map(|(user, places)| (user, *places)).filter(|(_, places)| *places > 0)
+        self.users.iter().map(|(user, amount)| (user, *amount)).filter(|(_, amount)| *amount > 0)
     }
 
-    /// Adds the places of another tally.
+    /// Adds all amounts of `other`.
     pub(crate) fn add_all(&mut self, other: &Tally<U>) {
         let all = self.all + other.all;
-        for (user, places) in other.owners() {
-            self.add(Some(user), places);
+        for (user, amount) in other.owners() {
+            self.add(Some(user), amount);
         }
         self.all = all;
     }
 
-    /// Removes the places of a tally that is part of this one.
+    /// Subtracts all amounts of `other`, which must be part of this one.
     pub(crate) fn remove_all(&mut self, other: &Tally<U>) {
         let all = self.all - other.all;
-        for (user, places) in other.owners() {
-            self.remove(Some(user), places);
+        for (user, amount) in other.owners() {
+            self.remove(Some(user), amount);
         }
         self.all = all;
     }

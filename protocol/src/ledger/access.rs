@@ -1,22 +1,24 @@
 //! Authorises operations. The gateway cannot, because only the state knows an account's ledger.
 //!
-//! - **Each group checks its own accounts**, before it looks at the operation's id. An account never changes its ledger, so an
-//!   operation that waits is not checked again.
-//! - **A denial is no outcome.** It is not recorded, and says nothing about the id: an earlier attempt, with other rights, may
-//!   have committed.
-//! - **An id belongs to the ledger of its account**, so that a user cannot use up the ids of another ledger. An account that
-//!   does not exist may still get any ledger, so only users of all ledgers may use its ids, and a manager who tries to create it.
-//!   The ids of transactions that begin
-//!   with a key belong to all users with keys in that shard.
-//! - **A name belongs to the posters who may use it**, whatever their ledgers. Its identity is under the home of names, which is
-//!   denied to every call that does not carry the name, even without a user (hazard H19).
-//! - **A name that says its home is also one of that account's ids**: only posters of the account's ledger may send or cancel it.
-//!   Reading its outcome needs no ledger, or a home elsewhere could hide a payment from the readers of its ledger. Prefixes protect it.
-//! - **The names in other ledgers are secret.** A named account of such a ledger, or the definition of its name, is not denied, but
-//!   looks missing. Where a missing account is denied, both are.
+//! - **Each group checks its own accounts**, before it looks at the operation's id. An account never changes its
+//!   ledger, so an operation that waits is not checked again.
+//! - **A denial is no outcome.** It is not recorded, and says nothing about the id: an earlier attempt, with other
+//!   rights, may have committed.
+//! - **An id belongs to the ledger of its account**, so that a user cannot use up the ids of another ledger. A missing
+//!   account may still be created in any ledger, so its ids are open only to users of all ledgers, and to a manager who
+//!   is creating it. The ids of transactions that begin with a key belong to all users with keys in that shard.
+//! - **A name belongs to the posters who may use it**, whatever their ledgers. A name's id is denied to every write
+//!   that does not carry the name, even without authentication. Otherwise a raw call could cancel the name or use it
+//!   up.
+//! - **A name with an explicit home also counts as an id of that account**: only posters of the account's ledger may
+//!   send or cancel it. Reading its outcome requires only the name's prefix. Otherwise a home in another ledger could
+//!   hide a payment from the readers of its own.
+//! - **The names in other ledgers are secret.** A named account of such a ledger, or the definition of its name, looks
+//!   missing instead of being denied. Where a missing account would be denied, so is a hidden one.
 //! - **A reserved key belongs to its ledger**, whose readers read it, and whose managers write it.
-//! - **`max_amount` bounds each transfer, hold and capture**, because totals grow by gross amounts, which need no funds. A transaction
-//!   may have many: each leaves its row in the history, so they fill an account no faster than single transfers. Releases always pass.
+//! - **`max_amount` bounds each transfer, hold and capture**, because totals grow by gross amounts, which need no
+//!   funds. A transaction may have many: each leaves its row in the history, so they fill an account no faster than
+//!   single transfers. Releases always pass.
 
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::admission::locks::Lock;
@@ -87,14 +89,15 @@ fn is_barred(account: AccountId) -> bool {
     )
 }
 
-/// The home of a name, if it is an account whose ledger the name does not tell.
+/// The home of a name, if it is a numbered account, whose ledger cannot be derived from the name.
 fn raw_home(name: &TxnName) -> Option<AccountId> {
     name.home().filter(|home| !home.is_named())
 }
 
 /// A user's rights in the current state.
 ///
-/// Whatever passes must look accounts up as they are [`seen`] by the user.
+/// An operation that passes must look its accounts up through [`seen`], which hides the named accounts of other
+/// ledgers.
 #[derive(Clone, Copy)]
 pub(super) struct Access<'a> {
     state: &'a LedgerState,
@@ -130,7 +133,9 @@ impl<'a> Access<'a> {
     /// Checks an action under its id.
     pub(super) fn action(self, txn: TxnId, action: &Action) -> Result<(), Barred> {
         match action {
-            Action::Transfer(it) => self.transfer(it, [it.debit, it.credit].map(|id| self.state.shards.lookup(id))),
+            Action::Transfer(transfer) => {
+                self.transfer(transfer, [transfer.debit, transfer.credit].map(|id| self.state.shards.lookup(id)))
+            }
             Action::Transaction(transaction) => self.transaction(txn, transaction),
             Action::Expire(_) => Ok(()), // Clients cannot send it.
         }
@@ -154,7 +159,7 @@ impl<'a> Access<'a> {
         }
     }
 
-    /// Checks the amount of an operation. The debit account's group knows that of a hold that is posted in full.
+    /// Checks the amount of an operation. For a full capture, the debit account's group checks the amount of the hold.
     fn amount(self, operation: &Operation) -> Result<(), Barred> {
         let Operation::Post(post @ PostPending { amount: None, .. }) = operation else {
             return require(operation.amount().is_none_or(|amount| self.grant.may_move(amount)));
@@ -166,7 +171,7 @@ impl<'a> Access<'a> {
         }
         match shards.scope(None).pending(post.named()) {
             Some(row) => require(self.grant.may_move(row.pending.transfer.amount)),
-            // It would wait for the hold, and not be checked again.
+            // The capture would wait for the hold, and waiting operations are not checked again.
             None if admission.is_locked(&Lock::Pending(hold)) || admission.queue().named(hold).is_some() => {
                 Err(Barred::Undecided)
             }
@@ -217,8 +222,10 @@ impl<'a> Access<'a> {
 
     /// Checks the stored replies of a transaction that is repeated. The other groups are not asked then.
     pub(super) fn replies(self, replies: &[Reply]) -> Result<(), Barred> {
-        let is_hidden =
-            |reply: &Reply| matches!(reply, Reply::Account(it) if !self.grant.has_in_ledger(Reader, it.ledger));
+        let is_hidden = |reply: &Reply| match reply {
+            Reply::Account(account) => !self.grant.has_in_ledger(Reader, account.ledger),
+            _ => false,
+        };
         require(!replies.iter().any(is_hidden))
     }
 
@@ -238,7 +245,8 @@ impl<'a> Access<'a> {
         self.owner(role, account, self.state.shards.lookup(account))
     }
 
-    /// Checks an account that only has a history if it exists. If it has a name, a missing one is denied like a hidden one.
+    /// Checks an account that only has a history if it exists. If it has a name, a missing one is denied like a hidden
+    /// one.
     fn existing(self, role: UserRole, account: AccountId) -> Result<(), Barred> {
         if account.is_from_name() { self.ids(role, account) } else { Ok(()) }
     }
@@ -246,7 +254,7 @@ impl<'a> Access<'a> {
     /// Whether the user may see the record of an id.
     pub(super) fn sees(self, record: &Recorded) -> bool {
         match record.transfer {
-            // A transfer must not tell the outcome of a name that the user may not use.
+            // A transfer must not reveal the outcome of a name that the user may not use.
             Some(transfer) if !record.txn.first.is_name_home() => self.grant.has_in_ledger(Reader, transfer.ledger),
             _ => self.ids(Reader, record.txn.first).is_ok(),
         }

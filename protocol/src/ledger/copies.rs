@@ -21,9 +21,11 @@ pub enum Obstacle {
     Copy(Box<CopyProgress>),
 }
 
-/// What one run of a restore knows about the copies of the shards that do not serve yet. It sends the [offers](Copies::offers),
-/// the [lacking](Copies::lacking) pieces, the [seals again](Copies::seals_again) and the [ends](Copies::ends), each after all
-/// answers to the step before.
+/// The progress of one restore run on the shards that do not serve yet.
+///
+/// The run sends the [offers](RestoreProgress::offers), the [missing pieces](RestoreProgress::missing_pieces), the
+/// [repeated seals](RestoreProgress::repeat_seals) and the [ends](RestoreProgress::ends). Each step begins once the
+/// previous one is fully answered.
 #[derive(Debug, Default)]
 pub struct Copies {
     copies: BTreeMap<ShardId, CopyProgress>,
@@ -32,9 +34,9 @@ pub struct Copies {
 }
 
 impl Copies {
-    /// Offers every shard. The answers tell what an earlier run has copied.
+    /// Offers every shard. The answers show what an earlier run has copied.
     pub fn offers(shards: usize) -> Vec<ShardMessage> {
-        (0..shards as u16).map(ShardId).map(|it| (it, MoveMessage::Offer(Restore::offer(it)))).collect()
+        (0..shards as u16).map(ShardId).map(|shard| (shard, MoveMessage::Offer(Restore::offer(shard)))).collect()
     }
 
     /// Whether the cluster waits for no shard.
@@ -42,18 +44,18 @@ impl Copies {
         self.copies.is_empty()
     }
 
-    /// Takes an answer.
+    /// Records a group's answer.
     ///
     /// # Errors
-    /// If the copy differs from its seal, a disk is full, or the group has another format level.
+    /// If the copy differs from its seal, a disk is full, or the group has another format version.
     pub fn on_progress(&mut self, shard: ShardId, progress: Option<CopyProgress>) -> Result<(), Obstacle> {
         match progress {
             None => drop(self.copies.remove(&shard)),
-            Some(it) if matches!(it.state, CopyState::Differs | CopyState::DiskFull | CopyState::LevelsDiffer) => {
-                return Err(Obstacle::Copy(Box::new(it)));
+            Some(copy) if matches!(copy.state, CopyState::Differs | CopyState::DiskFull | CopyState::LevelsDiffer) => {
+                return Err(Obstacle::Copy(Box::new(copy)));
             }
-            Some(it) if self.copies.get(&shard).is_some_and(|known| known.pieces > it.pieces) => {}
-            Some(it) => drop(self.copies.insert(shard, it)),
+            Some(copy) if self.copies.get(&shard).is_some_and(|known| known.pieces > copy.pieces) => {}
+            Some(copy) => drop(self.copies.insert(shard, copy)),
         }
         Ok(())
     }
@@ -61,7 +63,7 @@ impl Copies {
     /// Takes the finished pieces, and returns those that the cluster lacks.
     ///
     /// # Errors
-    /// If it has others in their place.
+    /// If an earlier run has sent different pieces.
     pub fn lacking(&mut self, restore: &mut Restore) -> Result<Vec<ShardMessage>, Obstacle> {
         let mut messages = Vec::new();
         for piece in restore.pieces() {
@@ -100,7 +102,8 @@ impl Copies {
         Ok(again)
     }
 
-    /// Makes the shards serve. None does before all copies are complete, so a restore that fails has shown nothing to any client.
+    /// Makes the shards serve. None does before all copies are complete, so a restore that fails has shown nothing to
+    /// any client.
     ///
     /// # Errors
     /// If a copy is not complete.

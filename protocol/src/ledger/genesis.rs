@@ -23,8 +23,8 @@ pub struct Genesis {
 }
 
 impl Genesis {
-    /// The map of the group's first state. In a restored cluster its shards belong to [`GroupId::NONE`] until they arrive from
-    /// the backup, with their opening accounts.
+    /// The map of the group's first state. In a restored cluster its shards belong to [`GroupId::NONE`] until they
+    /// arrive from the backup, with their opening accounts.
     pub(crate) fn first_map(&self) -> ShardMap {
         let mut map = self.map.clone();
         let awaited = map.owners.iter_mut().filter(|owner| **owner == self.group && !self.ancestors.is_empty());
@@ -44,7 +44,7 @@ pub struct Limits {
     pub sessions: usize,
     /// Log time after which an idle session expires.
     pub session_lifetime: Span,
-    /// Maximum number of transactions in doubt per coordinating group (hazard L14).
+    /// Maximum number of transactions in doubt per coordinating group.
     pub in_doubt_per_group: usize,
 }
 

@@ -1,7 +1,7 @@
 //! Counts a replica's operations, and samples their shards, for load reports. Not part of the replicated state.
 //!
-//! Most operations only decrement a counter. The gaps between samples are random, so that they cannot fall in step with a
-//! workload. A full sample loses a random half, and the gaps double, so it stays uniform.
+//! Most operations only decrement a counter. The gaps between samples are random, so that they cannot fall in step with
+//! a workload. A full sample loses a random half, and the gaps double, so it stays uniform.
 
 use std::collections::BTreeMap;
 
@@ -114,7 +114,8 @@ mod tests {
 
     /// Accounts below 100 are local; an account's shard is its last digit.
     fn take(meter: &mut Meter, now: u64) -> GroupLoad {
-        let locate = |it: AccountId| Some(Place { shard: ShardId((it.0 % 10) as u16), is_local: it.0 < 100 });
+        let locate =
+            |account: AccountId| Some(Place { shard: ShardId((account.0 % 10) as u16), is_local: account.0 < 100 });
         meter.take(Time(now), locate).load
     }
 

@@ -1,20 +1,30 @@
 //! The replicated state machine: accounts, keys, their history, sessions, wait queues, and two-phase commit records.
 //!
-//! All replicas of a group apply the same log entries in the same order, so they have the same state after each entry
-//! and produce the same [`Output`]s. Only the leader's node acts on them. Votes and responses are functions of the log
-//! and survive a failover. What an entry does depends on the group's [format level](crate::format), never on the build
-//! (hazard G48).
+//! This is state machine replication (Schneider, "Implementing Fault-Tolerant Services Using the State Machine
+//! Approach", 1990). All replicas of a group apply the same log entries in the same order, so they have the same state
+//! after each entry and produce the same [`Output`]s. Only the leader's node acts on the outputs.
 //!
-//! **Applying an entry.** First, log time and date advance to the entry's, never backwards (hazard S26). Then, in this
-//! order (hazard A5): expired operations are removed, and the operations that this unblocks run; each command runs,
-//! followed by the queued operations that it unblocks, in queue order, until none can proceed. This terminates, because
-//! an operation that runs leaves the queue. An entry may contain thousands of operations, so [`Ledger::apply`] takes a
-//! budget and resumes where it stopped. The work of a whole entry is limited, too ([`admission::budget`]).
+//! **Invariants.**
 //!
-//! **Balances.** Each account has its posted totals, the range that its balance can reach through in-doubt transactions
-//! ([`admission`]), and a queue of waiting operations ([`admission::queue`]). A reservation that was granted can always
-//! be applied. In each ledger, debits less credits equal the amount sent to other groups less the amount received
-//! (hazard A1); every posting asserts it.
+//! - The state and the outputs depend on the log alone, so votes and responses survive a failover. Where behaviour
+//!   differs between releases, the group's [format version](crate::format) selects it, never the running build.
+//!   Otherwise replicas would diverge during a rolling upgrade.
+//! - Log time, the date and timestamps never go backwards, even if a new leader's clock is behind.
+//! - A transaction id takes effect at most once. A retry gets the stored outcome.
+//! - A transaction that has voted yes can always be applied, however the other in-doubt transactions end
+//!   ([`admission`]).
+//! - Money is conserved: in each ledger, debits minus credits equal the amount sent to other groups minus the amount
+//!   received from them. Debits and credits are equal only across the whole cluster.
+//!
+//! **Applying an entry** always takes these steps in this order:
+//!
+//! 1. Log time and the date advance to those of the entry.
+//! 2. Expired operations are removed, and the operations that this unblocks run.
+//! 3. Each command runs, followed by the queued operations that it unblocks, in queue order, until none can proceed.
+//!    This terminates, because an operation that runs leaves the queue.
+//!
+//! An entry may contain thousands of operations, so [`Ledger::apply`] takes a budget and resumes where it stopped. The
+//! work of a whole entry is limited, too ([`admission::budget`]).
 //!
 //! **Parts of the state**, each using only those before it: [`users`], [`history`], [`shards`], [`admission`],
 //! [`commit`], [`sessions`], [`replies`] and [`moves`]; in the placement group also the [`Catalog`]. [`apply`] connects
@@ -108,7 +118,7 @@ pub struct Ledger {
     lookahead: Lookahead,
     buffers: Buffers,
     last_work: usize,
-    /// The highest cost of the last entries, halved with each further one.
+    /// The peak cost of recent entries. It decays by half with each entry.
     recent_cost: usize,
 }
 
@@ -128,23 +138,26 @@ impl From<LedgerState> for Ledger {
     }
 }
 
-/// Makes applying wait while more than `bytes` of the history wait behind a flush; with `None`, never.
-/// No result depends on it.
+/// Pauses applying while more than `bytes` of the history are queued behind a flush. `None` removes the limit. This
+/// affects only timing, never results.
 pub(crate) fn limit_backlog(ledger: &mut Ledger, bytes: Option<u64>) {
     ledger.state.history.backlog_limit = bytes.unwrap_or(u64::MAX);
     ledger.state.history.is_backlog_unlimited = bytes.is_none();
 }
 
-/// The next task that decodes an entry before it begins, or frees what was decoded. Call it until it returns `None`. `entry_at` returns
-/// the entry of a slot, chosen or not. Those below `least` bytes are left to applying. No result depends on whether or when a task runs.
+/// Returns the next background task that decodes an upcoming entry or frees a decoded one. Call it until it returns
+/// `None`.
+///
+/// `entry_at` returns the entry in a slot, whether it is chosen or not. Entries below `min_bytes` are decoded when they
+/// are applied. The tasks only fill a cache, so results do not depend on whether or when they run.
 pub(crate) fn decode_ahead<'a>(
     ledger: &mut Ledger,
-    least: usize,
+    min_bytes: usize,
     entry_at: impl Fn(Slot) -> Option<&'a Bytes>,
 ) -> Option<StorageTask> {
     let applied = ledger.applied();
     let begun = usize::from(ledger.is_busy());
-    ledger.lookahead.free(applied).or_else(|| ledger.lookahead.decode(applied.plus(begun), least, entry_at))
+    ledger.lookahead.free(applied).or_else(|| ledger.lookahead.decode(applied.plus(begun), min_bytes, entry_at))
 }
 
 /// The number of rows in the history.
@@ -184,9 +197,12 @@ impl Ledger {
         assert!(self.entry.is_none(), "entries are applied one after the other");
         let clock = &mut self.state.clock;
         assert_eq!(slot, clock.applied, "entries are applied in their order");
+
         let entry: Bytes = entry.into();
         let decoded = self.lookahead.of(slot, &entry);
         let entry = EntryCursor::new(slot, entry, decoded, std::mem::take(&mut self.buffers));
+
+        // A new leader's clock may be behind its predecessor's. Taking the maximum keeps expired things expired.
         clock.time = planted!(Bug::LogTimeBack => entry.time(), else clock.time.max(entry.time()));
         clock.date = clock.date.max(entry.date());
         self.entry = Some(Box::new(entry));
@@ -199,14 +215,16 @@ impl Ledger {
     /// If no entry was begun.
     pub fn apply(&mut self, budget: usize, outputs: &mut Vec<Output>) -> bool {
         let mut entry = self.entry.take().expect("no entry was begun");
-        let mut done = 0;
-        let before = reads();
-        while !self.state.history.awaits_pages() && (done == 0 || self.last_work < budget) {
-            done += 1;
+        let mut steps = 0;
+        let reads_before = reads();
+
+        // Take at least one step, so that every budget makes progress.
+        while !self.state.history.awaits_pages() && (steps == 0 || self.last_work < budget) {
+            steps += 1;
             history::prefetch::set_applying(&mut self.state.history, true);
             let ended = self.state.advance(&mut entry, outputs);
             history::prefetch::set_applying(&mut self.state.history, false);
-            self.last_work = done + READ_WORK * reads().wrapping_sub(before);
+            self.last_work = steps + READ_WORK * reads().wrapping_sub(reads_before);
             if ended {
                 self.buffers = entry.into_buffers();
                 self.recent_cost = self.state.admission.budget.total().max(self.recent_cost / 2);
@@ -224,8 +242,8 @@ impl Ledger {
         self.last_work
     }
 
-    /// The steps that costly operations have taken per entry lately: an estimate for the next entries. Plain transfers and small
-    /// transactions do not count.
+    /// The steps that costly operations have taken per entry lately: an estimate for the next entries. Plain transfers
+    /// and small transactions do not count.
     pub fn recent_cost(&self) -> usize {
         self.recent_cost.max(self.state.admission.budget.total())
     }
@@ -235,12 +253,12 @@ impl Ledger {
         self.state.moves.has_shards(&self.state.shards)
     }
 
-    /// The group's [format level](crate::format).
+    /// The group's [format version](crate::format).
     pub fn level(&self) -> u8 {
         self.state.clock.level()
     }
 
-    /// Whether the group has ended (hazard G31).
+    /// Whether the group has been closed permanently, so that it can be removed from the cluster.
     pub fn is_closed(&self) -> bool {
         self.state.moves.is_closed
     }
@@ -255,19 +273,20 @@ impl Ledger {
         self.entry.is_some()
     }
 
-    /// The next background task for the history: rows to flush, files to merge, pages to read or indexes to rebuild; or a shard to free.
-    /// Call it until it returns `None`.
+    /// The next background task for the history: rows to flush, files to merge, pages to read or indexes to rebuild; or
+    /// a shard to free. Call it until it returns `None`.
     pub fn next_task(&mut self) -> Option<StorageTask> {
         let task = self.state.history.next_task().or_else(|| self.repairs().next_rebuild());
         task.or_else(|| self.state.moves.garbage.pop())
     }
 
-    /// The files of the history. If they may have holes, every query must run within [`readable`](crate::lsm::readable).
+    /// The files of the history. If they may have holes, every query must run within
+    /// [`readable`](crate::lsm::readable).
     pub fn files(&self) -> Files<'_> {
         Files(&self.state.history)
     }
 
-    /// The same, for repairing them.
+    /// Mutable access to the files of the history, for repairs.
     pub fn repairs(&mut self) -> Repairs<'_> {
         Repairs(&mut self.state.history)
     }
@@ -291,12 +310,12 @@ impl Ledger {
         self.look(operations, by, Some(self.date()))
     }
 
-    /// As [`Ledger::query`], but lists ignore transactions that are in doubt only since a date after `asked`.
+    /// Like [`Ledger::query`], but lists do not wait for transactions that were prepared after `requested_at`.
     ///
     /// # Panics
     /// If an entry is partly applied.
-    pub fn query_as_of(&self, operations: &[Operation], by: &Grant, asked: Date) -> QueryState {
-        self.look(operations, by, Some(asked))
+    pub fn query_as_of(&self, operations: &[Operation], by: &Grant, requested_at: Date) -> QueryState {
+        self.look(operations, by, Some(requested_at))
     }
 
     /// As [`Ledger::query`], but ignores in-doubt transactions: returns the values from before they were prepared.
@@ -307,12 +326,12 @@ impl Ledger {
         self.look(operations, by, None)
     }
 
-    fn look(&self, operations: &[Operation], by: &Grant, asked: Option<Date>) -> QueryState {
+    fn look(&self, operations: &[Operation], by: &Grant, requested_at: Option<Date>) -> QueryState {
         assert!(self.entry.is_none(), "a state is read between two entries");
         if planted!(Bug::ReadUnchecked => false, else Access::part(self, by).denies_any(operations)) {
             return QueryState::Denied;
         }
-        self.state.view().look(operations, by, asked)
+        self.state.view().look(operations, by, requested_at)
     }
 
     /// The outcome of an id or name, for a user.
@@ -344,7 +363,7 @@ impl Ledger {
         self.whole().snapshot()
     }
 
-    /// Whether rows of the history no longer count, and the clean-up has not finished with them.
+    /// Whether the history has obsolete rows that garbage collection has yet to remove.
     pub fn needs_sweep(&self) -> bool {
         history::sweep::is_needed(&self.state.history)
     }
@@ -354,21 +373,23 @@ impl Ledger {
         !self.state.moves.departures.is_empty() || !self.state.moves.arrivals.is_empty()
     }
 
-    /// Begins a sweep of the history if one is due, and none is in progress.
+    /// Starts garbage collection of the history if it is due and not yet running.
     pub(crate) fn begin_sweep(&mut self) {
         let end = self.state.history.end();
         history::sweep::begin(&mut self.state.history, end);
     }
 
-    /// Continues the sweep; returns `None` if none is in progress. No file of more than `room` bytes is written.
-    pub(crate) fn sweep(&mut self, room: u64) -> Option<SweepStep> {
-        history::sweep::step(&mut self.state.history, self.state.clock.applied, room)
+    /// Takes one step of garbage collection, or returns `None` if none is running. Writes no file larger than
+    /// `free_bytes`.
+    pub(crate) fn sweep(&mut self, free_bytes: u64) -> Option<SweepStep> {
+        history::sweep::step(&mut self.state.history, self.state.clock.applied, free_bytes)
     }
 
     /// Begins the next round of copying a shard, with its current state.
     ///
     /// # Panics
-    /// If an entry is partly applied, the export is [within a round](Export::is_in_round), or the shard is not here.
+    /// If an entry is partly applied, the export is [within a round](MoveExport::is_in_round), or the shard is not
+    /// here.
     pub fn begin_round(&mut self, export: &mut Export) {
         export.begin_round(self.whole());
     }
@@ -384,7 +405,7 @@ impl Ledger {
     }
 }
 
-/// Gives the last entry another result, as a build would that applies it by its own level.
+/// Changes the result of the last entry, like a build that ignores the group's format version.
 #[cfg(any(feature = "planted", debug_assertions))]
 pub(crate) fn end_entry_differently(ledger: &mut Ledger) {
     ledger.state.clock.ages = ledger.state.clock.ages.saturating_add(1);

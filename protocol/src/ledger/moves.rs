@@ -1,7 +1,7 @@
 //! Records of outgoing and incoming shards and accounts. [`txn::mover`](crate::txn::mover) explains the protocol.
 //!
-//! Rows of the history never change, so they are not moved but copied: the target appends them to its own logs, and the
-//! source [removes](crate::ledger::history::sweep) them later. Which rows count is decided by their stays, see [`Residents`].
+//! History rows are immutable, so they are copied instead of moved: the target appends them to its own logs, and the
+//! source [garbage-collects](crate::ledger::history::gc) them later. [`Residents`] decides which copy of a row counts.
 
 pub(crate) mod orders;
 
@@ -33,14 +33,15 @@ use crate::time::Date;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct};
 use orders::{Order, Orders};
 
-/// A row of a piece. Users have their numbers in the source.
+/// A row in a piece of a move. Users are identified by their numbers at the source.
 #[derive(Clone)]
 pub(crate) enum ShardRow {
     /// The name of a user in later rows of this piece.
     User((UserNumber, UserName)),
     /// A posted transfer, with its sides in the shard.
     Posted(PostedRow),
-    /// The outcome of an id whose first account is in the shard (hazard G6), and for a name its encoded record (hazard B23).
+    /// The outcome of an id whose first account is in the shard, and its encoded record if it has a name. Without it,
+    /// the target would execute a retry again.
     Outcome((TxnId, OutcomeRow, Option<Bytes>)),
     /// The balances of an account after a change.
     Balances(BalanceRow),
@@ -57,7 +58,7 @@ wire_enum!(ShardRow { 1 => User, 2 => Posted, 3 => Outcome, 4 => Balances, 5 => 
 #[derive(Clone)]
 pub(crate) struct Arrival {
     pub(crate) progress: CopyProgress,
-    /// Its size when it was offered. Further offers must leave room for it.
+    /// Its size when it was offered. This capacity is not available to later offers.
     pub(crate) size: Capacity,
     pub(crate) copy: ShardCopy,
     /// When the copy was begun.
@@ -83,7 +84,9 @@ pub(crate) enum MoveRecord {
     Ended(MoveId),
     Stays(u64),
 }
-wire_enum!(MoveRecord { 1 => Departure, 2 => Arrival, 3 => Cancelled, 4 => Closed, 5 => Order, 6 => Ended, 7 => Stays });
+wire_enum!(MoveRecord {
+    1 => Departure, 2 => Arrival, 3 => Cancelled, 4 => Closed, 5 => Order, 6 => Ended, 7 => Stays,
+});
 
 /// [`Moves::sum`] covers the records.
 impl Row for MoveRecord {
@@ -93,15 +96,15 @@ impl Row for MoveRecord {
 /// All moves that this group takes part in.
 #[derive(Clone, Default)]
 pub(crate) struct Moves {
-    /// As source. At most one of a shard is undecided (hazard G12).
+    /// As source. Each shard has at most one undecided move, so it cannot get two targets.
     pub(crate) departures: BTreeMap<MoveId, Departure>,
-    /// As source: the accounts of the moves that have no shard.
+    /// As source: the accounts of each account move.
     pub(crate) orders: Orders,
     /// As target, by the [`lane`] of their moves.
     pub(crate) arrivals: BTreeMap<MoveId, Arrival>,
-    /// As target: the number of the last stay.
+    /// As target: the number of the last ownership period.
     pub(crate) stays: u64,
-    /// As target: every move of accounts that has ended, so that a late offer begins no copy (rule M6).
+    /// As target: every account move that has ended, so that a late offer cannot revive an account that has left since.
     pub(crate) ended: BTreeSet<MoveId>,
     /// As target: the last move of each shard that was cancelled, so that a late offer begins no copy.
     pub(crate) cancelled: BTreeMap<ShardId, MoveId>,
@@ -111,12 +114,13 @@ pub(crate) struct Moves {
     pub(crate) garbage: Vec<StorageTask>,
 }
 
-/// What moves have in common if they replace each other at the target: their shard. Moves of accounts never do.
+/// The key of a move in `arrivals`. Moves of the same shard share a key, so a later one replaces an earlier one. Each
+/// account move has its own.
 pub(crate) fn lane(id: MoveId) -> MoveId {
     if id.is_of_accounts() { id } else { MoveId { shard: id.shard, ..MoveId::default() } }
 }
 
-/// What a shard refuses in a phase of its move.
+/// The restriction on the moving data in a phase of its move.
 pub(crate) fn closing(phase: DeparturePhase) -> Option<Closing> {
     match phase {
         DeparturePhase::Draining(_) => Some(Closing::Draining),
@@ -158,7 +162,7 @@ impl Moves {
         self.undecided().any(|departure| departure.id.shard == shard)
     }
 
-    /// Why no order can take an account now, apart from its pending transfers.
+    /// The reason why an account cannot move now, if any. Its holds are checked separately.
     pub(crate) fn obstacle(&self, shards: &Shards, account: AccountId) -> Option<Skip> {
         match shards.lookup(account) {
             _ if shards.is_reserved(account) => Some(Skip::Reserved),
@@ -170,19 +174,22 @@ impl Moves {
         }
     }
 
-    /// Whether accounts are moving to or from a shard, so that it has to stay (rule M7).
+    /// Whether accounts are moving to or from a shard. The shard itself must not move meanwhile.
     pub(crate) fn needs(&self, shard: ShardId) -> bool {
         let mut hosts = self.arrivals.values().flat_map(|arrival| arrival.copy.hosts());
-        planted!(Bug::HostMovesAway => false, else self.orders.has_shard(shard) || hosts.any(|(_, host)| *host == shard))
+        planted!(
+            Bug::HostMovesAway => false,
+            else self.orders.has_shard(shard) || hosts.any(|(_, host)| *host == shard)
+        )
     }
 
-    /// Drops the copy in the lane of a move, if there is one.
+    /// Drops the copy with the arrival key of a move, if there is one.
     pub(crate) fn drop_copy(&mut self, id: MoveId) {
         self.garbage.extend(self.arrivals.remove(&lane(id)).map(StorageTask::free));
     }
 
     fn records(&self) -> Vec<MoveRecord> {
-        let Moves { departures, orders, arrivals, stays, ended, cancelled, is_closed, garbage: _ } = self;
+        let Moves { departures, orders, arrivals, stays: periods, ended, cancelled, is_closed, garbage: _ } = self;
         let head = |Arrival { progress, size, copy, begun }: &Arrival| {
             MoveRecord::Arrival(ArrivalHead { progress: *progress, size: *size, stay: copy.stay(), begun: *begun })
         };
@@ -192,7 +199,7 @@ impl Moves {
             .cloned()
             .map(MoveRecord::Order)
             .chain(departures)
-            .chain((*stays > 0).then_some(MoveRecord::Stays(*stays)))
+            .chain((*periods > 0).then_some(MoveRecord::Stays(*periods)))
             .chain(arrivals.values().map(head))
             .chain(ended.iter().copied().map(MoveRecord::Ended))
             .chain(cancelled.values().copied().map(MoveRecord::Cancelled))
@@ -233,13 +240,13 @@ impl Moves {
             MoveRecord::Closed(_) => !std::mem::replace(&mut self.is_closed, true),
             MoveRecord::Order(order) => self.load_order(shards, order)?,
             MoveRecord::Departure(departure) => self.load_departure(shards, departure)?,
-            MoveRecord::Stays(stays) => std::mem::replace(&mut self.stays, stays) == 0,
-            MoveRecord::Arrival(ArrivalHead { progress, size, stay, begun }) => {
+            MoveRecord::Stays(periods) => std::mem::replace(&mut self.stays, periods) == 0,
+            MoveRecord::Arrival(ArrivalHead { progress, size, stay: period, begun }) => {
                 let id = progress.stream.id;
                 if !may_arrive(shards, id) {
                     return Err("a copy of a shard that is here, or has been since");
                 }
-                let copy = ShardCopy::new(shards, id.shard, stay);
+                let copy = ShardCopy::new(shards, id.shard, period);
                 self.arrivals.insert(lane(id), Arrival { progress, size, copy, begun }).is_none()
             }
             MoveRecord::Ended(id) => self.ended.insert(id),
@@ -254,7 +261,10 @@ impl Moves {
                 && !self.orders.has_account(account)
         };
         let is_sorted = order.accounts.is_sorted_by(|one, next| one.account < next.account);
-        if !order.id.is_of_accounts() || !is_sorted || !order.accounts.iter().all(|it| is_free(it.account, it.from)) {
+        if !order.id.is_of_accounts()
+            || !is_sorted
+            || !order.accounts.iter().all(|moving| is_free(moving.account, moving.from))
+        {
             return Err("a move of an account that is not here, or moves already");
         }
         let is_new = self.orders.get(order.id.order).is_none();
@@ -265,7 +275,7 @@ impl Moves {
     fn load_departure(&mut self, shards: &mut Shards, departure: Departure) -> Result<bool, Fault> {
         let Departure { id, phase, .. } = departure;
         let is_possible = if id.is_of_accounts() {
-            self.orders.get(id.order).is_some_and(|it| it.id == id && it.end.is_none())
+            self.orders.get(id.order).is_some_and(|order| order.id == id && order.end.is_none())
         } else {
             phase.is_decided() || (!self.is_leaving(id.shard) && moves::term(shards, id.shard) == Some(id.term))
         };
@@ -289,7 +299,7 @@ impl Moves {
     pub(crate) fn check(&self, shards: &Shards) {
         for Departure { id, phase, .. } in self.undecided() {
             if let Cargo::Accounts(all) = self.cargo(*id) {
-                let is_closed = all.iter().all(|it| shards.closing_at([it.account]) == closing(*phase));
+                let is_closed = all.iter().all(|moving| shards.closing_at([moving.account]) == closing(*phase));
                 assert!(!all.is_empty() && is_closed, "accounts are closed as their move says");
                 continue;
             }
@@ -301,8 +311,8 @@ impl Moves {
     }
 }
 
-/// Whether a move can bring a shard here, as far as the terms tell: one from before the shard's last stay cannot (hazard
-/// G13).
+/// Whether the generations allow a move to bring its shard here. A delayed move from before the shard last left this
+/// group would bring outdated data.
 pub(crate) fn may_arrive(shards: &Shards, id: MoveId) -> bool {
     if id.is_of_accounts() {
         return id.source != shards.group();

@@ -18,7 +18,7 @@ const LIMIT: usize = 16 * 1024 * 1024;
 #[derive(Clone)]
 pub(crate) struct StoredReplies {
     pub(crate) txn: TxnId,
-    /// Empty if they have expired behind newer rows.
+    /// Empty if the replies have expired, but newer rows before this one keep it in the queue.
     pub(crate) replies: Vec<Reply>,
     /// When they were first stored, in any group.
     pub(crate) at: Date,
@@ -45,7 +45,8 @@ pub(super) struct Replies {
     rows: Fifo<StoredReplies>,
     /// The latest date so far.
     newest: Date,
-    /// The dates and numbers of the rows with replies that came after newer ones, as with a move. They may expire before they are first.
+    /// The dates and numbers of rows that were added after newer ones, as happens in a move. They may expire before
+    /// they reach the front.
     overtaken: BTreeSet<(Date, u64)>,
     bytes: usize,
     sum: u128,
@@ -72,7 +73,7 @@ impl Replies {
         if row.at < self.newest && !row.replies.is_empty() {
             self.overtaken.insert((row.at, self.end()));
         }
-        self.bytes = self.bytes + bytes;
+        self.bytes += bytes;
         self.newest = self.newest.max(row.at);
         self.sum = self.sum.wrapping_add(row.hash());
         let number = self.rows.push(row, bytes);
@@ -106,8 +107,8 @@ impl Replies {
 
     /// Removes the replies of a transaction whose date is `until` or earlier; returns whether there was one.
     ///
-    /// The first row goes before all others. After a snapshot is loaded, a row is only overtaken if a newer one is still before it, so
-    /// replicas differ in that; but they end with the same rows.
+    /// The front row expires first. Loading a snapshot marks a row as out of order only if a newer one still precedes
+    /// it, so replicas may differ in that set. They nevertheless end up with the same rows.
     pub(super) fn expire_one(&mut self, until: Date) -> bool {
         if self.rows.front().is_some_and(|row| row.at <= until) {
             self.drop_oldest();
@@ -116,10 +117,10 @@ impl Replies {
         let Some((at, number)) = self.overtaken.first().copied().filter(|(at, _)| *at <= until) else { return false };
         self.overtaken.remove(&(at, number));
         let row = self.rows.get_mut(number).expect("only stored rows are overtaken");
-        self.bytes = self.bytes - row.bytes();
+        self.bytes -= row.bytes();
         self.sum = self.sum.wrapping_sub(row.hash());
         row.replies = Vec::new();
-        self.bytes = self.bytes + row.bytes();
+        self.bytes += row.bytes();
         self.sum = self.sum.wrapping_add(row.hash());
         true
     }

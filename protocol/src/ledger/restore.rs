@@ -1,8 +1,9 @@
-//! Turns the changes of a backup into the pieces of one move for each shard. The source of these moves is [`GroupId::NONE`].
+//! Turns the changes of a backup into the pieces of one move for each shard. The source of these moves is
+//! [`GroupId::NONE`].
 //!
-//! Every account goes to its birth shard. The pieces depend only on the changes, so a restore that was interrupted makes the same
-//! ones again, and leaves out those that the cluster has. Each piece carries a hash of all rows up to it, which the target repeats
-//! in its progress: the seal covers only the tables, and this covers the history.
+//! Every account goes to its birth shard. The pieces depend only on the changes, so a restore that was interrupted
+//! makes the same ones again, and leaves out those that the cluster has. Each piece carries a hash of all rows up to
+//! it, which the target repeats in its progress: the seal covers only the tables, and this covers the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -64,7 +65,7 @@ struct Lane {
     users: BTreeSet<UserNumber>,
 }
 
-/// What one shard has of the books at the cut.
+/// One shard's part of the state at the cut.
 pub struct ShardTables<'a> {
     shard: ShardId,
     accounts: Vec<(&'a Account, Standing)>,
@@ -75,7 +76,7 @@ pub struct ShardTables<'a> {
     fences: Arc<[Fence]>,
 }
 
-/// The books have something that a shard cannot take.
+/// The backup contains a row that a shard cannot accept.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("the backup cannot be restored: shard {0} would have {1}")]
 pub struct RestoreError(ShardId, &'static str);
@@ -97,8 +98,8 @@ impl Restore {
         }
     }
 
-    /// Begins the copy of a shard, or asks how far it is. The target checks the size when it gets the seal. The pieces have the
-    /// level of a new cluster, whichever level the backup has.
+    /// The offer that begins the copy of a shard, or asks for its progress. The target checks the size when it gets the
+    /// seal. The pieces have the format version of a new cluster, whatever the backup's version.
     pub fn offer(shard: ShardId) -> Offer {
         let id = MoveId { shard, term: Term(1), source: GroupId::NONE, ..MoveId::default() };
         Offer { stream: StreamId { id, level: FORMAT, ..StreamId::default() }, size: Capacity::ZERO }
@@ -148,7 +149,8 @@ impl Restore {
             let Some(shard) = self.map.shard_of(row.after.account) else { continue };
             self.push(shard, UserNumber::NONE, &ShardRow::Balances(row));
         }
-        // Only now: a transaction's postings are found right before its outcome, so no other shard's piece may come between.
+        // Cut pieces only between transactions. Lookups expect a transaction's postings right before its outcome, so no
+        // other shard's piece may come between them.
         self.finish_full();
     }
 
@@ -202,14 +204,16 @@ impl Restore {
             }
         };
         let mut all: Vec<_> = (0..self.lanes.len() as u16).map(empty).collect();
+
         let mut fences = Vec::new();
         for (account, has_posted) in accounts {
             let before = account.terms.closed_before;
             fences.extend((before > Date(0)).then_some(Fence { ledger: account.ledger, before }));
             let Some(shard) = self.map.shard_of(account.id) else { continue };
-            let standing = if has_posted { Standing::Posted } else { Standing::Unused };
-            all[usize::from(shard.0)].accounts.push((account, standing));
+            let status = if has_posted { Standing::Posted } else { Standing::Unused };
+            all[usize::from(shard.0)].accounts.push((account, status));
         }
+
         for (hold, by) in holds {
             for shard in self.shards_of([hold.transfer.debit, hold.transfer.credit]) {
                 let sides = hold.sides.among(&hold.transfer, self.is_in(shard));
@@ -219,6 +223,7 @@ impl Restore {
         for (key, value) in keys {
             all[usize::from(self.map.shard_of_key(key).0)].keys.push((key, value));
         }
+
         let fences = Arc::<[Fence]>::from(fences);
         for tables in all.iter_mut() {
             tables.fences = Arc::clone(&fences);
@@ -232,7 +237,7 @@ impl Restore {
     /// If a group would not take them.
     pub fn seal(&mut self, tables: ShardTables<'_>) -> Result<(), RestoreError> {
         let ShardTables { shard, accounts, holds, keys, outcome_sum, fences } = tables;
-        let accounts = (0..).zip(accounts).map(|(at, (account, standing))| TableRow::Account((at, *account, standing)));
+        let accounts = (0..).zip(accounts).map(|(at, (account, status))| TableRow::Account((at, *account, status)));
         let holds: Vec<_> = (0..)
             .zip(holds)
             .map(|(at, (pending, by))| {
@@ -241,8 +246,9 @@ impl Restore {
             })
             .collect();
         let keys = keys.into_iter().map(|(key, value)| TableRow::key(key, Some(value), UserNumber::NONE));
-        // The changes of keys are not restored, and readers must learn of that gap (hazard B9).
+        // Key changes are not restored. Mark them as dropped, so that readers of the stream notice the gap.
         let dropped = TableRow::KeyChange(KeyChangeRow::Dropped((1, Timestamp(self.cut.0.saturating_sub(1)))));
+
         // The seal is the summary of a copy that is made here from the same rows.
         let mut shards = Shards::empty(0, GroupId(0), self.map.clone(), &[], Slot(0), 16);
         let mut copy = ShardCopy::new(&shards, shard, Stay::default());
@@ -270,12 +276,12 @@ impl Restore {
     }
 
     fn push(&mut self, shard: ShardId, by: UserNumber, row: &ShardRow) {
-        let lane = &mut self.lanes[usize::from(shard.0)];
-        if let Some(name) = self.users.name(by).filter(|_| lane.users.insert(by)) {
-            ShardRow::User((by, name.clone())).encode(&mut lane.rows);
+        let stream = &mut self.lanes[usize::from(shard.0)];
+        if let Some(name) = self.users.name(by).filter(|_| stream.users.insert(by)) {
+            ShardRow::User((by, name.clone())).encode(&mut stream.rows);
         }
-        row.encode(&mut lane.rows);
-        if lane.rows.len() >= PIECE_BYTES {
+        row.encode(&mut stream.rows);
+        if stream.rows.len() >= PIECE_BYTES {
             self.full.insert(shard);
         }
     }
@@ -287,11 +293,11 @@ impl Restore {
     }
 
     fn finish(&mut self, shard: ShardId, seal: Option<Seal>) {
-        let lane = &mut self.lanes[usize::from(shard.0)];
-        let Lane { pieces: number, hash, rows, users: _ } = std::mem::take(lane);
-        lane.pieces = number + 1;
-        lane.hash = xxh3_64_with_seed(&rows, hash);
-        let history = HistoryCursor { posted: lane.hash, ..HistoryCursor::default() };
+        let stream = &mut self.lanes[usize::from(shard.0)];
+        let Lane { pieces: number, hash, rows, users: _ } = std::mem::take(stream);
+        stream.pieces = number + 1;
+        stream.hash = xxh3_64_with_seed(&rows, hash);
+        let history = HistoryCursor { posted: stream.hash, ..HistoryCursor::default() };
         self.ready.push(Piece {
             stream: Restore::offer(shard).stream,
             number,
@@ -305,23 +311,25 @@ impl Restore {
 /// What a transaction has done to balances: each transfer with the amounts that it has reserved, released and posted.
 fn movements(transaction: &[Change]) -> Vec<(&Transfer, [u128; 3])> {
     let mut all = Vec::new();
-    // A posted hold and its posting are one change of the balances.
+    // The capture of a hold and its posting are one change of the balances.
     let mut released = BTreeMap::<_, Vec<u128>>::new();
     for change in transaction {
         match &change.what {
             Changed::Transition(transition) => {
-                let Transition::Hold(PendingTransfer { transfer: it, state, posted, .. }) = &**transition else {
+                let Transition::Hold(PendingTransfer { transfer, state, posted, .. }) = &**transition else {
                     continue;
                 };
                 match state {
-                    PendingState::Open => all.push((it, [it.amount, 0, 0])),
-                    PendingState::Posted => released.entry((it.debit, it.credit, *posted)).or_default().push(it.amount),
-                    PendingState::Voided | PendingState::Expired => all.push((it, [0, it.amount, 0])),
+                    PendingState::Open => all.push((transfer, [transfer.amount, 0, 0])),
+                    PendingState::Posted => {
+                        released.entry((transfer.debit, transfer.credit, *posted)).or_default().push(transfer.amount)
+                    }
+                    PendingState::Voided | PendingState::Expired => all.push((transfer, [0, transfer.amount, 0])),
                 }
             }
-            Changed::Posted(Posting { transfer: it, .. }) => {
-                let released = released.get_mut(&(it.debit, it.credit, it.amount)).and_then(Vec::pop);
-                all.push((it, [0, released.unwrap_or(0), it.amount]));
+            Changed::Posted(Posting { transfer, .. }) => {
+                let released = released.get_mut(&(transfer.debit, transfer.credit, transfer.amount)).and_then(Vec::pop);
+                all.push((transfer, [0, released.unwrap_or(0), transfer.amount]));
             }
             Changed::Outcome(_) | Changed::Key(_) => {}
         }
@@ -335,12 +343,13 @@ fn balance_rows<'a>(
     after: impl Fn(AccountId) -> Option<&'a Account>,
     stamp: Stamp,
 ) -> Vec<BalanceRow> {
-    let is_separate = |it: &Change| matches!(&it.what, Changed::Posted(it) if it.kind != PostingKind::Within);
+    let is_separate =
+        |change: &Change| matches!(&change.what, Changed::Posted(posting) if posting.kind != PostingKind::Within);
     let mut legs = Vec::new();
     let within = Some(stamp.txn).filter(|_| !transaction.iter().any(is_separate));
     for (transfer, [reserved, released, posted]) in movements(transaction) {
         for (account, is_debit) in [(transfer.debit, true), (transfer.credit, false)] {
-            let Some(account) = after(account).filter(|it| it.flags.has(Flags::HISTORY)) else { continue };
+            let Some(account) = after(account).filter(|account| account.flags.has(Flags::HISTORY)) else { continue };
             legs.push((account, transfer, BalanceChange { is_debit, reserved, released, posted }));
         }
     }
@@ -348,6 +357,8 @@ fn balance_rows<'a>(
         let is_limited = change.is_debit != account.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
         (account.id, is_limited, change.released == 0)
     });
+
+    // For each account, undo all legs to get the totals from before, then redo them one row at a time.
     let mut rows = Vec::new();
     let at = stamp.date;
     let lead = stamp.moment().lead();

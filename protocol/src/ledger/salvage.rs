@@ -1,5 +1,5 @@
-//! What a replica's state contributes to a [recovery](crate::recover): all its rows, its keys, and what it has in
-//! doubt.
+//! Extracts from a replica's state everything that a [recovery](crate::recover) needs: its rows, its keys, and its
+//! in-doubt transactions.
 
 use crate::ids::{AccountId, Attempt, MoveId, ShardId, Slot, TxnId};
 use crate::ledger::Ledger;
@@ -28,7 +28,7 @@ use crate::wire::codec::{Decode, Encode, wire_struct};
 /// A replica's state at one point of its log, without its rows, keys and accounts.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Stage {
-    /// See [`Timeline::mark`](super::Timeline::mark).
+    /// See [`Timeline::mark`](super::Timeline::watermark).
     pub(crate) mark: Moment,
     /// Its next moment, which is above all its rows and votes.
     pub(crate) next: Moment,
@@ -87,7 +87,7 @@ pub(crate) struct Doubt {
     pub(crate) digest: ContentDigest,
     /// The moment of the vote; `None` after the commit.
     pub(crate) since: Option<Moment>,
-    /// `None` for a transfer or an expiry, of which any row has everything.
+    /// `None` for a transfer or an expiry, which can be rebuilt from any one of its rows.
     pub(crate) transaction: Option<Transaction>,
     /// What a commit writes to the group's keys, without swaps.
     pub(crate) writes: Vec<(Key, Option<Value>)>,
@@ -96,12 +96,13 @@ pub(crate) struct Doubt {
 }
 wire_struct!(Doubt { txn, attempt, digest, since, transaction, writes, before });
 
+/// The previous values of the keys that a transaction swaps, for the keys that satisfy `is_known`.
 fn before(
     transaction: Option<&Transaction>,
     values: &[OperationReply],
     is_known: impl Fn(&Key) -> bool,
 ) -> Vec<(Key, Option<Value>)> {
-    let operations = transaction.into_iter().flat_map(|it| it.operations.iter().enumerate());
+    let operations = transaction.into_iter().flat_map(|transaction| transaction.operations.iter().enumerate());
     let swaps = operations.filter_map(|(index, operation)| {
         let (Operation::Swap(swap), Some(old)) = (operation, swapped(values, index)) else { return None };
         Some([(swap.left.clone(), old.left.clone()), (swap.right.clone(), old.right.clone())])
@@ -112,15 +113,15 @@ fn before(
 fn prepared(state: &LedgerState, held: &Participation) -> Doubt {
     let scope = held.scope(&state.shards);
     let transaction = held.action.transaction();
-    let examined = transaction.map(|it| evaluate_prepared(scope, it)).unwrap_or_default();
+    let evaluation = transaction.map(|transaction| evaluate_prepared(scope, transaction)).unwrap_or_default();
     Doubt {
         txn: held.txn,
         attempt: held.attempt,
         digest: held.digest,
         since: Some(held.since),
         transaction: transaction.cloned(),
-        before: before(transaction, &examined.answers, |key| scope.owns(key)),
-        writes: examined.writes.into_entries().collect(),
+        before: before(transaction, &evaluation.answers, |key| scope.owns(key)),
+        writes: evaluation.writes.into_entries().collect(),
     }
 }
 
@@ -176,21 +177,22 @@ impl<'a> Remains<'a> {
 
     /// The shards and the complete copies, each of the latter with its move.
     fn shards(self) -> impl Iterator<Item = (ShardView<'a>, Option<MoveId>)> {
-        let complete = self.0.moves.arrivals.values().filter(|it| it.progress.state == CopyState::Complete);
-        let copies = complete.map(|it| (it.copy.view(), Some(it.progress.stream.id)));
-        ShardView::own(&self.0.shards).map(|it| (it, None)).chain(copies)
+        let complete = self.0.moves.arrivals.values().filter(|arrival| arrival.progress.state == CopyState::Complete);
+        let copies = complete.map(|arrival| (arrival.copy.view(), Some(arrival.progress.stream.id)));
+        ShardView::own(&self.0.shards).map(|shard| (shard, None)).chain(copies)
     }
 
     pub(crate) fn stage(self) -> Stage {
         let LedgerState { clock, commits, moves, .. } = self.0;
-        let holding = |(it, arrival): (ShardView<'_>, _)| {
-            let guests = it.guests.clone();
-            let away = it.away().collect();
-            Holding { shard: it.id, arrival, guests, away }
+        let holding = |(shard, arrival): (ShardView<'_>, _)| {
+            let moved_in = shard.guests.clone();
+            let moved_out = shard.away().collect();
+            Holding { shard: shard.id, arrival, guests: moved_in, away: moved_out }
         };
         let held = commits.participations().filter(|held| held.waiting.is_none()).map(|held| prepared(self.0, held));
         let decided = commits.all_coordinated().filter(|record| record.verdict == Some(Verdict::Commit));
-        let departed = moves.departures.values().filter(|it| matches!(it.phase, DeparturePhase::Committed(_)));
+        let departed =
+            moves.departures.values().filter(|departure| matches!(departure.phase, DeparturePhase::Committed(_)));
         Stage {
             mark: commits.earliest_vote().into_iter().fold(clock.next(), Moment::earliest),
             next: clock.next(),
@@ -200,7 +202,7 @@ impl<'a> Remains<'a> {
             moved: clock.moved,
             fences: self.0.admission.fences.all(),
             holdings: self.shards().map(holding).collect(),
-            departed: departed.map(|it| it.id).collect(),
+            departed: departed.map(|departure| departure.id).collect(),
             doubts: held.chain(decided.map(committed)).collect(),
             bundles: commits.bundles.all_open().map(|open| (open.bundle.clone(), open.vote.clone())).collect(),
         }
@@ -208,8 +210,8 @@ impl<'a> Remains<'a> {
 
     /// The keys of the shards and copies for which `is_wanted` holds, given their versions.
     pub(crate) fn keys(self, is_wanted: impl Fn(ShardId, (Timestamp, u64)) -> bool) -> Vec<KeyTable> {
-        let shards = self.shards().map(|(it, _)| it).filter(|it| it.id != ShardId::NONE);
-        let wanted = shards.filter(|it| is_wanted(it.id, it.version()));
+        let shards = self.shards().map(|(shard, _)| shard).filter(|shard| shard.id != ShardId::NONE);
+        let wanted = shards.filter(|shard| is_wanted(shard.id, shard.version()));
         let mut tables = Vec::new();
         for shard in wanted {
             let rows = shard.keys().map(|(key, value)| (key.clone(), value.clone())).collect();
@@ -226,12 +228,14 @@ impl<'a> Remains<'a> {
 
     /// The accounts that the group owns.
     pub(crate) fn accounts(self) -> impl Iterator<Item = Account> {
-        ShardView::own(&self.0.shards).flat_map(|it| it.accounts())
+        ShardView::own(&self.0.shards).flat_map(|shard| shard.accounts())
     }
 
-    /// Passes on every row that is still on the disk, whether it counts or not: a row that a move has left behind may
-    /// be the only one that survives. Each comes with the number of the stay that has brought it, and whether this
-    /// group has written it at or after `from`. Returns the rows that cannot be read.
+    /// Calls `each` with every row that is still on disk, and returns the ranges that cannot be read.
+    ///
+    /// Obsolete rows are included, because a row that a move has left behind may be the only surviving copy. `each`
+    /// also gets the number of the ownership period that imported the row, and whether this group wrote it at or after
+    /// `from`.
     ///
     /// # Errors
     /// Those of `each`.
@@ -249,8 +253,8 @@ impl<'a> Remains<'a> {
             Some((of_transition(state, &row, row.transition.clone()).into(), row.stay))
         })?);
         lost.extend(all(Log::Ids, history.outcomes(), from.outcomes, &mut each, |position, (id, row)| {
-            // A participant's note of a commit proves it. That of a rejection does not: the id may have had another
-            // outcome at home.
+            // A participant's pinned commit proves the commit. A pinned rejection proves nothing: the id may have had
+            // another outcome at its home.
             let is_proof = !row.is_pinned || row.outcome == Outcome::Committed;
             // An id outside all ranges is not in the stream either: it can never commit, and any group may have
             // rejected it.
@@ -262,8 +266,7 @@ impl<'a> Remains<'a> {
     }
 }
 
-/// Passes on the changes and stays that `convert` makes of a log's rows. An outcome whose record is unreadable is lost
-/// with it.
+/// Converts each row of one log and passes it to `each`. An outcome whose record is unreadable counts as lost.
 fn all<T: Clone + Decode + Encode + Indexed, E>(
     name: Log,
     log: &RowLog<T>,
@@ -278,14 +281,16 @@ fn all<T: Clone + Decode + Encode + Indexed, E>(
         let mut known = None;
         let read = readable(|| convert(position, scan.once(position).inspect(|row| known = row.timestamp())?));
         if let Ok(change) = read {
-            change.map_or(Ok(()), |(change, stay)| each(change, stay, stay == 0 && position >= from))?;
+            change.map_or(Ok(()), |(change, period)| each(change, period, period == 0 && position >= from))?;
             continue;
         }
+
+        // The row is unreadable. Bound its timestamp, and merge it with an adjacent lost range.
         let (from, to) = known.map_or_else(|| log.index().timestamps_of(position), |at| (at, at));
         let follows = last_lost.replace(position).is_some_and(|last| last + 1 == position);
         match holes.last_mut().filter(|_| follows) {
             Some(last) => {
-                last.count = last.count + 1;
+                last.count += 1;
                 last.from = last.from.min(from);
                 last.to = last.to.max(to);
             }

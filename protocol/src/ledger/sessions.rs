@@ -1,9 +1,10 @@
 //! The registered client sessions, and their stored responses.
 //!
-//! A session is identified by its id and the slot of its registration, so a second registration with the same id is a
-//! different session (hazard S17). It expires some log time after its last use, but not while one of its operations
-//! waits here. New sessions never evict others. Sequence numbers count over all groups, so each group sees only some of
-//! them.
+//! A session is identified by its id and the slot of its registration. So a delayed registration cannot revive an
+//! expired session, whose retries would then be executed again.
+//!
+//! A session expires some log time after its last use, but not while one of its operations waits here. New sessions
+//! never evict others. Sequence numbers count over all groups, so each group sees only some of them.
 //!
 //! A session belongs to the user who registered it, and counts towards that user's [share](crate::share).
 
@@ -98,7 +99,8 @@ impl Sessions {
         }
     }
 
-    /// Registers a session; has no effect if it is registered already. Returns false if there is no room.
+    /// Registers a session, unless it is registered already. Returns false if the user has no capacity left, or another
+    /// user owns the session.
     pub(super) fn register(&mut self, session: Session, owner: UserNumber, now: LogTime) -> bool {
         if self.index.get(&session).is_some() {
             return self.belongs_to(session, owner);
@@ -141,8 +143,8 @@ impl Sessions {
         self.rows.at_mut(number as usize).as_mut()
     }
 
-    /// Records the use of a known session. The time has a granularity of a sixteenth of the lifetime, which expiry
-    /// adds.
+    /// Records the use of a known session. To save updates, the time advances only in steps of a sixteenth of the
+    /// lifetime. Expiry waits one such step longer.
     pub(super) fn touch(&mut self, session: Session, sequence: u64, now: LogTime) {
         let grain = self.grain();
         let Some(state) = self.state(session) else { return };
@@ -213,7 +215,7 @@ impl Sessions {
 
     /// Stores a response.
     pub(super) fn answer(&mut self, session: Session, sequence: u64, results: Vec<CreateResult>) {
-        let room = RESULTS.saturating_sub(self.results);
+        let capacity = RESULTS.saturating_sub(self.results);
         let mut sum = self.sum;
         let Some(state) = self.state(session) else { return };
         let mut freed = 0;
@@ -224,6 +226,8 @@ impl Sessions {
                 sum = sum.wrapping_sub(hash(session, oldest, &old));
             }
         };
+
+        // Evict the responses that have left the window, and then the oldest ones until the new one fits.
         let horizon = state.highest.saturating_add(1).saturating_sub(WINDOW);
         while state.answers.first_key_value().is_some_and(|(oldest, _)| *oldest < horizon) {
             drop_first(state);
@@ -231,8 +235,9 @@ impl Sessions {
         while !state.answers.is_empty() && state.results + results.len() > RESULTS_PER_SESSION {
             drop_first(state);
         }
+
         let mut added = 0;
-        if results.len() <= room {
+        if results.len() <= capacity {
             added = results.len();
             state.results += added;
             sum = sum.wrapping_add(hash(session, sequence, &results));

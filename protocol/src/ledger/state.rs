@@ -30,7 +30,8 @@ pub(super) struct Clock {
     pub(super) time: LogTime,
     /// The replicated date.
     pub(super) date: Date,
-    /// The greatest timestamp that the group has given or applied.
+    /// The greatest timestamp that the group has issued or applied. With the date, it forms a hybrid logical clock
+    /// (Kulkarni et al., "Logical Physical Clocks", 2014).
     pub(super) last: Timestamp,
     /// The ballot of the last applied `LeaderStart`.
     pub(super) leader: Ballot,
@@ -38,19 +39,21 @@ pub(super) struct Clock {
     pub(super) lineage: Lineage,
     /// `None` before the first entry.
     pub(super) members: Option<Members>,
-    /// A Lamport clock that assigns ages to transactions (hazard L6).
+    /// A Lamport clock that assigns ages to transactions. With wall clocks, a group whose clock is behind would win
+    /// every conflict.
     pub(super) ages: u64,
-    /// The timestamp of the last move from or to the group. A recovery knows by it that nothing later has come or gone.
+    /// The timestamp of the last move from or to the group. It proves to a recovery that no data has moved since.
     pub(super) moved: Timestamp,
 }
 
 impl Clock {
-    /// The group's format level. Everything in which levels differ asks here, and never which build runs (hazard G48).
+    /// The group's format version. All version-dependent behaviour must check this, so that different builds apply an
+    /// entry identically.
     pub(super) fn level(&self) -> u8 {
         self.members.as_ref().map_or(OLDEST, |members| members.level)
     }
 
-    /// Whether the group has the [test level](NEXT).
+    /// Whether the group uses the [format version reserved for tests](NEXT).
     pub(super) fn has_test_level(&self) -> bool {
         self.level() == NEXT
     }
@@ -67,33 +70,38 @@ impl Clock {
     /// The moment that [`Clock::fresh`] would return. It never goes back.
     pub(super) fn next(&self) -> Moment {
         let today = Moment::from(self.date);
-        planted!(Bug::DatesAsTimestamps => today, else Moment { timestamp: today.timestamp.max(self.last.next()), ..today })
+        planted!(
+            Bug::DatesAsTimestamps => today,
+            else Moment { timestamp: today.timestamp.max(self.last.next()), ..today }
+        )
     }
 
-    /// Takes a timestamp above all that the group has given or applied.
+    /// Issues a timestamp above all that the group has issued or applied.
     pub(super) fn fresh(&mut self) -> Moment {
         let now = self.next();
         self.last = now.timestamp;
         now
     }
 
-    /// Makes all later timestamps greater than one of another group. The date stays, so that wrong clocks there misdate nothing here.
+    /// Observes another group's timestamp, so that all later ones are greater. The date is unchanged, so a wrong clock
+    /// there cannot misdate anything here.
     pub(super) fn raise(&mut self, timestamp: Timestamp) {
         self.last = self.last.max(timestamp);
     }
 
-    /// The stamp of a transaction that takes effect now, within this group (rule C1).
+    /// Stamps a single-group transaction with a new timestamp, so that it sorts after everything it may have read.
     pub(super) fn stamp(&mut self, by: UserNumber, txn: TxnId) -> Stamp {
         Stamp::new(self.fresh(), by, txn)
     }
 
-    /// The stamp of a decision across groups that takes effect here now (rule C4).
+    /// Stamps a cross-group transaction with the moment of its decision, which is the same in all groups. The clock
+    /// observes it, so that later transactions, which may depend on this one, sort after it.
     pub(super) fn stamp_decided(&mut self, at: Moment, by: UserNumber, txn: TxnId) -> Stamp {
         planted!(Bug::DecisionNotRaised => {}, else self.raise(at.timestamp));
         Stamp::new(at, by, txn)
     }
 
-    /// Raises the age counter to at least that of another group (hazard L6).
+    /// Advances the Lamport clock to at least another group's counter.
     pub(super) fn raise_ages(&mut self, counter: u64) {
         self.ages = self.ages.max(counter);
     }
@@ -167,7 +175,8 @@ impl LedgerState {
     }
 
     /// Whether the current entry waits for history pages. It continues once the
-    /// [tasks](crate::ledger::Ledger::next_task) for them are complete, or [their file](crate::ledger::Files::awaited) is repaired.
+    /// [tasks](crate::ledger::Ledger::next_task) for them are complete, or [their
+    /// file](crate::ledger::HistoryFileSet::awaited) is repaired.
     pub fn is_reading(&self) -> bool {
         self.history.is_reading()
     }

@@ -31,7 +31,8 @@ pub(crate) struct Author {
     pub(crate) number: UserNumber,
 }
 
-/// When a change takes effect, who asked for it, and in which transaction. All its rows have the same stamp (rules C1, C4).
+/// When a change takes effect, who requested it, and in which transaction. All rows of a transaction have the same
+/// moment, in every group, so that no cut separates them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Stamp {
     /// This group's date, or that of a decision across groups.

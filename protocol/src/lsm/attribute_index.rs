@@ -1,8 +1,8 @@
 //! Indexes log rows by attribute: account, code or user data.
 //!
-//! Each row is indexed by (attribute hash, ledger hash, row number). These entries are collected for a run of rows and then sorted
-//! once, so adding a row needs no lookup, and finding one searches each run. There is no list per attribute that would
-//! have to grow and move. The entries of several runs are merged when they are flushed.
+//! Each row is indexed by (attribute hash, ledger hash, row number). These entries are collected for a run of rows and
+//! then sorted once, so adding a row needs no lookup, and finding one searches each run. There is no list per attribute
+//! that would have to grow and move. The entries of several runs are merged when they are flushed.
 //!
 //! A search in some ledgers never examines the rows of others. So neither where it stops nor what it costs tells a user
 //! anything about them.
@@ -39,7 +39,7 @@ const ATTRIBUTE: u64 = !(FIRST_OF_RUN * CHUNKS as u64 - 1);
 /// Flushed index entries per page: 4 KiB.
 const PAGE: usize = 512;
 
-/// Maximum number of runs and rows that one request examines: takes well under a millisecond.
+/// The budget of one request, in examined runs and rows. Spending it takes well under a millisecond.
 pub(crate) const LOOKS: usize = 2048;
 /// Cost of reading a page from a file, in examined rows: a disk may take a tenth of a millisecond.
 const PAGE_LOOKS: usize = 8;
@@ -51,12 +51,12 @@ pub(crate) trait Indexed {
     /// Bytes in an encoded row before the id whose outcome it records, so that a search by id need not decode rows.
     const BEFORE_ID: usize = 0;
 
-    /// A log lets this many times fewer rows wait to be flushed, because they are large, or rare. It also divides the size
-    /// of runs, so a change would make existing files unreadable.
+    /// Divides the number of rows that may wait to be flushed, for rows that are large or rare. It also divides the
+    /// size of runs, so a change would make existing files unreadable.
     const WEIGHT: usize = 1;
 
-    /// Whether all files are compressed. Otherwise only those with rows that a move has brought or left are, and the batches whose
-    /// rows are mostly [worth it](Indexed::is_worth_packing).
+    /// Whether all files are compressed. Otherwise only those with rows that a move has brought or left are, and the
+    /// batches whose rows are mostly [worth it](Indexed::is_worth_packing).
     const IS_PACKED: bool = true;
 
     /// Bits per id in the filters of runs; 12 give 0.3 % false positives, 6 give 10 %.
@@ -91,7 +91,7 @@ pub(crate) trait Indexed {
         None
     }
 
-    /// The same from an encoded row. Flushing asks every row, so a type that can should not decode all of it.
+    /// The id of an encoded row. Flushing calls this forevery row, so implementations should avoid decoding all of it.
     fn id_in(row: &[u8]) -> Option<TxnId>
     where
         Self: Decode,
@@ -105,11 +105,11 @@ pub(crate) trait Indexed {
     }
 }
 
-/// The timestamps of a run of rows, as a few inclusive ranges. With only one, a run that has both new rows and the old ones of a move
-/// would overlap every window of the change stream.
+/// The timestamps of a run of rows, as a few inclusive ranges. With only one, a run that has both new rows and the old
+/// ones of a move would overlap every window of the change stream.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Spans {
-    /// In ascending order, with room for one more while the nearest two are merged.
+    /// In ascending order, with space for one more while the nearest two are merged.
     all: [(Timestamp, Timestamp); Spans::LIMIT + 1],
     len: usize,
 }
@@ -137,7 +137,9 @@ impl Spans {
         }
         self.all.copy_within(at..self.len, at + 1);
         self.all[at] = (timestamp, timestamp);
-        self.len = self.len + 1;
+        self.len += 1;
+
+        // Beyond the limit, merge the two ranges with the smallest gap.
         let gap = |at: &usize| self.all[*at].0.0.saturating_sub(self.all[*at - 1].1.0);
         if let Some(at) = (1..self.len).min_by_key(gap).filter(|_| self.len > Spans::LIMIT) {
             self.all[at - 1].1 = self.all[at].1;
@@ -188,7 +190,8 @@ impl Dates {
     const NONE: Dates =
         Dates { posted: (Date(u64::MAX), Date(0)), effective: (Date(u64::MAX), Date(0)), timestamps: Spans::NONE };
 
-    /// Those of rows whose index cannot be read: they match every period (hazard D7).
+    /// The bounds for rows whose index cannot be read. They match every period, so that a search runs into the hole
+    /// instead of silently skipping these rows.
     fn unknown() -> Dates {
         let mut timestamps = Spans { len: 1, ..Spans::NONE };
         timestamps.all[0] = (Timestamp(0), Timestamp(u64::MAX));
@@ -200,7 +203,7 @@ impl Dates {
         let with = |(first, last): (Date, Date), date| (first.min(date), last.max(date));
         self.posted = with(self.posted, row.date());
         self.effective = with(self.effective, row.effective());
-        for timestamp in row.timestamp() {
+        if let Some(timestamp) = row.timestamp() {
             self.timestamps.add(timestamp);
         }
     }
@@ -256,13 +259,13 @@ pub(crate) struct Found<T> {
     pub(crate) next: Option<u64>,
 }
 
-/// Calls `at` and charges its cost to the budget `looks`; returns `None` without calling it if the budget is used up.
-pub(crate) fn look<T>(looks: &mut usize, at: impl FnOnce() -> T) -> Option<T> {
-    *looks = looks.checked_sub(1)?;
+/// Calls `examine` and charges its cost to `budget`; returns `None` without calling it if the budget is used up.
+pub(crate) fn look<T>(budget: &mut usize, examine: impl FnOnce() -> T) -> Option<T> {
+    *budget = budget.checked_sub(1)?;
     effort::spend(effort::ROW);
     let before = reads();
-    let found = at();
-    *looks = looks.saturating_sub(reads().wrapping_sub(before) * PAGE_LOOKS);
+    let found = examine();
+    *budget = budget.saturating_sub(reads().wrapping_sub(before) * PAGE_LOOKS);
     Some(found)
 }
 
@@ -288,8 +291,8 @@ impl AttributeIndex {
         let Some(row) = row else { return };
         self.dates[run].add(row);
         let rest = hash_of_ledger(row.ledger()) | row_of_run as u64;
-        for of in row.attributes() {
-            self.open.push(self.hash(&of) | rest);
+        for attribute in row.attributes() {
+            self.open.push(self.hash(&attribute) | rest);
         }
     }
 
@@ -304,21 +307,23 @@ impl AttributeIndex {
         self.dates.len()
     }
 
-    /// The start of the run that has a position, which must exist, and whether a row of that run may have such a timestamp and date.
+    /// The start of the run that has a position, which must exist, and whether a row of that run may have such a
+    /// timestamp and date.
     pub(crate) fn may_have(&self, position: u64, wanted: &Range<Timestamp>, (dates, dated): Period<'_>) -> (u64, bool) {
         let run = &self.dates[position as usize / self.run];
         (position - position % self.run as u64, run.overlap(dates, dated) && run.timestamps.overlap(wanted))
     }
 
-    /// For each run before a position that may have rows in a period: the greatest timestamp below `until` that it may have.
+    /// For each run before a position that may have rows in a period: the greatest timestamp below `until` that it may
+    /// have.
     pub(crate) fn newest_below(&self, until: Timestamp, end: u64, (dates, dated): Period<'_>) -> Vec<Timestamp> {
         let runs = self.dates.iter().take((end as usize).div_ceil(self.run));
         runs.filter(|run| run.overlap(dates, dated)).filter_map(|run| run.timestamps.newest_below(until)).collect()
     }
 
     /// The positions of the rows that may have an attribute, in the run that starts at `first`, in order.
-    pub(crate) fn positions_with(&self, first: u64, of: &impl Hash, ledgers: Option<&[u32]>) -> Vec<u64> {
-        let rows = self.rows_with(first as usize / self.run, &entries(self.hash(of), ledgers));
+    pub(crate) fn positions_with(&self, first: u64, attribute: &impl Hash, ledgers: Option<&[u32]>) -> Vec<u64> {
+        let rows = self.rows_with(first as usize / self.run, &entries(self.hash(attribute), ledgers));
         rows.into_iter().map(|row| first + row).collect()
     }
 
@@ -373,35 +378,35 @@ impl AttributeIndex {
         self.flushed[batch] = attributes;
     }
 
-    fn hash(&self, of: &impl Hash) -> u64 {
-        self.hasher.hash_one(of) & ATTRIBUTE
+    fn hash(&self, attribute: &impl Hash) -> u64 {
+        self.hasher.hash_one(attribute) & ATTRIBUTE
     }
 
-    /// Finds rows. Stops when it has examined as many runs and rows as the budget `looks` allows, and reduces the
-    /// budget accordingly. `row` returns the row at a position; `None` for a gap.
+    /// Finds rows. Stops when it has examined as many runs and rows as `budget` allows, and reduces the budget
+    /// accordingly. `row` returns the row at a position; `None` for a gap.
     pub(crate) fn find<T: Indexed>(
         &self,
         wanted: Wanted<T::Attribute>,
-        looks: &mut usize,
+        budget: &mut usize,
         row: impl Fn(u64) -> Option<T>,
     ) -> Found<T> {
-        self.find_where(wanted, looks, row, |_| true)
+        self.find_where(wanted, budget, row, |_| true)
     }
 
     /// Finds the first row, and examines no further one. If the budget ends before, returns where to continue.
     pub(crate) fn first<T: Indexed>(
         &self,
         wanted: Wanted<T::Attribute>,
-        looks: &mut usize,
+        budget: &mut usize,
         row: impl Fn(u64) -> Option<T>,
     ) -> Result<Option<T>, u64> {
-        // A page without room stops at the first row that it would take.
+        // A search with a limit of 0 stops at the first row that matches.
         let is_found = Cell::new(false);
         let note = |_: &T| {
             is_found.set(true);
             true
         };
-        match self.find_where(Wanted { limit: 0, ..wanted }, looks, &row, note).next {
+        match self.find_where(Wanted { limit: 0, ..wanted }, budget, &row, note).next {
             Some(position) if !is_found.get() => Err(position),
             found => Ok(found.and_then(row)),
         }
@@ -411,7 +416,7 @@ impl AttributeIndex {
     pub(crate) fn find_where<T: Indexed>(
         &self,
         wanted: Wanted<T::Attribute>,
-        looks: &mut usize,
+        budget: &mut usize,
         row: impl Fn(u64) -> Option<T>,
         is_wanted: impl Fn(&T) -> bool,
     ) -> Found<T> {
@@ -431,14 +436,18 @@ impl AttributeIndex {
                 }
                 continue;
             }
-            let with = || self.rows_with(first as usize / self.run, &entries);
-            let Some(mut here) = look(looks, with) else { return Found { rows, next: Some(edge) } };
-            *looks = looks.saturating_sub(entries.len() / LEDGERS_PER_LOOK);
+
+            // The index has only hashes, so each candidate is checked against its row.
+            let lookup = || self.rows_with(first as usize / self.run, &entries);
+            let Some(mut candidates) = look(budget, lookup) else { return Found { rows, next: Some(edge) } };
+            *budget = budget.saturating_sub(entries.len() / LEDGERS_PER_LOOK);
             if newest {
-                here.reverse();
+                candidates.reverse();
             }
-            for position in here.into_iter().map(|row| first + row).filter(|position| positions.contains(position)) {
-                let Some(found) = look(looks, || row(position)) else { return Found { rows, next: Some(position) } };
+            for position in
+                candidates.into_iter().map(|row| first + row).filter(|position| positions.contains(position))
+            {
+                let Some(found) = look(budget, || row(position)) else { return Found { rows, next: Some(position) } };
                 let Some(found) = found else { continue };
                 let date = if dated == Dated::Posted { found.date() } else { found.effective() };
                 if !dates.contains(&date) || found.attributes().all(|attribute| attribute != of) {
@@ -624,23 +633,23 @@ mod tests {
         index
     }
 
-    fn pages(index: &AttributeIndex, rows: Range<u64>, newest: bool, limit: usize, looks: usize) -> Vec<u64> {
+    fn pages(index: &AttributeIndex, rows: Range<u64>, newest: bool, limit: usize, budget: usize) -> Vec<u64> {
         pages_of(
             index,
             Wanted { of: 3, ledgers: None, dated: Dated::Posted, positions: rows, dates: ALL, newest, limit },
-            looks,
+            budget,
         )
     }
 
-    fn pages_of(index: &AttributeIndex, wanted: Wanted<u64>, looks: usize) -> Vec<u64> {
+    fn pages_of(index: &AttributeIndex, wanted: Wanted<u64>, budget: usize) -> Vec<u64> {
         let newest = wanted.newest;
         let limit = wanted.limit;
         let mut found = Vec::new();
         let mut left = wanted.positions.clone();
         loop {
-            let mut allowed = looks;
+            let mut allowed = budget;
             let page = index.find(Wanted { positions: left.clone(), ..wanted.clone() }, &mut allowed, row);
-            assert!(page.rows.len() <= limit && allowed <= looks);
+            assert!(page.rows.len() <= limit && allowed <= budget);
             found.extend(page.rows.into_iter().map(|Row(position)| position));
             match page.next {
                 None => return found,
@@ -655,12 +664,12 @@ mod tests {
         let index = index();
         for rows in [0..ROWS, 0..1, 7..8, RUN - 3..RUN + 9, 2 * RUN..3 * RUN, ROWS - 1..ROWS, 5..5] {
             let mut wanted: Vec<u64> = rows.clone().filter(|row| row % 7 == 3 || row % 7 == 2).collect();
-            for (limit, looks) in [(1, 2), (100, 2), (1024, 3), (usize::MAX, LOOKS)] {
-                assert_eq!(pages(&index, rows.clone(), false, limit, looks), wanted, "{rows:?}");
+            for (limit, budget) in [(1, 2), (100, 2), (1024, 3), (usize::MAX, LOOKS)] {
+                assert_eq!(pages(&index, rows.clone(), false, limit, budget), wanted, "{rows:?}");
             }
             wanted.reverse();
-            for (limit, looks) in [(1, 2), (100, 2), (1024, 3), (usize::MAX, LOOKS)] {
-                assert_eq!(pages(&index, rows.clone(), true, limit, looks), wanted, "{rows:?}");
+            for (limit, budget) in [(1, 2), (100, 2), (1024, 3), (usize::MAX, LOOKS)] {
+                assert_eq!(pages(&index, rows.clone(), true, limit, budget), wanted, "{rows:?}");
             }
         }
     }
@@ -687,14 +696,14 @@ mod tests {
                 assert_eq!(pages_of(&index, wanted, LOOKS), expected, "{dates:?}");
             }
         }
-        let mut looks = LOOKS;
+        let mut budget = LOOKS;
         let dates = Date(0)..=Date(93);
         index.find(
             Wanted { of: 3, ledgers: None, dated: Dated::Posted, positions: 0..ROWS, dates, newest: false, limit: 3 },
-            &mut looks,
+            &mut budget,
             row,
         );
-        assert_eq!(looks, LOOKS, "no run has such a date");
+        assert_eq!(budget, LOOKS, "no run has such a date");
     }
 
     #[test]
@@ -709,9 +718,9 @@ mod tests {
             newest,
             limit: 10,
         };
-        let mut looks = 2;
-        let page = index.find(absent(false), &mut looks, row);
-        assert_eq!((page, looks), (Found { rows: vec![], next: Some(2 * RUN) }, 0));
+        let mut budget = 2;
+        let page = index.find(absent(false), &mut budget, row);
+        assert_eq!((page, budget), (Found { rows: vec![], next: Some(2 * RUN) }, 0));
         let page = index.find(absent(true), &mut 2, row);
         assert_eq!(page, Found { rows: vec![], next: Some(2 * RUN - 1) });
         let page = index.find(absent(true), &mut LOOKS.clone(), row);

@@ -46,8 +46,8 @@ impl Filter {
         }
     }
 
-    /// Reads a word of the block for `hash`. Calling this for many hashes in a tight loop makes memory fetch their
-    /// blocks at the same time.
+    /// Reads a word of the block for `hash`. Calling this for many hashes in a tight loop prefetches their blocks in
+    /// parallel.
     pub(super) fn peek(&self, hash: u64) -> u64 {
         self.blocks[self.block(hash)].0[0]
     }

@@ -1,12 +1,14 @@
 //! Paged files, written once sequentially and read one page at a time.
 //!
-//! Each page has a checksum, seeded with the page's and the file's number. A damaged, misplaced or unreadable page is
-//! a *hole*: the file remembers it, and the reader's result is discarded ([`readable`]). The last page, the *index*, contains the end of each other page and the data for
-//! finding their contents; the eight bytes after it say where it begins. So a file can be reopened given only its
-//! number. In every version of the format, the index begins with its checksum and that version, in two bytes.
+//! Each page has a checksum, seeded with the page's and the file's number. A damaged, misplaced or unreadable page is a
+//! *hole*: the file remembers it, and the reader's result is discarded ([`readable`]).
 //!
-//! A *packed* file has its pages compressed with LZ4. All files are packed except those of new raw transfers, because
-//! packing would be a large part of their cost.
+//! The last page, the *index*, contains the end offset of every other page, and a footer for finding their contents.
+//! The eight bytes after it say where it begins, so a file can be reopened given only its number. In every version of
+//! the format, the index begins with its checksum and the version, in two bytes.
+//!
+//! Pages are compressed with LZ4, except in the files of new raw transfers, where that would be a large part of their
+//! cost.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,7 +75,7 @@ pub trait RowFile: Send + Sync {
     fn number(&self) -> u64;
 
     /// Makes the file durable and gives it an additional, permanent name. Returns how many bytes had to be written to
-    /// disk for this. A missing file stays missing (hazard D26).
+    /// disk for this. A missing file stays missing without an error, so that it does not prevent snapshots.
     ///
     /// # Errors
     /// If the file may not be durable; in memory it never is.
@@ -81,7 +83,7 @@ pub trait RowFile: Send + Sync {
         Err(std::io::ErrorKind::Unsupported.into())
     }
 
-    /// Replaces the content under all names of the file. Only a planted bug does that (hazard D4).
+    /// Replaces the content under all names of the file. Only a planted bug does that.
     #[doc(hidden)]
     fn overwrite(&self, _bytes: &[u8]) {}
 }
@@ -173,8 +175,8 @@ thread_local! {
     static HAS_FAILED: Cell<Option<bool>> = const { Cell::new(None) };
 }
 
-/// Counts the files that were found damaged, so that a log need not look at all of its files in each turn. It only triggers that
-/// search, so it does no harm that all logs of a process share it.
+/// Counts the files that were found damaged, so that a log need not look at all of its files in each turn. It only
+/// triggers that search, so it does no harm that all logs of a process share it.
 static FINDINGS: AtomicU64 = AtomicU64::new(0);
 
 pub(super) fn findings() -> u64 {
@@ -186,8 +188,9 @@ pub(super) fn findings() -> u64 {
 #[error("a page of the history is damaged or missing")]
 pub struct Unreadable;
 
-/// Runs code that reads the history, and discards its result if it has met a hole. That code takes the hole for gaps, so it must
-/// change nothing that is used afterwards. Outside this function a hole panics: no reader can mistake it for a gap (hazard D1).
+/// Runs code that reads the history, and discards its result if it has met a hole. To that code a hole looks like
+/// absent rows, so it must change nothing that is used afterwards. Outside this function a hole panics, because a
+/// lookup that took it for absent rows could post a transfer twice.
 ///
 /// # Errors
 /// If a page could not be read. Its file is then marked as damaged.
@@ -260,7 +263,7 @@ impl PageCache {
     }
 }
 
-/// Why a page is not at hand.
+/// Why a page is not available at once.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Absence {
     /// It must be read from the disk.
@@ -270,20 +273,28 @@ pub(crate) enum Absence {
 }
 
 impl Pages {
-    fn new(file: Arc<dyn RowFile>, ends: Vec<u64>, bytes: u64, is_packed: bool) -> Pages {
-        let (is_damaged, at_hand) = Default::default();
-        Pages { ends: ends.into(), file, bytes, is_packed, is_repair: false, is_damaged, at_hand }
+    fn new(file: Arc<dyn RowFile>, ends: Vec<u64>, bytes: u64, is_compressed: bool) -> Pages {
+        Pages {
+            ends: ends.into(),
+            file,
+            bytes,
+            is_packed: is_compressed,
+            is_repair: false,
+            is_damaged: AtomicBool::new(false),
+            at_hand: Mutex::default(),
+        }
     }
 
     /// Opens a file written earlier, and returns the data from its index; `None` if either is damaged, or of another
     /// version.
     pub(super) fn open<T: Decode>(file: Arc<dyn RowFile>) -> Option<(Pages, T)> {
+        // Retry once, because a disk error may be transient.
         let index = read_index(&*file).or_else(|| read_index(&*file));
         let size = file.size();
         let index = index?;
-        let (ends, is_packed, leads) = from_stored(&index[INDEX_HEAD..]).ok()?;
-        let pages = Pages::new(file, ends, size, is_packed);
-        Some((pages, leads))
+        let (ends, is_compressed, footer) = from_stored(&index[INDEX_HEAD..]).ok()?;
+        let pages = Pages::new(file, ends, size, is_compressed);
+        Some((pages, footer))
     }
 
     /// A file that is missing, or whose index is damaged: all of its pages are holes.
@@ -335,12 +346,12 @@ impl Pages {
 
     /// The known holes among the first `count` pages, each with whether it is lost.
     pub(super) fn holes(&self, count: usize) -> Vec<(usize, bool)> {
-        let known = self.at_hand();
-        (0..count).filter(|page| self.is_hole(&known, *page)).map(|page| (page, known.lost.contains(&page))).collect()
+        let cache = self.at_hand();
+        (0..count).filter(|page| self.is_hole(&cache, *page)).map(|page| (page, cache.lost.contains(&page))).collect()
     }
 
-    fn is_hole(&self, known: &PageCache, number: usize) -> bool {
-        number >= self.ends.len() || known.holes.contains(&number)
+    fn is_hole(&self, cache: &PageCache, number: usize) -> bool {
+        number >= self.ends.len() || cache.holes.contains(&number)
     }
 
     pub(super) fn note_damage(&self) {
@@ -376,24 +387,24 @@ impl Pages {
         Some(page)
     }
 
-    /// A page that can be had without waiting for the disk, such as from the page cache. Reading it again cannot fail for as long
-    /// as the result is kept (hazard D2).
+    /// Returns a page if that needs no wait for the disk, for example from the page cache. While the result is kept,
+    /// reading the page again cannot fail, so applying never meets a hole in the middle of a command.
     pub(super) fn pin(&self, number: usize) -> Result<Page, Absence> {
-        let mut known = self.at_hand();
-        let page = match known.get(number) {
+        let mut cache = self.at_hand();
+        let page = match cache.get(number) {
             Some(page) => page,
-            None if self.is_hole(&known, number) => return Err(Absence::Hole),
+            None if self.is_hole(&cache, number) => return Err(Absence::Hole),
             None => {
-                drop(known);
+                drop(cache);
                 let page = self.read_with(number, |offset, into| self.file.read_at_once(offset, into));
                 let page = page.ok_or(Absence::OnDisk)?;
                 READS.set(READS.get().wrapping_add(1));
-                known = self.at_hand();
-                known.last = Some((number, page.clone()));
+                cache = self.at_hand();
+                cache.last = Some((number, page.clone()));
                 page
             }
         };
-        known.pin(number, &page);
+        cache.pin(number, &page);
         Ok(page)
     }
 
@@ -404,7 +415,7 @@ impl Pages {
         Some(page)
     }
 
-    /// As [`page`](Self::page), for a thread that goes through the file.
+    /// As [`page`](Self::page), but bypasses the cache. For sequential scans.
     pub(super) fn uncached(&self, number: usize) -> Option<Page> {
         effort::spend(effort::PAGE);
         // A failing disk may take seconds for each attempt.
@@ -453,7 +464,8 @@ impl Pages {
     }
 }
 
-/// Where a file says that its index is. If its last bytes are zeroed or unreadable, that is the whole file, which may not fit into memory.
+/// Where a file says that its index is. If its last bytes are zeroed or unreadable, that is the whole file, which may
+/// not fit into memory.
 fn find_index(file: &dyn RowFile) -> Option<Range<u64>> {
     let end = file.size().checked_sub(size_of::<u64>() as u64)?;
     let mut start = [0; size_of::<u64>()];
@@ -477,7 +489,8 @@ fn read_index(file: &dyn RowFile) -> Option<Vec<u8>> {
     Some(read_range(file, start..end)).filter(|index| may_be_index(index) && is_intact(file.number(), INDEX, index))
 }
 
-/// The version of a file that is intact, but that this build cannot read. Such a file must not be taken for damaged, and replaced.
+/// The version of a file that is intact, but that this build cannot read. Such a file must not be taken for damaged,
+/// and replaced.
 pub(crate) fn other_version(file: &dyn RowFile) -> Option<u16> {
     let Range { start, end } = find_index(file)?;
     let head = read_range(file, start..start + INDEX_HEAD as u64);
@@ -510,14 +523,22 @@ pub(super) struct PageWriter<'a, D: RowDevice> {
 
 impl<'a, D: RowDevice> PageWriter<'a, D> {
     /// Creates the file.
-    pub(super) fn new(device: &'a mut D, is_packed: bool) -> Result<PageWriter<'a, D>, D::Error> {
+    pub(super) fn new(device: &'a mut D, is_compressed: bool) -> Result<PageWriter<'a, D>, D::Error> {
         let file = device.create()?;
-        Ok(PageWriter { device, file, ends: Vec::new(), written: 0, buffer: Vec::new(), is_packed, is_repair: false })
+        Ok(PageWriter {
+            device,
+            file,
+            ends: Vec::new(),
+            written: 0,
+            buffer: Vec::new(),
+            is_packed: is_compressed,
+            is_repair: false,
+        })
     }
 
     /// Creates a file that replaces a damaged one.
-    pub(super) fn for_repair(device: &'a mut D, is_packed: bool) -> Result<PageWriter<'a, D>, D::Error> {
-        Ok(PageWriter { is_repair: true, ..PageWriter::new(device, is_packed)? })
+    pub(super) fn for_repair(device: &'a mut D, is_compressed: bool) -> Result<PageWriter<'a, D>, D::Error> {
+        Ok(PageWriter { is_repair: true, ..PageWriter::new(device, is_compressed)? })
     }
 
     /// Appends a hole: a page with a wrong checksum, which earlier versions take for damage, too.
@@ -528,8 +549,8 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
 
     /// Appends a page.
     pub(super) fn push(&mut self, content: &[u8]) -> Result<(), D::Error> {
-        let packed = self.is_packed.then(|| lz4_flex::block::compress_prepend_size(content));
-        let content = packed.as_deref().unwrap_or(content);
+        let compressed = self.is_packed.then(|| lz4_flex::block::compress_prepend_size(content));
+        let content = compressed.as_deref().unwrap_or(content);
         self.buffer.extend_from_slice(&checksum(&self.file, self.ends.len(), content));
         self.buffer.extend_from_slice(content);
         self.ends.push(self.written + self.buffer.len() as u64);
@@ -543,8 +564,8 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
         Ok(())
     }
 
-    /// Completes the file. The index also stores `leads`, the data for finding the pages' contents.
-    pub(super) fn finish(mut self, leads: &impl Encode) -> Result<Pages, D::Error> {
+    /// Completes the file. The index also stores `footer`, the data for finding the pages' contents.
+    pub(super) fn finish(mut self, footer: &impl Encode) -> Result<Pages, D::Error> {
         let start = self.written + self.buffer.len() as u64;
         // In place, because the filter of a large run has hundreds of megabytes.
         let at = self.buffer.len();
@@ -552,14 +573,14 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
         encode_array_len(&mut self.buffer, 3);
         self.ends.encode(&mut self.buffer);
         self.is_packed.encode(&mut self.buffer);
-        leads.encode(&mut self.buffer);
+        footer.encode(&mut self.buffer);
         let (head, content) = self.buffer[at..].split_at_mut(HEAD);
         head.copy_from_slice(&checksum(&self.file, INDEX, content));
         self.buffer.extend_from_slice(&start.to_be_bytes());
         self.flush()?;
         self.device.finish(&mut self.file)?;
-        let PageWriter { file, ends, written, is_packed, is_repair, .. } = self;
-        Ok(Pages { is_repair, ..Pages::new(Arc::new(file), ends, written, is_packed) })
+        let PageWriter { file, ends, written, is_packed: is_compressed, is_repair, .. } = self;
+        Ok(Pages { is_repair, ..Pages::new(Arc::new(file), ends, written, is_compressed) })
     }
 }
 
@@ -587,9 +608,9 @@ pub(crate) fn page_ends(number: u64, start: u64, index: &[u8]) -> Option<Vec<u64
 mod tests {
     use super::*;
 
-    fn written(pages: &[&[u8]], is_packed: bool) -> Pages {
+    fn written(pages: &[&[u8]], is_compressed: bool) -> Pages {
         let mut device = MemoryDevice::default();
-        let mut writer = PageWriter::new(&mut device, is_packed).unwrap();
+        let mut writer = PageWriter::new(&mut device, is_compressed).unwrap();
         for page in pages.iter() {
             writer.push(page).unwrap();
         }
@@ -599,10 +620,10 @@ mod tests {
     #[test]
     fn pages_are_read_as_they_were_written_and_after_the_file_was_opened_again() {
         let large = vec![7; WRITE + 1];
-        for is_packed in [false, true] {
-            let pages = written(&[b"one", &large, b"", b"four"], is_packed);
-            let (again, leads) = Pages::open::<u64>(pages.file().clone()).unwrap();
-            assert_eq!((leads, again.bytes(), pages.bytes() < WRITE as u64), (7, pages.bytes(), is_packed));
+        for is_compressed in [false, true] {
+            let pages = written(&[b"one", &large, b"", b"four"], is_compressed);
+            let (again, footer) = Pages::open::<u64>(pages.file().clone()).unwrap();
+            assert_eq!((footer, again.bytes(), pages.bytes() < WRITE as u64), (7, pages.bytes(), is_compressed));
             for (number, content) in [(3, &b"four"[..]), (0, b"one"), (1, &large), (1, &large), (2, b"")] {
                 assert_eq!(&*pages.page(number).unwrap(), content, "page {number}");
                 assert_eq!(&*again.page(number).unwrap(), content, "page {number}");

@@ -1,4 +1,5 @@
-//! Finds the rows that record an id. Most ids have one; an id whose account has left and returned has a row for each stay.
+//! Finds the rows that record an id. Most ids have one; an id whose account has left and returned has a row for each
+//! ownership period.
 //!
 //! The newest ids are in hash tables. When several batches of rows have been flushed, their ids become a *run*: a file
 //! of sorted ids in pages, with the first id of each page and a [`Filter`] in memory. Overlapping runs of similar size
@@ -29,7 +30,8 @@ use crate::wire::codec::wire_struct;
 const RUNS: usize = 8;
 /// Number of runs of one size class that are merged even without overlap, if new ids must be looked up in them.
 const MANY: usize = 64;
-/// Maximum size of a merged run, in batches of rows: 134 million ids. A merge has the run's filter in memory three times.
+/// Maximum size of a merged run, in batches of rows: 134 million ids. A merge has the run's filter in memory three
+/// times.
 const LARGEST: usize = 2048;
 /// Ids per page: 10 KiB. A page has more if the entries of an id would be split otherwise.
 const PAGE: usize = 256;
@@ -61,8 +63,8 @@ fn decode(row: &[u8; ROW]) -> IdEntry {
 /// Adds the positions of an id's entries in a page.
 fn find_in_page(txn: TxnId, page: &[u8], found: &mut Candidates) {
     let ids = page.as_chunks().0;
-    let from = ids[ids.partition_point(|place| decode(place).0 < txn)..].iter().map(decode);
-    found.extend(from.take_while(|place| place.0 == txn).map(|(_, position)| position));
+    let from = ids[ids.partition_point(|entry| decode(entry).0 < txn)..].iter().map(decode);
+    found.extend(from.take_while(|entry| entry.0 == txn).map(|(_, position)| position));
 }
 
 /// A sorted file of flushed ids.
@@ -93,37 +95,37 @@ struct Leads {
 wire_struct!(Leads { fences, last, len, filter });
 
 impl Run {
-    /// Writes sorted ids, at most `room` of them.
+    /// Writes sorted ids, at most `capacity` of them.
     pub(super) fn write<D: RowDevice>(
         ids: impl Iterator<Item = IdEntry>,
-        room: usize,
+        capacity: usize,
         Filters { hasher, bits }: &Filters,
         mut writer: PageWriter<'_, D>,
     ) -> Result<Run, D::Error> {
-        let mut filter = Filter::with_bits(room * bits);
+        let mut filter = Filter::with_bits(capacity * bits);
         let mut fences = Vec::new();
         let mut page = Vec::new();
         let mut len = 0;
         let mut last = TxnId::default();
-        for place in ids {
-            if page.len() >= PAGE * ROW && place.0 != last {
+        for entry in ids {
+            if page.len() >= PAGE * ROW && entry.0 != last {
                 writer.push(&page)?;
                 page.clear();
             }
             if page.is_empty() {
-                fences.push(place.0);
+                fences.push(entry.0);
             }
-            let hash = hasher.hash_one(place.0);
+            let hash = hasher.hash_one(entry.0);
             planted!(Bug::FilterForgets => if !hash.is_multiple_of(16) { filter.add(hash) }, else filter.add(hash));
-            encode(&place, &mut page);
-            len = len + 1;
-            last = place.0;
+            encode(&entry, &mut page);
+            len += 1;
+            last = entry.0;
         }
         if !page.is_empty() {
             writer.push(&page)?;
         }
-        let leads = Leads { fences, last, len: len as u64, filter: filter.to_bytes() };
-        Ok(Run { pages: Arc::new(writer.finish(&leads)?), fences: leads.fences.into(), last, len, filter })
+        let footer = Leads { fences, last, len: len as u64, filter: filter.to_bytes() };
+        Ok(Run { pages: Arc::new(writer.finish(&footer)?), fences: footer.fences.into(), last, len, filter })
     }
 
     /// Opens a file written earlier; returns `None` if it is damaged.
@@ -138,7 +140,7 @@ impl Run {
         })
     }
 
-    /// Stands in for a file that cannot be opened. It may have any id, so every lookup meets a hole (hazard D1).
+    /// Stands in for a file that cannot be opened. It may have any id, so every lookup meets a hole.
     pub(super) fn unusable(pages: Pages) -> Run {
         let last = TxnId { id: TransferId(u128::MAX), first: AccountId(u128::MAX) };
         Run { pages: pages.into(), fences: [TxnId::default()].into(), last, len: 0, filter: Filter::full() }
@@ -166,7 +168,7 @@ impl Run {
         let is_within = id <= self.last.id && self.fences.first().is_some_and(|first| first.id <= id);
         let before = self.fences.partition_point(|fence| fence.id < id).saturating_sub(1);
         let page = if is_within { before } else { self.fences.len() };
-        self.places_from(page).skip_while(move |place| place.0.id < id).take_while(move |place| place.0.id == id)
+        self.places_from(page).skip_while(move |entry| entry.0.id < id).take_while(move |entry| entry.0.id == id)
     }
 
     /// All entries from a page on, read page by page.
@@ -213,6 +215,7 @@ impl Runnable for Compaction {
     type Output = Option<Arc<Run>>;
 
     fn run<D: RowDevice>(&self, device: &mut D) -> Result<Option<Arc<Run>>, D::Error> {
+        // A purge rewrites one run, if that removes enough.
         if let (Some(stale), [run]) = (&self.stale, &self.runs[..]) {
             let kept = || run.places_from(0).filter(|(_, position)| !stale.has(*position));
             return match kept().count() {
@@ -221,6 +224,8 @@ impl Runnable for Compaction {
                 ids => Ok(Some(Arc::new(Run::write(kept(), ids, &self.filters, PageWriter::new(device, true)?)?))),
             };
         }
+
+        // Otherwise merge the sorted sources, with a heap of the next entry of each.
         let runs = planted!(Bug::RunLostInMerge => self.runs.get(1..).unwrap_or_default(), else self.runs.as_slice());
         let batches =
             self.batches.iter().map(|ids| -> Box<dyn Iterator<Item = IdEntry>> { Box::new(ids.iter().copied()) });
@@ -230,13 +235,14 @@ impl Runnable for Compaction {
         let mut next: BinaryHeap<_> = first.collect();
         let merged = std::iter::from_fn(|| {
             let mut least = next.peek_mut()?;
-            let Reverse((place, source)) = *least;
+            let Reverse((entry, source)) = *least;
             match sources[source].next() {
-                Some(place) => *least = Reverse((place, source)),
+                Some(entry) => *least = Reverse((entry, source)),
                 None => drop(PeekMut::pop(least)),
             }
-            Some(place)
+            Some(entry)
         });
+
         let ids = self.batches.iter().map(|ids| ids.len()).chain(self.runs.iter().map(|run| run.len)).sum();
         if ids == 0 {
             return Ok(None);
@@ -282,7 +288,7 @@ pub(super) struct IdIndex {
     jobs: [Option<Arc<Job<Compaction>>>; 2],
     /// Whether there is a new run since the last search for runs to merge.
     may_merge: bool,
-    /// Whether the next new run is packed.
+    /// Whether the next new run is compressed.
     packs_next: bool,
 }
 
@@ -350,8 +356,8 @@ impl IdIndex {
         &self.runs
     }
 
-    /// The first result of `check` for the positions of all rows that record an id, and possibly of others. It gets the newer
-    /// ones first, and if one of these has a result, no run is read.
+    /// Calls `check` with the positions of the rows that may record an id, and returns its first result. The candidates
+    /// in memory come first; if they give a result, no run is read.
     #[inline]
     pub(super) fn find_map<R>(&self, txn: TxnId, mut check: impl FnMut(Candidates) -> Option<R>) -> Option<R> {
         if self.is_empty() {
@@ -396,8 +402,8 @@ impl IdIndex {
             found.extend(ids.take(SHARED).map(|(_, position)| position).filter(|position| *position >= from));
         };
         for ids in &self.flushed {
-            let first = ids.partition_point(|place| place.0.id < id);
-            add(&mut ids[first..].iter().copied().take_while(|place| place.0.id == id));
+            let first = ids.partition_point(|entry| entry.0.id < id);
+            add(&mut ids[first..].iter().copied().take_while(|entry| entry.0.id == id));
         }
         for run in self.runs.iter() {
             add(&mut run.places_of(id));
@@ -406,7 +412,7 @@ impl IdIndex {
         found
     }
 
-    /// Makes memory fetch the data for looking up these ids.
+    /// Loads the data for looking up these ids into the CPU cache.
     pub(super) fn fetch(&self, txns: &[TxnId]) {
         if self.is_empty() {
             return;
@@ -424,13 +430,13 @@ impl IdIndex {
         }
     }
 
-    /// Makes memory fetch the data for inserting these ids.
+    /// Loads the data for inserting these ids into the CPU cache.
     pub(super) fn fetch_room(&self, txns: &[TxnId]) {
         black_box(self.open.as_ref().map(|table| txns.iter().fold(0, |all, txn| all | table.peek(txn))));
     }
 
-    /// The positions that [`find_map`](Self::find_map) may check. Pins the pages that it reads, without waiting for the disk. The
-    /// error is a page that must be read first.
+    /// The positions that [`find_map`](Self::find_map) may check. Pins the pages that it reads, without waiting for the
+    /// disk. The error is a page that must be read first.
     pub(super) fn prefetch(&mut self, txn: TxnId, pins: &mut Pins) -> Result<Candidates, PageRef> {
         if self.is_empty() {
             return Ok(Candidates::new());
@@ -478,13 +484,13 @@ impl IdIndex {
     }
 
     /// Adds the sorted ids of the next flushed batch.
-    pub(super) fn add_flushed(&mut self, ids: Arc<Vec<IdEntry>>, is_packed: bool) {
+    pub(super) fn add_flushed(&mut self, ids: Arc<Vec<IdEntry>>, is_compressed: bool) {
         self.flushed.push_back(ids);
-        self.packs_next |= is_packed;
+        self.packs_next |= is_compressed;
     }
 
-    /// Starts writing a new run, or merging runs, unless one is in progress. Nothing is merged while a run is `damaged`, but
-    /// it is copied if all of its pages can be read.
+    /// Starts writing a new run, or merging runs, unless one is in progress. Nothing is merged while a run is
+    /// `damaged`, but it is copied if all of its pages can be read.
     pub(super) fn next_merge(&mut self, damaged: Option<u64>) -> Option<StorageTask> {
         let [new, merged] = &self.jobs;
         let (batches, runs) = if new.is_none() && self.flushed.len() >= self.batches {
@@ -497,12 +503,18 @@ impl IdIndex {
         } else {
             return None;
         };
-        let is_packed = if runs.is_empty() {
+        let is_compressed = if runs.is_empty() {
             std::mem::take(&mut self.packs_next)
         } else {
             runs.iter().any(|run| run.pages.is_packed())
         };
-        let job = Job::new(Compaction { filters: self.filters.clone(), batches, runs, stale: None, is_packed });
+        let job = Job::new(Compaction {
+            filters: self.filters.clone(),
+            batches,
+            runs,
+            stale: None,
+            is_packed: is_compressed,
+        });
         self.jobs[usize::from(job.what.is_long())] = Some(job.clone());
         Some(StorageTask(Work::Compaction(job)))
     }
@@ -521,20 +533,20 @@ impl IdIndex {
         self.jobs[1].insert(job).clone()
     }
 
-    /// Runs to merge: enough of the newest run's size class that overlap with it, up to [`LARGEST`]. Runs of more than half that
-    /// size do not count, and are never merged again.
+    /// Runs to merge: enough of the newest run's size class that overlap with it, up to [`LARGEST`]. Runs of more than
+    /// half that size do not count, and are never merged again.
     fn alike(&self) -> Option<Vec<Arc<Run>>> {
-        let mut room = LARGEST * self.together / self.batches;
-        let small = self.runs.iter().filter(move |run| run.len <= room / 2);
+        let mut capacity = LARGEST * self.together / self.batches;
+        let small = self.runs.iter().filter(move |run| run.len <= capacity / 2);
         let newest = small.clone().next_back()?;
-        let alike = |run: &&Arc<Run>| run.size(self.together) == newest.size(self.together);
-        let mut runs: Vec<_> = small.filter(alike).cloned().collect();
+        let is_same_class = |run: &&Arc<Run>| run.size(self.together) == newest.size(self.together);
+        let mut runs: Vec<_> = small.filter(is_same_class).cloned().collect();
         // A single id greater than all future ones makes every lookup search all runs.
         if runs.len() < MANY || newest.last == self.last {
             runs.retain(|run| run.overlaps(newest));
         }
         let is_enough = runs.len() >= RUNS;
-        let fits = |run: &Arc<Run>| room.checked_sub(run.len).map(|rest| room = rest).is_some();
+        let fits = |run: &Arc<Run>| capacity.checked_sub(run.len).map(|rest| capacity = rest).is_some();
         is_enough.then(|| runs.into_iter().take_while(fits).collect())
     }
 
@@ -585,35 +597,35 @@ mod tests {
 
     #[test]
     fn a_skipped_merge_loses_no_id_and_is_requested_again_after_the_next_run() {
-        let mut world = World::with(1, STRETCH, 1);
+        let mut fixture = World::with(1, STRETCH, 1);
         let mut rng = Rng::new(1);
         let mut skipped = 0;
         for _ in 0..12 {
-            let first = world.ids.len() as u64;
+            let first = fixture.ids.len() as u64;
             for _ in 0..STRETCH {
-                world.add(rng.next_u128(), 1);
+                fixture.add(rng.next_u128(), 1);
             }
-            let mut ids: Vec<IdEntry> = world.ids[first as usize..].iter().copied().zip(first..).collect();
+            let mut ids: Vec<IdEntry> = fixture.ids[first as usize..].iter().copied().zip(first..).collect();
             ids.sort_unstable();
-            world.index.add_flushed(Arc::new(ids), false);
-            while let Some(task) = world.index.next_merge(None) {
+            fixture.index.add_flushed(Arc::new(ids), false);
+            while let Some(task) = fixture.index.next_merge(None) {
                 skipped += usize::from(task.skip());
                 task.carry_out(&mut MemoryDevice::default()).unwrap();
-                world.index.take_merged();
+                fixture.index.take_merged();
             }
-            assert!(!world.index.is_merging(), "a sweep could continue");
+            assert!(!fixture.index.is_merging(), "garbage collection could continue");
         }
-        assert!(skipped > 1 && world.index.runs.len() == 12);
-        assert_eq!(world.find(world.ids[0]), Some(0));
+        assert!(skipped > 1 && fixture.index.runs.len() == 12);
+        assert_eq!(fixture.find(fixture.ids[0]), Some(0));
     }
 
     #[test]
     fn a_run_with_the_pages_of_hundreds_of_millions_of_ids_is_opened() {
         let pages = 1 << 20;
         let last = TxnId::default();
-        let leads =
+        let footer =
             Leads { fences: vec![last; pages], last, len: (pages * PAGE) as u64, filter: Filter::full().to_bytes() };
-        let file = PageWriter::new(&mut MemoryDevice::default(), true).unwrap().finish(&leads).unwrap();
+        let file = PageWriter::new(&mut MemoryDevice::default(), true).unwrap().finish(&footer).unwrap();
         assert_eq!(Run::open(file.file().clone()).map(|run| run.fences.len()), Some(pages));
     }
 
@@ -678,28 +690,28 @@ mod tests {
     fn every_id_is_found_wherever_it_is_stored() {
         for seed in 0..rounds(5) {
             let mut rng = Rng::new(seed);
-            let mut world = World::new(seed);
+            let mut fixture = World::new(seed);
             for n in 0..STRETCH as u64 * 160 {
                 // Several accounts use the same ids.
-                let id = if n % 3 == 2 { world.ids[n as usize - 1].id.0 } else { rng.below(1 << 40).into() };
-                world.add(id, (n % 3).into());
+                let id = if n % 3 == 2 { fixture.ids[n as usize - 1].id.0 } else { rng.below(1 << 40).into() };
+                fixture.add(id, (n % 3).into());
                 let old = rng.below(n + 1);
-                assert_eq!(world.find(world.ids[old as usize]), Some(old), "seed {seed}, at {n}");
+                assert_eq!(fixture.find(fixture.ids[old as usize]), Some(old), "seed {seed}, at {n}");
                 if rng.chance(1) {
-                    world.flush(rng.below(3) as usize);
+                    fixture.flush(rng.below(3) as usize);
                 }
             }
-            world.flush(0);
-            let runs = world.index.runs.len();
-            assert!(world.merged >= 8 && runs < 2 * RUNS, "seed {seed}: {} merges, {runs} runs", world.merged);
-            for (position, txn) in world.ids.clone().iter().enumerate() {
-                assert_eq!(world.find(*txn), Some(position as u64), "seed {seed}");
-                assert_eq!(world.find(TxnId { first: AccountId(3), ..*txn }), None, "seed {seed}");
+            fixture.flush(0);
+            let runs = fixture.index.runs.len();
+            assert!(fixture.merged >= 8 && runs < 2 * RUNS, "seed {seed}: {} merges, {runs} runs", fixture.merged);
+            for (position, txn) in fixture.ids.clone().iter().enumerate() {
+                assert_eq!(fixture.find(*txn), Some(position as u64), "seed {seed}");
+                assert_eq!(fixture.find(TxnId { first: AccountId(3), ..*txn }), None, "seed {seed}");
                 if position % 9 == 0 {
                     let alike = |other: &(usize, &TxnId)| other.1.id == txn.id;
-                    let all: Vec<u64> = world.ids.iter().enumerate().filter(alike).map(|(at, _)| at as u64).collect();
-                    assert_eq!(world.index.flushed_with(txn.id, 0), all, "seed {seed}: under any account");
-                    assert_eq!(world.index.flushed_with(txn.id, all[0] + 1), all[1..]);
+                    let all: Vec<u64> = fixture.ids.iter().enumerate().filter(alike).map(|(at, _)| at as u64).collect();
+                    assert_eq!(fixture.index.flushed_with(txn.id, 0), all, "seed {seed}: under any account");
+                    assert_eq!(fixture.index.flushed_with(txn.id, all[0] + 1), all[1..]);
                 }
             }
         }
@@ -707,16 +719,16 @@ mod tests {
 
     #[test]
     fn all_rows_of_an_id_are_found_although_they_fill_more_than_a_page() {
-        let mut world = World::new(1);
+        let mut fixture = World::new(1);
         let txn = |position: u64| TxnId { id: TransferId(u128::from(position % 3)), first: AccountId(1) };
         for position in 0..STRETCH as u64 * 21 {
-            world.index.insert(txn(position), position);
-            world.ids.push(txn(position));
-            world.flush(0);
+            fixture.index.insert(txn(position), position);
+            fixture.ids.push(txn(position));
+            fixture.flush(0);
         }
-        assert!(world.merged > 0);
+        assert!(fixture.merged > 0);
         for first in 0..3 {
-            let mut found = world.index.find(txn(first));
+            let mut found = fixture.index.find(txn(first));
             found.sort_unstable();
             assert!(found.into_iter().eq((first..STRETCH as u64 * 21).step_by(3)));
         }
@@ -724,36 +736,36 @@ mod tests {
 
     #[test]
     fn an_id_that_was_absent_is_found_as_soon_as_it_is_added() {
-        let mut world = World::new(1);
+        let mut fixture = World::new(1);
         for n in 0..STRETCH as u64 * 10 {
-            world.add((n * 4_001 % 1_009).into(), 1);
-            assert!(world.index.find(world.ids[n as usize]).contains(&n), "without a prefetch, at {n}");
-            world.flush(3);
+            fixture.add((n * 4_001 % 1_009).into(), 1);
+            assert!(fixture.index.find(fixture.ids[n as usize]).contains(&n), "without a prefetch, at {n}");
+            fixture.flush(3);
         }
-        assert!(!world.index.runs.is_empty());
+        assert!(!fixture.index.runs.is_empty());
     }
 
     #[test]
     fn ids_that_grow_with_time_are_written_once() {
-        let mut world = World::new(1);
+        let mut fixture = World::new(1);
         for id in 0..STRETCH as u128 * 30 {
-            world.add(id ^ 7, 1); // Ids of several concurrent clients arrive out of order.
-            world.flush(0);
+            fixture.add(id ^ 7, 1); // Ids of several concurrent clients arrive out of order.
+            fixture.flush(0);
         }
-        assert_eq!((world.merged, world.index.runs.len()), (0, 15));
-        assert_eq!(world.find(world.ids[0]), Some(0));
+        assert_eq!((fixture.merged, fixture.index.runs.len()), (0, 15));
+        assert_eq!(fixture.find(fixture.ids[0]), Some(0));
     }
 
     #[test]
     fn one_great_id_does_not_have_new_ones_looked_for_in_ever_more_runs() {
-        let mut world = World::new(1);
-        world.add(u128::MAX, 1);
+        let mut fixture = World::new(1);
+        fixture.add(u128::MAX, 1);
         for id in 1..STRETCH as u128 * 2 * 150 {
-            world.add(id, 1);
-            world.flush(0);
+            fixture.add(id, 1);
+            fixture.flush(0);
         }
-        assert!(world.merged >= 2 && world.index.runs.len() < MANY, "{} runs", world.index.runs.len());
-        assert_eq!((world.find(world.ids[0]), world.find(world.ids[9_000])), (Some(0), Some(9_000)));
+        assert!(fixture.merged >= 2 && fixture.index.runs.len() < MANY, "{} runs", fixture.index.runs.len());
+        assert_eq!((fixture.find(fixture.ids[0]), fixture.find(fixture.ids[9_000])), (Some(0), Some(9_000)));
     }
 
     #[test]
@@ -763,15 +775,15 @@ mod tests {
         // Random ids; and growing ones, whose runs all wait until one great id has them merged.
         let ids: [fn(u128) -> u128; 2] = [|n| n * 4_001 % ALL, |n| if n == ALL - TABLE - 1 { u128::MAX } else { n }];
         for id in ids {
-            let mut world = World::with(1, 16, 8);
+            let mut fixture = World::with(1, 16, 8);
             for n in 0..ALL {
-                world.add(id(n), 1);
-                world.flush(0);
+                fixture.add(id(n), 1);
+                fixture.flush(0);
             }
-            let sizes: Vec<_> = world.index.runs.iter().map(|run| run.len / world.rows).collect();
+            let sizes: Vec<_> = fixture.index.runs.iter().map(|run| run.len / fixture.rows).collect();
             assert!(sizes.iter().max() == Some(&LARGEST) && sizes.len() < 2 * RUNS, "{sizes:?}");
-            for position in (0..world.ids.len()).step_by(17) {
-                assert_eq!(world.find(world.ids[position]), Some(position as u64));
+            for position in (0..fixture.ids.len()).step_by(17) {
+                assert_eq!(fixture.find(fixture.ids[position]), Some(position as u64));
             }
         }
     }
@@ -779,13 +791,13 @@ mod tests {
     #[test]
     fn of_an_id_that_very_many_accounts_share_a_run_tells_some() {
         const ALL: u128 = 8 * SHARED as u128;
-        let mut world = World::new(1);
+        let mut fixture = World::new(1);
         for n in 0..ALL {
-            world.add(1, n * 4_001 % ALL); // Out of order, so that runs are merged.
-            world.flush(0);
+            fixture.add(1, n * 4_001 % ALL); // Out of order, so that runs are merged.
+            fixture.flush(0);
         }
-        let found = world.index.flushed_with(TransferId(1), 0).len();
-        let runs = world.index.runs.len();
-        assert!(found >= SHARED && found <= runs * SHARED && found < world.ids.len(), "{found} in {runs} runs");
+        let found = fixture.index.flushed_with(TransferId(1), 0).len();
+        let runs = fixture.index.runs.len();
+        assert!(found >= SHARED && found <= runs * SHARED && found < fixture.ids.len(), "{found} in {runs} runs");
     }
 }

@@ -20,8 +20,8 @@ pub(crate) struct Job<T: Runnable> {
 
 impl<T: Runnable> Job<T> {
     /// Work that is not done yet.
-    pub(crate) fn new(what: T) -> Arc<Job<T>> {
-        Arc::new(Job { what, result: OnceLock::new() })
+    pub(crate) fn new(work: T) -> Arc<Job<T>> {
+        Arc::new(Job { what: work, result: OnceLock::new() })
     }
 
     /// Does the work, unless it is done already.

@@ -1,15 +1,17 @@
 //! A small LSM tree over an append-only log of immutable rows.
 //!
-//! The newest rows are in memory. Every full batch is flushed to files in the background ([`StorageTask`]), and memory keeps
-//! only a few bytes of index for each. Results do not depend on when rows are flushed, so replicas may differ in it.
-//! The files extend memory; they do not replace the log. After a restart only the files that the snapshot links remain,
-//! and the snapshot contains the other rows.
+//! The newest rows are in memory. Every full batch is flushed to files in the background ([`StorageTask`]), and memory
+//! keeps only a few bytes of index for each. Results do not depend on when rows are flushed, so replicas may differ in
+//! it. The files extend memory; they do not replace the log. After a restart only the files that the snapshot links
+//! remain, and the snapshot contains the other rows.
 //!
 //! [`row_log`] stores the rows. [`attribute_index`] finds them by attribute, [`id_index`] by the id whose outcome they
 //! record, with a [`bloom`] filter for each file. [`mod@file`] reads and writes the files, and [`task`] has the work
-//! that runs in the background. A [`sweep`] replaces rows that are no longer needed by gaps, so that positions stay.
+//! that runs in the background. Garbage collection ([`sweep`]) replaces rows that are no longer needed by gaps, so that
+//! positions never change.
 //!
-//! A page that cannot be read is a *hole*. [`repair`] fills it with the rows of other replicas, and [`rebuild`] writes damaged indexes again.
+//! A page that cannot be read is a *hole*. [`repair`] fills it with the rows of other replicas, and [`rebuild`] writes
+//! damaged indexes again.
 
 pub(crate) mod attribute_index;
 mod bloom;
@@ -36,13 +38,13 @@ use crate::collections::table::PARTS;
 const ROWS_PER_PART: usize = 4;
 /// Chunks per batch, the unit of flushing.
 const CHUNKS: usize = 16;
-/// Parts per batch of a new run: eight batches with the default number of parts.
+/// The number of parts, divided by this, gives the batches in a new run: eight by default.
 const PARTS_PER_STRETCH_OF_A_RUN: usize = 128;
 /// Number of batches waiting to be flushed beyond which no rows should be added.
 const BEHIND: usize = 8;
 
-// A snapshot only loads if its files have the expected numbers of rows. The stored data of releases has small tables, so
-// it would not reveal a change of the default.
+// A snapshot only loads if its files have the expected numbers of rows. The stored data of releases has small tables,
+// so it would not reveal a change of the default.
 const _: () = assert!(
     PARTS * ROWS_PER_PART * CHUNKS == 65_536 && PARTS / PARTS_PER_STRETCH_OF_A_RUN == 8,
     "the history files of earlier releases must stay readable"

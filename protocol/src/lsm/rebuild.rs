@@ -1,7 +1,7 @@
 //! Keeps track of a log's damaged files, and writes damaged indexes again from its rows.
 //!
-//! An attribute file comes from its batch. A run of ids does not record which rows it covers, so a hole in one run replaces all runs
-//! of the log, with one new run for each table. The old runs serve until the last new one is written.
+//! An attribute file comes from its batch. A run of ids does not record which rows it covers, so a hole in one run
+//! replaces all runs of the log, with one new run for each table. The old runs serve until the last new one is written.
 
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::planted::{Bug, planted};
 use crate::time::Date;
 use crate::wire::codec::{Decode, Encode};
 
-/// What a file of a log has.
+/// The content of one of a log's files.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Part {
     /// The rows of the batch with this number.
@@ -30,7 +30,7 @@ pub enum Part {
 /// Where a file has its pages, for tools that aim faults at them.
 #[derive(Clone, Debug)]
 pub struct FileLayout {
-    /// What it has.
+    /// Its content.
     pub part: Part,
     /// Its number.
     pub number: u64,
@@ -45,7 +45,7 @@ pub struct FileLayout {
 /// A damaged file, or a range of unreadable rows in it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Finding {
-    /// What the file has.
+    /// The file's content.
     pub part: Part,
     /// The unreadable rows; empty if there are none, and for an index.
     pub rows: Range<u64>,
@@ -134,7 +134,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// All files, runs last.
     fn files(&self) -> impl Iterator<Item = (Part, &Pages)> {
         let rows = self.kept.flushed.iter().enumerate().map(|(batch, rows)| (Part::Rows(batch), &**rows));
-        let attributes = self.index.flushed().iter().enumerate().map(|(at, it)| (Part::Attributes(at), it.pages()));
+        let attributes = self.index.flushed().iter().enumerate().map(|(at, file)| (Part::Attributes(at), file.pages()));
         let runs = self.places.runs().iter().map(|run| (Part::Run(run.pages().file().number()), run.pages()));
         rows.chain(attributes).chain(runs)
     }
@@ -143,7 +143,9 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         match part {
             Part::Rows(batch) => self.kept.flushed.get(batch).map(|rows| &**rows),
             Part::Attributes(batch) => self.index.flushed().get(batch).map(|attributes| attributes.pages()),
-            Part::Run(number) => self.places.runs().iter().map(|it| it.pages()).find(|it| it.file().number() == number),
+            Part::Run(number) => {
+                self.places.runs().iter().map(|run| run.pages()).find(|pages| pages.file().number() == number)
+            }
         }
     }
 
@@ -172,7 +174,10 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// Marks the file with this number as damaged. Returns false if the log has none.
     pub(crate) fn note_damage(&self, number: u64) -> bool {
-        self.files().find(|(_, pages)| pages.file().number() == number).inspect(|(_, it)| it.note_damage()).is_some()
+        self.files()
+            .find(|(_, pages)| pages.file().number() == number)
+            .inspect(|(_, pages)| pages.note_damage())
+            .is_some()
     }
 
     /// The damaged files. Cheap if there are none.
@@ -213,7 +218,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// Begins to write an index again, if its rows can be read.
     pub(crate) fn next_rebuild(&mut self) -> Option<StorageTask> {
         if self.damaged().is_empty() {
-            // A merge has replaced the damaged run. A later rebuild would take the job's result for the first table (hazard D25).
+            // A merge has replaced the damaged run. A later rebuild would take the job's result for the first table.
             self.damage.runs = Vec::new();
             self.damage.next_run = None;
             return None;
@@ -227,13 +232,13 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             _ => None,
         };
         let batch = self.damage.parts.iter().find_map(is_possible).filter(|_| self.damage.attributes.is_none())?;
-        let enter = |index: &mut AttributeIndex, position, row: Option<&[u8]>| {
+        let insert = |index: &mut AttributeIndex, position, row: Option<&[u8]>| {
             index.enter(position, row.and_then(|row| Stored::<T>::of(row).row()).as_ref());
         };
         let rows = self.kept.flushed[batch].clone();
         let seed = self.seed;
         let chunk = self.kept.chunk;
-        let job = Job::new(RebuildAttributes { batch, rows, seed, chunk, enter });
+        let job = Job::new(RebuildAttributes { batch, rows, seed, chunk, enter: insert });
         Some(StorageTask(Work::Attributes(self.damage.attributes.insert(job).clone())))
     }
 
@@ -246,7 +251,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         }
         let batches = self.places.together() / rows;
         let files = &self.kept.flushed[table * batches..][..batches];
-        // The ids in a hole would be left out, and a retry would pay again (hazard D25).
+        // The ids in a hole would be left out, and a retried transfer would then be posted twice.
         if planted!(Bug::RebuildSkipsHoles => false, else files.iter().any(|pages| pages.has_holes())) {
             return None;
         }

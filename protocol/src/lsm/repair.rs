@@ -1,11 +1,11 @@
 //! Fills the holes in a file of rows with the pages of other replicas.
 //!
-//! Position p has the same row on every replica, or a gap that a [sweep](super::sweep) has left. One gap of a chunk carries the sums
-//! of all its removed rows, so the pages of different replicas only fit together if none of them has a gap. Otherwise the chunk must
-//! come whole from one replica (hazard D5).
+//! A position has the same row on every replica, or a gap that [garbage collection](super::sweep) has left. One gap of
+//! a chunk carries the sums of all its removed rows, so the pages of different replicas only fit together if none of
+//! them has a gap. Otherwise the chunk must come whole from one replica.
 //!
-//! A repair writes a new file, because the last snapshot shares the old one. After a crash the replica applies entries again that may
-//! need rows which are gaps now (hazard D4).
+//! A repair writes a new file, because the last snapshot shares the old one. After a crash the replica applies entries
+//! again that may need rows which are gaps now.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -49,8 +49,8 @@ fn agree(one: &[u8], other: &[u8]) -> bool {
 }
 
 impl StoredRows {
-    /// A task that reads the pages of the chunk at `first`, for another replica. A hole is an empty page. The pages end early if the
-    /// rows do.
+    /// A task that reads the pages of the chunk at `first`, for another replica. A hole is an empty page. The pages end
+    /// early if the rows do.
     pub(crate) fn lend(&self, first: u64) -> (StorageTask, Scanned<Vec<Bytes>>) {
         let rows = self.clone();
         let pages = pages_per_chunk(self);
@@ -82,7 +82,7 @@ impl StoredRows {
     }
 }
 
-/// What another replica's copy of a chunk was good for.
+/// The result of offering another replica's copy of a chunk to a repair.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Use {
     /// The chunk has no holes any more.
@@ -130,31 +130,41 @@ impl Patch {
         open.map(|pages| self.position(pages.start)).collect()
     }
 
-    /// Uses another replica's copy of the chunk at `first`. `takes_gaps`: this replica has applied the entries after which the rows
-    /// in its gaps stopped counting (hazard D3). Returns `None` if this file has no such chunk.
+    /// Uses another replica's copy of the chunk at `first`. `takes_gaps` says that this replica has applied the entries
+    /// that made the rows in the copy's gaps obsolete; before that, it may still need them. Returns `None` if this file
+    /// has no such chunk.
     pub(crate) fn offer(&mut self, first: u64, copy: &[Bytes], takes_gaps: bool) -> Option<Use> {
         let pages = self.chunks().find(|pages| self.position(pages.start) == first)?;
         let own = &mut self.pages[pages.clone()];
-        let plain = &mut self.plain[pages];
+        let gapless = &mut self.plain[pages];
         if !own.contains(&None) {
             return Some(Use::Filled);
         }
-        let is_valid = |(page, (own, plain)): (&Bytes, (&Option<Bytes>, &Option<Bytes>))| {
-            page.is_empty() || is_page(page, self.is_row) && own.iter().chain(plain).all(|known| agree(known, page))
+
+        let is_valid = |(page, (own, gapless)): (&Bytes, (&Option<Bytes>, &Option<Bytes>))| {
+            page.is_empty() || is_page(page, self.is_row) && own.iter().chain(gapless).all(|known| agree(known, page))
         };
-        if copy.len() > own.len() || !copy.iter().zip(own.iter().zip(&*plain)).all(is_valid) {
+        if copy.len() > own.len() || !copy.iter().zip(own.iter().zip(&*gapless)).all(is_valid) {
             return Some(Use::Invalid);
         }
-        for (page, plain) in copy.iter().zip(&mut *plain).filter(|(page, _)| !page.is_empty() && !has_gaps(page)) {
-            *plain = Some(page.clone());
+
+        // Pages without gaps are the same everywhere, so they can be collected from several replicas.
+        for (page, gapless) in copy.iter().zip(&mut *gapless).filter(|(page, _)| !page.is_empty() && !has_gaps(page)) {
+            *gapless = Some(page.clone());
         }
-        let whole = match (plain.contains(&None), copy.len() < own.len(), copy.iter().any(Bytes::is_empty)) {
-            (false, ..) => plain.to_vec(),
-            (_, true, _) => return Some(Use::Short),
-            (.., true) => return Some(Use::Damaged),
-            _ if planted!(Bug::GapsTooEarly => false, else !takes_gaps) => return Some(Use::Early),
-            _ => copy.iter().cloned().map(Some).collect(),
+        let whole = if !gapless.contains(&None) {
+            gapless.to_vec()
+        } else if copy.len() < own.len() {
+            return Some(Use::Short);
+        } else if copy.iter().any(Bytes::is_empty) {
+            return Some(Use::Damaged);
+        } else if planted!(Bug::GapsTooEarly => false, else !takes_gaps) {
+            return Some(Use::Early);
+        } else {
+            copy.iter().cloned().map(Some).collect()
         };
+
+        // Replace the intact pages, too, so that the sums in the gaps match the chunk.
         for (own, page) in own.iter_mut().zip(whole) {
             *own = planted!(Bug::ChunksMixed => own.take().or(page), else page);
         }
@@ -162,16 +172,17 @@ impl Patch {
         Some(Use::Filled)
     }
 
-    /// Ends the collection of copies. No replica can fill the chunks at the `lost` positions. Returns the task of writing the new
-    /// file, unless it would have the same holes.
+    /// Ends the collection of copies. No replica can fill the chunks at the `lost` positions. Returns the task of
+    /// writing the new file, unless it would have the same holes.
     pub(crate) fn finish(mut self, lost: &BTreeSet<u64>) -> Option<(StorageTask, Patching)> {
         let mut lost_pages = BTreeSet::new();
         for pages in self.chunks() {
-            // Single pages may fill a chunk that keeps a hole. It is then replaced as a whole later, so its sums cannot go wrong.
+            // Single pages may fill a chunk that keeps a hole. It is then replaced as a whole later, so its sums cannot
+            // go wrong.
             if pages.clone().any(|page| self.pages[page].is_none() && self.plain[page].is_none()) {
-                for (own, plain) in self.pages[pages.clone()].iter_mut().zip(&self.plain[pages.clone()]) {
-                    self.is_better |= own.is_none() && plain.is_some();
-                    *own = own.take().or_else(|| plain.clone());
+                for (own, gapless) in self.pages[pages.clone()].iter_mut().zip(&self.plain[pages.clone()]) {
+                    self.is_better |= own.is_none() && gapless.is_some();
+                    *own = own.take().or_else(|| gapless.clone());
                 }
             }
             if lost.contains(&self.position(pages.start)) {
@@ -184,8 +195,8 @@ impl Patch {
     }
 
     fn write<D: RowDevice>(&self, device: &mut D) -> Result<Pages, D::Error> {
-        let is_packed = self.file.is_packed() || self.pages.iter().flatten().any(|page| has_gaps(page));
-        let mut writer = PageWriter::for_repair(device, is_packed)?;
+        let is_compressed = self.file.is_packed() || self.pages.iter().flatten().any(|page| has_gaps(page));
+        let mut writer = PageWriter::for_repair(device, is_compressed)?;
         for page in &self.pages {
             match page {
                 Some(page) => writer.push(page)?,
@@ -233,7 +244,8 @@ impl Patching {
 }
 
 impl<T: Encode + Decode + Indexed> RowLog<T> {
-    /// A task that reads what is left of a batch's file. It tries known holes again, because a disk error may pass.
+    /// A task that reads what is left of a batch's file. It tries known holes again, because a disk error may be
+    /// transient.
     pub(crate) fn begin_repair(&self, batch: usize) -> (StorageTask, Scanned<Patch>) {
         let file = self.kept.flushed[batch].clone();
         let rows = self.kept.chunk * CHUNKS;
@@ -243,10 +255,10 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         StorageTask::scan(Priority::Normal, move || {
             let copy = |number| file.read(number).map(|page| Bytes::copy_from_slice(&page));
             let pages: Vec<Option<Bytes>> = (0..rows / PAGE).map(copy).collect();
-            let plain = pages.iter().map(|page| page.clone().filter(|page| !has_gaps(page))).collect();
+            let gapless = pages.iter().map(|page| page.clone().filter(|page| !has_gaps(page))).collect();
             let holes = pages.iter().filter(|page| page.is_none()).count();
             let is_better = holes == 0 || holes < file.holes(pages.len()).len();
-            Patch { batch, first, file: file.clone(), pages, plain, per_chunk, is_better, is_row }
+            Patch { batch, first, file: file.clone(), pages, plain: gapless, per_chunk, is_better, is_row }
         })
     }
 

@@ -2,8 +2,9 @@
 //!
 //! Rows are stored encoded, in a third of the memory: touching new memory costs more than encoding.
 //!
-//! A [sweep](super::sweep) replaces rows by *gaps*. One gap of each chunk carries the [`Sums`] of the chunk's removed rows, so the
-//! sums over whole chunks are the same before and after, and a snapshot with gaps can still be verified.
+//! [Garbage collection](super::sweep) replaces rows by *gaps*. One gap of each chunk carries the [`Sums`] of the
+//! chunk's removed rows, so the sums over whole chunks are the same before and after, and a snapshot with gaps can
+//! still be verified.
 
 use std::collections::VecDeque;
 use std::marker::PhantomData;
@@ -26,7 +27,7 @@ pub(super) const PAGE: usize = 64;
 /// Rows in memory that can be searched in the time of one examined row of a list.
 const ROWS_PER_LOOK: usize = 32;
 
-/// What a log has at a position. A gap is encoded as nil, followed by its sums or another nil.
+/// The content of a position in a log. A gap is encoded as nil, followed by its sums or another nil.
 pub(crate) enum Stored<T> {
     Row(T),
     Gap(Option<Sums>),
@@ -74,7 +75,7 @@ impl RowBlock {
     /// The same rows in less memory, unless they are compressed and have not been read since.
     fn smaller(&self) -> Option<RowBlock> {
         let lz4: Arc<[u8]> = match &self.compressed {
-            Some(it) => it.plain.get().map(|_| Arc::clone(&it.lz4))?,
+            Some(compressed) => compressed.plain.get().map(|_| Arc::clone(&compressed.lz4))?,
             None => lz4_flex::block::compress_prepend_size(&self.bytes).into(),
         };
         let compressed = Some(Box::new(Compressed { lz4, plain: OnceLock::new() }));
@@ -82,12 +83,13 @@ impl RowBlock {
     }
 
     fn plain(&self) -> &[u8] {
-        let Some(it) = &self.compressed else { return &self.bytes };
-        let decompress = || lz4_flex::block::decompress_size_prepended(&it.lz4).expect("it was compressed here");
-        it.plain.get_or_init(decompress).as_slice()
+        let Some(compressed) = &self.compressed else { return &self.bytes };
+        let decompress =
+            || lz4_flex::block::decompress_size_prepended(&compressed.lz4).expect("it was compressed here");
+        compressed.plain.get_or_init(decompress).as_slice()
     }
 
-    /// An empty block with room for as many rows of the same size.
+    /// An empty block with capacity for as many rows of the same size.
     fn room_like(&self) -> RowBlock {
         let bytes = self.bytes.len() + self.bytes.len() / 16;
         RowBlock { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(self.ends.len()), compressed: None }
@@ -262,7 +264,7 @@ pub(super) struct FlushBatch {
     attributes: FullRuns,
     /// Decodes the id whose outcome a row records, if any.
     id: fn(&[u8]) -> Option<TxnId>,
-    /// Whether it is packed whatever rows it has. Only then is the run of its ids packed, too.
+    /// Whether it is compressed regardless of its rows. Only then is the run of its ids compressed, too.
     must_pack: bool,
     is_worth_packing: fn(&[u8]) -> bool,
     may_have_gaps: bool,
@@ -282,13 +284,13 @@ impl Runnable for FlushBatch {
     type Output = FlushedRows;
 
     fn run<D: RowDevice>(&self, device: &mut D) -> Result<FlushedRows, D::Error> {
-        // The first row of each chunk is sample enough: a wrong guess only costs some space or time.
+        // The first row of each chunk is a sufficient sample: a wrong guess only costs some space or time.
         let samples = self.chunks.iter().filter(|chunk| (self.is_worth_packing)(chunk.row(0)));
-        let is_packed = self.must_pack || samples.count() > CHUNKS / 2;
-        // The index is not in the order of the rows, so looking at each of them would wait for memory.
+        let is_compressed = self.must_pack || samples.count() > CHUNKS / 2;
+        // The index is not in row order, so checking every row would cost a cache miss each.
         let is_kept = |chunk: usize, row| !self.may_have_gaps || self.chunks[chunk].has_row(row);
-        let attributes = FlushedAttributes::write(&self.attributes, is_kept, PageWriter::new(device, is_packed)?)?;
-        let pages = write_rows(self.first, &self.chunks, PageWriter::new(device, is_packed)?)?;
+        let attributes = FlushedAttributes::write(&self.attributes, is_kept, PageWriter::new(device, is_compressed)?)?;
+        let pages = write_rows(self.first, &self.chunks, PageWriter::new(device, is_compressed)?)?;
         let rows = self.chunks.iter().flat_map(|chunk| chunk.rows());
         let ids = rows.zip(self.first..).filter_map(|(row, position)| Some(((self.id)(row)?, position)));
         let mut ids: Vec<IdEntry> = ids.collect();
@@ -341,9 +343,9 @@ impl LinkedFiles {
         self.batch.saturating_mul(self.batches.len() as u64)
     }
 
-    /// Appends encoded rows from `position` on, as in a snapshot, until `out` has `room` bytes, the file ends, or a hole
-    /// begins. `open` finds a file by its number.
-    pub(crate) fn read(&self, position: u64, room: usize, open: Opener<'_>, out: &mut Vec<u8>) {
+    /// Appends encoded rows from `position` on, as in a snapshot, until `out` has `limit` bytes, the file ends, or a
+    /// hole begins. `open` finds a file by its number.
+    pub(crate) fn read(&self, position: u64, limit: usize, open: Opener<'_>, out: &mut Vec<u8>) {
         if position >= self.rows() {
             return;
         }
@@ -354,7 +356,7 @@ impl LinkedFiles {
             let Some(page) = pages.read(number) else { return };
             for row in first.saturating_sub(number * PAGE)..PAGE {
                 out.extend_from_slice(row_of_page(&page, PAGE, row));
-                if out.len() >= room {
+                if out.len() >= limit {
                     return;
                 }
             }
@@ -398,11 +400,11 @@ pub(crate) struct RowLog<T> {
     sums_of_chunks: Sums,
     /// The sums at the end of each table of ids that is not in a run yet.
     sums_at_ends: VecDeque<Sums>,
-    /// The sums at the end of the last table that is.
+    /// The sums at the end of the last table whose ids are in a run.
     sums_of_runs: Sums,
     pub(super) flush: Option<Arc<Job<FlushBatch>>>,
     pub(super) sweep: Option<Sweep>,
-    /// Batches that begin before this position are packed when they are flushed, whatever the log. Only they may have gaps.
+    /// Batches that begin before this position are always compressed when they are flushed. Only they may have gaps.
     pub(super) packed_until: u64,
     pub(super) damage: Damage,
     /// For [`RowLog::push_hashed`].
@@ -414,11 +416,11 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// An empty log. `seed` is for the hashes; `parts`, a power of two, is the number of parts of the ledger's tables.
     pub(crate) fn new(seed: u64, parts: usize) -> RowLog<T> {
         let chunk = parts * ROWS_PER_PART;
-        let kept = StoredRows { chunk, flushed: Vec::new(), full: VecDeque::new(), last: RowBlock::default() };
+        let stored = StoredRows { chunk, flushed: Vec::new(), full: VecDeque::new(), last: RowBlock::default() };
         let batches = (parts / PARTS_PER_STRETCH_OF_A_RUN / T::WEIGHT).max(1);
         RowLog {
             seed,
-            kept,
+            kept: stored,
             sums: Sums::default(),
             sums_of_chunks: Sums::default(),
             sums_at_ends: VecDeque::new(),
@@ -525,16 +527,17 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// Positions from `from` on of rows that may have an id, under any account, and where to continue if there may be
     /// more. Flushed rows are found by their sorted ids. Newer rows are scanned, because an index for them would cost
     /// every transfer. Stops after the first rows found, so that some of the budget remains to read them.
-    pub(crate) fn with_id(&self, id: TransferId, from: u64, looks: &mut usize) -> (Vec<u64>, Option<u64>) {
+    pub(crate) fn with_id(&self, id: TransferId, from: u64, budget: &mut usize) -> (Vec<u64>, Option<u64>) {
         let StoredRows { chunk, full, last, .. } = &self.kept;
         let in_memory = self.kept.in_memory();
         if from < in_memory {
-            match look(looks, || self.places.flushed_with(id, from)) {
+            match look(budget, || self.places.flushed_with(id, from)) {
                 None => return (Vec::new(), Some(from)),
                 Some(found) if !found.is_empty() => return (found, Some(in_memory)),
                 Some(_) => {}
             }
         }
+
         let id = to_vec(&id);
         let from = from.max(in_memory);
         for (chunk_rows, first) in full.iter().map(|rows| &**rows).chain([last]).zip((in_memory..).step_by(*chunk)) {
@@ -543,11 +546,12 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             if start >= end {
                 continue;
             }
-            match looks.checked_sub((end - start) / ROWS_PER_LOOK + 1) {
-                Some(left) => *looks = left,
+            match budget.checked_sub((end - start) / ROWS_PER_LOOK + 1) {
+                Some(left) => *budget = left,
                 None => return (Vec::new(), Some(first + start as u64)),
             }
-            let has_id = |row: &usize| chunk_rows.row(*row).get(T::BEFORE_ID..).is_some_and(|it| it.starts_with(&id));
+            let has_id =
+                |row: &usize| chunk_rows.row(*row).get(T::BEFORE_ID..).is_some_and(|bytes| bytes.starts_with(&id));
             let with_id = (start..end).filter(has_id);
             let found: Vec<u64> = with_id.map(|row| first + row as u64).collect();
             if !found.is_empty() {
@@ -557,18 +561,18 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         (Vec::new(), None)
     }
 
-    /// Makes memory fetch the data for looking up these ids.
+    /// Loads the data for looking up these ids into the CPU cache.
     pub(crate) fn fetch(&self, txns: &[TxnId]) {
         self.places.fetch(txns);
     }
 
-    /// Makes memory fetch the data for appending rows with these ids.
+    /// Loads the data for appending rows with these ids into the CPU cache.
     pub(crate) fn fetch_room(&self, txns: &[TxnId]) {
         self.places.fetch_room(txns);
     }
 
-    /// Prepares the lookup of an id. Pins the pages that it reads, and returns the one that must be read first, if there is
-    /// one: a page of ids, later a page of rows.
+    /// Prepares the lookup of an id. Pins the pages that it reads, and returns the one that must be read first, if
+    /// there is one: a page of ids, later a page of rows.
     pub(crate) fn prefetch(&mut self, txn: TxnId, pins: &mut Pins) -> Option<PageRef> {
         let found = match self.places.prefetch(txn, pins) {
             Ok(found) => found,
@@ -591,8 +595,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         self.end_row();
     }
 
-    /// Appends a row whose digest is computed from its encoding, and encodes it only once. `hash` gets the row, its position and an
-    /// empty buffer. It returns the digest, and the encoded row within the buffer.
+    /// Appends a row whose digest is computed from its encoding, and encodes it only once. `hash` gets the row, its
+    /// position and an empty buffer. It returns the digest, and the encoded row within the buffer.
     pub(crate) fn push_hashed(
         &mut self,
         row: &T,
@@ -641,7 +645,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         }
     }
 
-    /// Compresses one full chunk that no flush is about to take; returns whether there was one. A read decompresses it again.
+    /// Compresses one full chunk that no flush is about to take; returns whether there was one. A read decompresses it
+    /// again.
     pub(crate) fn compress_chunk(&mut self) -> bool {
         let first = self.kept.full.len() / CHUNKS * CHUNKS;
         for chunk in self.kept.full.range_mut(first..) {
@@ -653,14 +658,14 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         false
     }
 
-    /// Has the rows that are in memory now compressed when they are flushed.
+    /// Marks the rows that are in memory now for compression when they are flushed.
     pub(crate) fn pack(&mut self) {
         self.packed_until = self.len();
     }
 
-    /// Prepares the log for being continued from another replica's snapshot. That one may have gaps in the last chunk, whose sums
-    /// are only known for the chunk as a whole, so the chunk is dropped. Its ids stay in the index; a lookup checks the row.
-    /// If the new snapshot could not be written because of a hole, only the linked files are kept.
+    /// Prepares the log for being continued from another replica's snapshot. That one may have gaps in the last chunk,
+    /// whose sums are only known for the chunk as a whole, so the chunk is dropped. Its ids stay in the index; a lookup
+    /// checks the row. If the new snapshot could not be written because of a hole, only the linked files are kept.
     pub(crate) fn keep_full_chunks(&mut self) {
         if self.has_unlinked_holes() {
             let linked = self.linked();
@@ -699,7 +704,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     }
 
     /// Captures the current rows for a snapshot, which links the files of all rows whose ids are in runs, damaged
-    /// or not (hazard D26).
+    /// or not.
     pub(crate) fn snapshot(&self) -> RowsSnapshot {
         let batch = self.kept.chunk * CHUNKS;
         let linked = self.linked();
@@ -737,19 +742,28 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         let id = |row: &[u8]| if row[0] == NIL { None } else { T::id_in(row) };
         let chunks = full.iter().take(CHUNKS).cloned().collect();
         let may_have_gaps = first < self.packed_until;
-        let must_pack = T::IS_PACKED || may_have_gaps;
-        let is_worth_packing = T::is_worth_packing;
-        let job = Job::new(FlushBatch { first, chunks, attributes, id, must_pack, is_worth_packing, may_have_gaps });
+        let must_compress = T::IS_PACKED || may_have_gaps;
+        let is_worth_compressing = T::is_worth_packing;
+        let job = Job::new(FlushBatch {
+            first,
+            chunks,
+            attributes,
+            id,
+            must_pack: must_compress,
+            is_worth_packing: is_worth_compressing,
+            may_have_gaps,
+        });
         self.flush = Some(job.clone());
         Some(StorageTask(Work::FlushBatch(job)))
     }
 
-    /// Frees the memory of flushed rows, and the files of merged runs. Returns whether a lookup may now read other pages.
+    /// Frees the memory of flushed rows, and the files of merged runs. Returns whether a lookup may now read other
+    /// pages.
     pub(crate) fn collect_finished(&mut self) -> bool {
         let mut has_changed = false;
         if let Some(flushed) = self.flush.as_ref().and_then(|job| job.result()?.ok()).cloned() {
-            let FlushedRows { rows, attributes, ids, packs_ids } = flushed;
-            self.places.add_flushed(ids, packs_ids);
+            let FlushedRows { rows, attributes, ids, packs_ids: compresses_ids } = flushed;
+            self.places.add_flushed(ids, compresses_ids);
             self.kept.flushed.push(rows);
             self.kept.full.drain(..CHUNKS);
             self.index.add_flushed(attributes);
@@ -764,7 +778,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         has_changed | self.take_rebuilt()
     }
 
-    /// About the bytes of the full chunks behind the batch that is flushed next.
+    /// The approximate size of the full chunks that wait behind the next batch to flush.
     pub(crate) fn backlog_bytes(&self) -> u64 {
         self.kept.full.get(CHUNKS).map_or(0, |chunk| chunk.bytes() * (self.kept.full.len() - CHUNKS) as u64)
     }

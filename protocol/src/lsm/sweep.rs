@@ -1,8 +1,8 @@
-//! Replaces rows that are no longer needed by gaps, and removes their index entries.
+//! Garbage collection: replaces rows that are no longer needed by gaps, and removes their index entries.
 //!
-//! A sweep goes through the batches of a log, and then through its runs of ids, with one background task at a time. A task writes
-//! new files; the old ones stay valid for the snapshots and tasks that share them. So a crash loses nothing but the work since the
-//! last snapshot. A sweep waits for the repair of a damaged batch, and passes over one with lost rows.
+//! A pass goes through the batches of a log, and then through its runs of ids, with one background task at a time. A
+//! task writes new files; the old ones stay valid for the snapshots and tasks that share them. So a crash loses nothing
+//! but the work since the last snapshot. A pass waits for the repair of a damaged batch, and skips one with lost rows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use super::row_log::{RowBlock, RowLog, Stored, Sums, read_rows, write_rows};
 use super::{CHUNKS, Job, Runnable, StorageTask, Work};
 use crate::wire::codec::{Decode, Encode};
 
-/// Whether it pays to rewrite `all` rows or ids to remove some: from a sixteenth on. That bounds both the wasted space and the
-/// bytes written for each byte that is freed.
+/// Whether it pays to rewrite `all` rows or ids to remove some: from a sixteenth on. That bounds both the wasted space
+/// and the bytes written for each byte that is freed.
 pub(super) fn is_worth_rewriting(removed: usize, all: usize) -> bool {
     removed > 0 && removed * 16 >= all
 }
 
-/// What a sweep does with a row.
+/// What garbage collection does with a row.
 pub(crate) enum Fate {
     Keep,
     /// The row stays, but need not be found by its id.
@@ -54,7 +54,7 @@ pub(crate) struct Cost {
     pub(crate) replaced: u64,
 }
 
-/// What a sweep does next.
+/// What garbage collection does next.
 pub(crate) enum SweepStep {
     /// This task has to run.
     Run(StorageTask),
@@ -81,10 +81,10 @@ impl Batch {
     }
 }
 
-/// Judges the encoded row at a position: returns its fate, and whether it has an id.
+/// Decides on the encoded row at a position. Also returns whether it has an id.
 type Judge = Box<dyn Fn(u64, &[u8]) -> Stored<(Fate, bool)> + Send + Sync>;
 
-/// Sweeps a batch.
+/// Collects the garbage of one batch.
 pub(super) struct SweepBatch {
     first: u64,
     /// Rows per chunk.
@@ -93,14 +93,14 @@ pub(super) struct SweepBatch {
     judge: Judge,
 }
 
-/// The result of sweeping a batch.
+/// The result of collecting a batch.
 #[derive(Default)]
 pub(super) struct Swept {
     /// `None` if the batch stays as it is.
     batch: Option<Batch>,
     /// The rows whose ids need not be found, counted from the first one.
     stale: Positions,
-    /// The number of rows that were no gaps, and of those that have become gaps.
+    /// The number of rows that were not gaps before, and of those that have become gaps.
     rows: usize,
     removed: usize,
 }
@@ -116,26 +116,28 @@ impl SweepBatch {
         chunks.into_iter().map(Arc::new).collect()
     }
 
-    /// The chunk with this number after the sweep.
-    fn sweep(&self, number: usize, chunk: &RowBlock, swept: &mut Swept) -> Arc<RowBlock> {
+    /// Rewrites the chunk with this number without its garbage.
+    fn sweep(&self, number: usize, chunk: &RowBlock, result: &mut Swept) -> Arc<RowBlock> {
         let mut sums = Sums::default();
         let mut kept = Vec::with_capacity(self.chunk);
         for (row, at) in chunk.rows().zip((number * self.chunk) as u64..) {
-            let judged = (self.judge)(self.first + at, row);
-            swept.rows += usize::from(matches!(judged, Stored::Row(_)));
-            if !matches!(judged, Stored::Row((Fate::Keep, _) | (_, false))) {
-                swept.stale.add(at);
+            let decision = (self.judge)(self.first + at, row);
+            result.rows += usize::from(matches!(decision, Stored::Row(_)));
+            if !matches!(decision, Stored::Row((Fate::Keep, _) | (_, false))) {
+                result.stale.add(at);
             }
-            kept.push(matches!(judged, Stored::Row((Fate::Keep | Fate::KeepWithoutId, _))).then_some(row));
-            match judged {
+            kept.push(matches!(decision, Stored::Row((Fate::Keep | Fate::KeepWithoutId, _))).then_some(row));
+            match decision {
                 Stored::Gap(carried) => sums.add(carried.unwrap_or_default()),
                 Stored::Row((Fate::Remove(digest), has_id)) => {
                     sums.add(Sums { digest, named: has_id.into() });
-                    swept.removed += 1;
+                    result.removed += 1;
                 }
                 Stored::Row(_) => {}
             }
         }
+
+        // The first gap carries the sums of all removed rows.
         let mut block = RowBlock::default();
         let mut sums = Some(sums);
         for row in kept {
@@ -152,10 +154,11 @@ impl Runnable for SweepBatch {
     type Output = Swept;
 
     fn run<D: RowDevice>(&self, device: &mut D) -> Result<Swept, D::Error> {
-        let mut swept = Swept::default();
-        let chunks: Vec<_> = self.chunks().iter().enumerate().map(|(at, it)| self.sweep(at, it, &mut swept)).collect();
-        swept.batch = match &self.batch {
-            _ if !is_worth_rewriting(swept.removed, swept.rows) => None,
+        let mut result = Swept::default();
+        let chunks: Vec<_> =
+            self.chunks().iter().enumerate().map(|(at, chunk)| self.sweep(at, chunk, &mut result)).collect();
+        result.batch = match &self.batch {
+            _ if !is_worth_rewriting(result.removed, result.rows) => None,
             Batch::Memory(_) => Some(Batch::Memory(chunks)),
             Batch::Files(rows, _) if rows.has_holes() => None,
             Batch::Files(_, attributes) => {
@@ -164,7 +167,7 @@ impl Runnable for SweepBatch {
                 Some(Batch::Files(write_rows(self.first, &chunks, PageWriter::new(device, true)?)?, attributes))
             }
         };
-        Ok(swept)
+        Ok(result)
     }
 }
 
@@ -175,10 +178,10 @@ enum Running {
     Purge(Arc<Job<Compaction>>, u64, u64),
 }
 
-/// A sweep in progress.
+/// A garbage collection pass in progress.
 #[derive(Clone)]
 pub(super) struct Sweep {
-    /// The next batch, and the position at which the sweep ends.
+    /// The next batch, and the position at which the pass ends.
     batch: usize,
     end: u64,
     stale: Arc<Positions>,
@@ -188,38 +191,38 @@ pub(super) struct Sweep {
 }
 
 impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
-    /// Begins to sweep the full chunks before position `end`.
+    /// Begins a garbage collection pass over the full chunks before position `end`.
     pub(crate) fn begin_sweep(&mut self, end: u64) {
-        assert!(self.sweep.is_none(), "a log has one sweep at a time");
+        assert!(self.sweep.is_none(), "a log has one garbage collection at a time");
         let end = end.min(self.len()) / self.kept.chunk as u64 * self.kept.chunk as u64;
         self.sweep = Some(Sweep { batch: 0, end, stale: Arc::default(), purged: BTreeSet::new(), running: None });
     }
 
-    /// Whether a sweep has begun, and not ended.
+    /// Whether a pass has begun, and not ended.
     pub(crate) fn is_sweeping(&self) -> bool {
         self.sweep.is_some()
     }
 
-    /// Continues the sweep; returns `None` if there is none, or it has ended. `judge` must never want a row back that it has
-    /// given up. Runs of more than `room` bytes stay as they are.
+    /// Continues the pass; returns `None` if there is none, or it has ended. Once `filter` has given up a row, it must
+    /// never need it again. Runs of more than `space` bytes stay as they are.
     pub(crate) fn sweep(
         &mut self,
-        room: u64,
-        judge: impl Fn(u64, &T) -> Fate + Send + Sync + 'static,
+        space: u64,
+        filter: impl Fn(u64, &T) -> Fate + Send + Sync + 'static,
     ) -> Option<SweepStep> {
-        let mut sweep = self.sweep.take()?;
-        let step = match sweep.running.clone() {
-            Some(running) => self.end_step(&mut sweep, &running).map_or(SweepStep::Wait, SweepStep::Ended),
-            None if ((sweep.batch * CHUNKS * self.kept.chunk) as u64) < sweep.end => {
-                let judge = move |position, row: &[u8]| match Stored::<T>::of(row) {
-                    Stored::Row(row) => Stored::Row((judge(position, &row), row.id().is_some())),
+        let mut pass = self.sweep.take()?;
+        let step = match pass.running.clone() {
+            Some(running) => self.end_step(&mut pass, &running).map_or(SweepStep::Wait, SweepStep::Ended),
+            None if ((pass.batch * CHUNKS * self.kept.chunk) as u64) < pass.end => {
+                let filter = move |position, row: &[u8]| match Stored::<T>::of(row) {
+                    Stored::Row(row) => Stored::Row((filter(position, &row), row.id().is_some())),
                     Stored::Gap(sums) => Stored::Gap(sums),
                 };
-                self.sweep_batch(&mut sweep, Box::new(judge))
+                self.sweep_batch(&mut pass, Box::new(filter))
             }
-            None => self.purge_run(&mut sweep, room)?,
+            None => self.purge_run(&mut pass, space)?,
         };
-        self.sweep = Some(sweep);
+        self.sweep = Some(pass);
         Some(step)
     }
 
@@ -229,13 +232,13 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
         (after > 0 || self.flush.is_none()).then_some(after * CHUNKS)
     }
 
-    fn sweep_batch(&self, sweep: &mut Sweep, judge: Judge) -> SweepStep {
+    fn sweep_batch(&self, pass: &mut Sweep, filter: Judge) -> SweepStep {
         let chunk = self.kept.chunk;
-        let number = sweep.batch;
+        let number = pass.batch;
         let first = (number * CHUNKS * chunk) as u64;
         let batch = match (self.kept.flushed.get(number), self.first_chunk(number)) {
             (Some(rows), _) if rows.has_lost_pages() => {
-                sweep.batch += 1;
+                pass.batch += 1;
                 return SweepStep::Ended(Cost::default());
             }
             (Some(rows), _) if rows.is_damaged() || self.index.flushed()[number].pages().is_damaged() => {
@@ -243,69 +246,69 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
             }
             (Some(rows), _) => Batch::Files(rows.clone(), self.index.flushed()[number].clone()),
             (None, Some(at)) => {
-                let chunks = ((sweep.end - first) as usize / chunk).min(CHUNKS);
+                let chunks = ((pass.end - first) as usize / chunk).min(CHUNKS);
                 Batch::Memory(self.kept.full.range(at..at + chunks).cloned().collect())
             }
             (None, None) => return SweepStep::Wait,
         };
-        let end = sweep.end;
-        let judge = Box::new(move |position, row: &[u8]| match judge(position, row) {
+        let end = pass.end;
+        let filter = Box::new(move |position, row: &[u8]| match filter(position, row) {
             Stored::Row((_, has_id)) if position >= end => Stored::Row((Fate::Keep, has_id)),
-            judged => judged,
+            decision => decision,
         });
-        let job = Job::new(SweepBatch { first, chunk, batch, judge });
-        sweep.running = Some(Running::Batch(job.clone()));
+        let job = Job::new(SweepBatch { first, chunk, batch, judge: filter });
+        pass.running = Some(Running::Batch(job.clone()));
         SweepStep::Run(StorageTask(Work::Sweep(job)))
     }
 
     /// Purges the next run; returns `None` after the last.
-    fn purge_run(&mut self, sweep: &mut Sweep, room: u64) -> Option<SweepStep> {
-        if sweep.stale.0.is_empty() {
+    fn purge_run(&mut self, pass: &mut Sweep, space: u64) -> Option<SweepStep> {
+        if pass.stale.0.is_empty() {
             return None;
         }
         if self.places.is_merging() {
             return Some(SweepStep::Wait);
         }
         let is_next = |pages: &Pages| {
-            pages.bytes() <= room && !pages.is_damaged() && !sweep.purged.contains(&pages.file().number())
+            pages.bytes() <= space && !pages.is_damaged() && !pass.purged.contains(&pages.file().number())
         };
         let run = self.places.runs().iter().find(|run| is_next(run.pages()))?.clone();
         let number = run.pages().file().number();
         let bytes = run.pages().bytes();
-        let job = self.places.purge(run, sweep.stale.clone());
-        sweep.running = Some(Running::Purge(job.clone(), number, bytes));
+        let job = self.places.purge(run, pass.stale.clone());
+        pass.running = Some(Running::Purge(job.clone(), number, bytes));
         Some(SweepStep::Run(StorageTask(Work::Compaction(job))))
     }
 
     /// Uses the result of a task, if it is done.
-    fn end_step(&mut self, sweep: &mut Sweep, running: &Running) -> Option<Cost> {
+    fn end_step(&mut self, pass: &mut Sweep, running: &Running) -> Option<Cost> {
         let (old, new) = match running {
             Running::Batch(job) if job.result()?.is_err() => (0, None),
             Running::Purge(job, ..) if job.result()?.is_err() => (0, None),
             Running::Batch(job) => {
-                let swept = job.result()?.ok()?;
-                if self.replace_batch(sweep.batch, swept.batch.as_ref()) {
-                    if !swept.stale.0.is_empty() {
-                        let Positions(stale) = Arc::make_mut(&mut sweep.stale);
+                let result = job.result()?.ok()?;
+                if self.replace_batch(pass.batch, result.batch.as_ref()) {
+                    if !result.stale.0.is_empty() {
+                        let Positions(stale) = Arc::make_mut(&mut pass.stale);
                         stale.resize((job.what.first / 64) as usize, 0);
-                        stale.extend(&swept.stale.0);
+                        stale.extend(&result.stale.0);
                     }
-                    sweep.batch += 1;
+                    pass.batch += 1;
                 }
-                (job.what.batch.bytes(), swept.batch.as_ref().map(Batch::bytes))
+                (job.what.batch.bytes(), result.batch.as_ref().map(Batch::bytes))
             }
             Running::Purge(job, number, bytes) => {
                 let new = job.result()?.ok()?.as_ref().map(|run| (run.pages().file().number(), run.pages().bytes()));
-                sweep.purged.extend(new.map(|(number, _)| number));
+                pass.purged.extend(new.map(|(number, _)| number));
                 let is_same = new.is_some_and(|(new, _)| new == *number);
                 (*bytes, (!is_same).then(|| new.map_or(0, |(_, bytes)| bytes)))
             }
         };
-        sweep.running = None;
+        pass.running = None;
         Some(Cost { transferred: old + new.unwrap_or(0), replaced: new.map_or(0, |_| old) })
     }
 
-    /// Returns false if the batch has begun to be flushed meanwhile, so that it must be swept again.
+    /// Returns false if a flush of the batch has begun meanwhile, so that it must be collected again.
     fn replace_batch(&mut self, number: usize, batch: Option<&Batch>) -> bool {
         match batch {
             None => {}
@@ -372,13 +375,13 @@ mod tests {
         log.push(&Row { position: log.len() }, digest(log.len()));
     }
 
-    /// Sweeps the rows that `is_removed` selects, while rows are added, flushed and merged in any order.
+    /// Collects the rows that `is_removed` selects, while rows are added, flushed and merged in any order.
     fn sweep(log: &mut RowLog<Row>, is_removed: fn(u64) -> bool, rng: &mut Rng, device: &mut MemoryDevice) {
-        let judge = move |at, _: &Row| if is_removed(at) { Fate::Remove(digest(at)) } else { Fate::Keep };
+        let filter = move |at, _: &Row| if is_removed(at) { Fate::Remove(digest(at)) } else { Fate::Keep };
         let mut tasks = Vec::new();
         log.begin_sweep(u64::MAX);
         while log.is_sweeping() || !tasks.is_empty() {
-            if let Some(SweepStep::Run(task)) = log.sweep(u64::MAX, judge) {
+            if let Some(SweepStep::Run(task)) = log.sweep(u64::MAX, filter) {
                 tasks.push(task);
             }
             for _ in 0..rng.below(3) {
@@ -471,20 +474,20 @@ mod tests {
             let pages = &log.kept.flushed[0];
             let mut file = MemoryFile { number: pages.file().number(), bytes: vec![0; pages.bytes() as usize] };
             pages.file().read(0, &mut file.bytes);
-            for page in hole {
+            if let Some(page) = hole {
                 file.bytes[pages.ends()[page] as usize - 1] ^= 1;
             }
             log.kept.flushed[0] = Arc::new(Pages::open::<u64>(Arc::new(file)).unwrap().0);
             log
         };
-        let [kept, swept, other]: [fn(u64) -> bool; 3] = [|_| false, |at| at % 3 == 0, |at| at % 4 == 1];
+        let [kept, collected, other]: [fn(u64) -> bool; 3] = [|_| false, |at| at % 3 == 0, |at| at % 4 == 1];
         for (case, (own, peer, expected)) in [
             (log(kept, Some(1)), log(kept, Some(0)), Use::Filled),
-            (log(swept, Some(1)), log(kept, None), Use::Filled),
-            (log(kept, Some(1)), log(swept, None), Use::Filled),
-            (log(swept, Some(0)), log(other, None), Use::Filled),
-            (log(swept, Some(1)), log(kept, Some(0)), Use::Damaged),
-            (log(kept, Some(0)), log(swept, Some(1)), Use::Damaged),
+            (log(collected, Some(1)), log(kept, None), Use::Filled),
+            (log(kept, Some(1)), log(collected, None), Use::Filled),
+            (log(collected, Some(0)), log(other, None), Use::Filled),
+            (log(collected, Some(1)), log(kept, Some(0)), Use::Damaged),
+            (log(kept, Some(0)), log(collected, Some(1)), Use::Damaged),
         ]
         .into_iter()
         .enumerate()

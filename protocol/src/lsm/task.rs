@@ -1,5 +1,5 @@
-//! Background tasks for a row log: prefetching pages, flushing rows, merging runs, sweeping, scanning and repairing. Decoding entries
-//! ahead takes the same way to its thread.
+//! Background tasks for a row log: prefetching pages, flushing rows, merging runs, collecting garbage, scanning and
+//! repairing. Decoding entries ahead uses the same mechanism.
 
 use std::any::Any;
 use std::fmt;
@@ -73,7 +73,8 @@ pub enum Priority {
     Background,
     /// Reads rows for a shard move or a new index of ids, which must neither delay flushing nor wait for a long merge.
     Scan,
-    /// Decodes an entry before it is applied. Nothing waits for such a task, so it may be dropped, and its end need not be reported.
+    /// Decodes an entry before it is applied. Nothing waits for such a task, so it may be dropped, and its end need not
+    /// be reported.
     Decode,
 }
 
@@ -111,15 +112,15 @@ impl StorageTask {
         StorageTask(Work::Read(pages.clone()))
     }
 
-    /// A task that only reads, and the place in which it leaves its result.
+    /// A task that only reads, and the cell in which it leaves its result.
     pub(crate) fn scan<T: Send + Sync + 'static>(
         priority: Priority,
         work: impl Fn() -> T + Send + Sync + 'static,
     ) -> (StorageTask, Scanned<T>) {
         let result = Arc::new(OnceLock::new());
-        let place = result.clone();
+        let cell = result.clone();
         let work = move || {
-            place.get_or_init(|| readable(&work));
+            cell.get_or_init(|| readable(&work));
         };
         (StorageTask(Work::Scan(priority, Arc::new(work))), result)
     }
@@ -156,7 +157,7 @@ impl StorageTask {
     }
 
     /// Ends an optional task without doing it, and returns false for any other. A merge must not wait for disk space,
-    /// because the sweep that frees some waits for the merge. It is requested again after the next run.
+    /// because the garbage collection that frees some waits for the merge. It is requested again after the next run.
     pub fn skip(&self) -> bool {
         match &self.0 {
             Work::Compaction(job) if job.what.is_optional() => job.skip(),

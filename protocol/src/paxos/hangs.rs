@@ -1,5 +1,5 @@
-//! Tests leaders that are paused, or whose disk hangs while reading or writing the ledger's history (hazard L7). The
-//! scripts `l7_...` cover hanging log disks.
+//! Tests leaders that are paused, or whose disk hangs while reading or writing the ledger's history. Scripts cover
+//! hanging log disks.
 
 use super::testing::{Group, NOTHING_APPLIED, commands};
 use crate::ids::NodeId;

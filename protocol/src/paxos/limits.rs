@@ -17,24 +17,24 @@ use crate::time::Span;
 
 const N1: NodeId = NodeId(1);
 
-/// Checks that the leader accepts `most` requests before its turn and refuses the next one, and that there is room
+/// Checks that the leader accepts `limit` requests before its turn and refuses the next one, and that it has capacity
 /// again after the turn.
-fn holds(most: usize, call: &Call) {
+fn holds(limit: usize, call: &Call) {
     let mut group = Group::new(1);
     for line in ["quiet", "run 1000"] {
         group.command(line);
     }
-    for _ in 0..most {
+    for _ in 0..limit {
         group.hand_in(N1, RoleKind::Leader, call.clone());
     }
-    assert_eq!(group.answers(), [], "{most} wait");
+    assert_eq!(group.answers(), [], "{limit} wait");
     group.hand_in(N1, RoleKind::Leader, call.clone());
     let answers = group.answers();
     let [Response::Refused(refused)] = &answers[..] else { panic!("{answers:?}") };
     assert_eq!(refused.why, Why::Overloaded);
     assert!(refused.after > Span(0), "the refusal says when to retry");
     group.command("run 1000");
-    assert_eq!(group.answers().len(), most, "all accepted requests get a response");
+    assert_eq!(group.answers().len(), limit, "all accepted requests get a response");
     group.hand_in(N1, RoleKind::Leader, call.clone());
     assert_eq!(group.answers(), [], "there is room again");
 }

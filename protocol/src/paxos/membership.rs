@@ -3,10 +3,10 @@
 //! The members are part of the group's replicated state: its first entry lists them, and separate entries change them
 //! ([`Content::Members`]). A change in the log that is not applied yet may or may not be chosen. Until that is known, a
 //! quorum needs a majority of the old members and one of the new members. So a replica that only knows the old members
-//! and one that knows the new ones can never decide independently (hazard S24).
+//! and one that knows the new ones can never decide independently.
 //!
-//! Only candidates and leaders count, and they count replicas by their incarnations. So a new member counts as soon as a
-//! change names it, whether it knows that or not (hazard G32).
+//! Only candidates and leaders count votes, and they identify replicas by their incarnations. So a new member counts as
+//! soon as a change names it, whether it knows that or not.
 //!
 //! [`Content::Members`]: crate::message::command::Content::Members
 
@@ -37,11 +37,14 @@ impl Membership {
     /// A group of which the replica on `node` only knows the first members' nodes.
     #[cfg_attr(not(any(feature = "planted", debug_assertions)), expect(unused_variables))]
     pub(super) fn new(node: NodeId, founders: Vec<NodeId>) -> Membership {
-        let founders = planted!(Bug::FounderWithoutOrder => if founders.contains(&node) { founders } else { vec![node] }, else founders);
+        let founders = planted!(
+            Bug::FounderWithoutOrder => if founders.contains(&node) { founders } else { vec![node] },
+            else founders
+        );
         Membership { founders, first: None, applied: None, coming: Vec::new() }
     }
 
-    /// The same, with the [first members](crate::bootstrap::first_members) if they are fixed.
+    /// Sets the [first members](crate::bootstrap::first_members), if bootstrapping has fixed them.
     pub(super) fn with_first(self, first: Option<Vec<Member>>) -> Membership {
         let first = planted!(Bug::FoundedAnew => None, Bug::FounderWithoutOrder => None, else first);
         Membership { first, ..self }
@@ -54,13 +57,14 @@ impl Membership {
 
     /// Sets the members according to the last applied entry.
     pub(super) fn apply(&mut self, members: Members) {
-        if let Some(at) = self.coming.iter().position(|coming| *coming == members) {
+        if let Some(at) = self.coming.iter().position(|pending| *pending == members) {
             self.coming.drain(..=at);
         }
         self.applied = Some(members);
     }
 
-    /// Adds the members in entries that may be chosen. They count, too.
+    /// Takes the pending changes from `entries`, which may be chosen. A quorum then needs a majority of their voters,
+    /// too.
     pub(super) fn expect(&mut self, entries: &[Bytes]) {
         self.coming = entries.iter().filter_map(|entry| Entry::members(entry)).collect();
         planted!(Bug::ChangeByOldMembers => if self.applied.is_some() { self.coming.clear() }, else {});
@@ -71,12 +75,12 @@ impl Membership {
         self.coming.clear();
     }
 
-    /// The members according to the applied entries.
+    /// The members according to the applied entries, or else those in the group's pending first entry.
     pub(super) fn known(&self) -> Option<&Members> {
         self.applied.as_ref().or(self.coming.first())
     }
 
-    /// The format level after all changes in the log; `None` before the first entry.
+    /// The format version after all changes in the log; `None` before the first entry.
     pub(super) fn level(&self) -> Option<u8> {
         self.coming.last().or(self.applied.as_ref()).map(|members| members.level)
     }
@@ -86,9 +90,11 @@ impl Membership {
         !self.coming.is_empty()
     }
 
-    /// The id of a voter by the applied entries; only such a one may stand for election, because only its id is surely
-    /// its own. Another replica on a member's node is not a member (hazard S25). Only while neither an entry nor the
-    /// creation of the cluster has named the members, any replica on a founder's node counts.
+    /// The id of a replica that is a voter according to the applied entries. Only such a replica may campaign, because
+    /// an id from a pending change may still go to another replica, and two replicas must never share a ballot.
+    ///
+    /// Another incarnation on a member's node is not a member. But until the first entry or bootstrapping has named the
+    /// members, any replica on a founder's node counts.
     pub(super) fn replica(&self, node: NodeId, incarnation: Incarnation) -> Option<ReplicaId> {
         let member = match (self.known(), &self.first) {
             (Some(members), _) => members.voter(node),
@@ -98,10 +104,10 @@ impl Membership {
         member.filter(|member| member.is(incarnation)).map(|member| member.replica)
     }
 
-    /// The id under which a replica counts: as [`replica`](Self::replica), or by a change that may be chosen.
+    /// The id under which a replica's vote counts, according to the applied entries or to a pending change.
     pub(super) fn counted(&self, node: NodeId, incarnation: Incarnation) -> Option<ReplicaId> {
-        let is_it = |member: &&Member| member.node == node && member.is(incarnation);
-        self.replica(node, incarnation).or_else(|| self.voters().find(is_it).map(|member| member.replica))
+        let is_same = |member: &&Member| member.node == node && member.is(incarnation);
+        self.replica(node, incarnation).or_else(|| self.voters().find(is_same).map(|member| member.replica))
     }
 
     /// Whether a node has no valid member, because its replica is no longer trusted.
@@ -152,7 +158,8 @@ impl Membership {
         self.is_quorum_of(|member| counts(member.replica))
     }
 
-    /// As [`is_quorum`](Self::is_quorum), for a group that has members. If a faulty peer has sent a log without any, nothing is a quorum.
+    /// As [`is_quorum`](Self::is_quorum), for a group that has members. If a faulty peer has sent a log without any,
+    /// nothing is a quorum.
     pub(super) fn is_quorum_of(&self, counts: impl Fn(&Member) -> bool) -> bool {
         self.known().is_some()
             && self
@@ -178,9 +185,9 @@ impl Membership {
     }
 
     /// The greatest length that a quorum has reached, given the length of each member.
-    pub(super) fn length(&self, of: impl Fn(&Member) -> Slot) -> Slot {
+    pub(super) fn length(&self, length_of: impl Fn(&Member) -> Slot) -> Slot {
         let lengths = self.sets().map(|set| {
-            let mut lengths: Vec<Slot> = set.iter().map(&of).collect();
+            let mut lengths: Vec<Slot> = set.iter().map(&length_of).collect();
             lengths.sort_unstable_by(|a, b| b.cmp(a));
             planted!(Bug::AcceptedTwice => lengths.insert(0, lengths.first().copied().unwrap_or_default()), else {});
             lengths.get(Quorum::new(set.len()).size() - 1).copied().unwrap_or_default()

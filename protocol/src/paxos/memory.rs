@@ -16,12 +16,12 @@
 //! write them to disk, at most once per second. So acknowledgements of the last moments are unknown if every replica
 //! that received them goes down.
 //!
-//! **Who asks.** Each promise contains what its replica remembers. A candidate does not count a replica that any promise
-//! contradicts, not even its own. If its majority includes a replica that has just started, it first waits for the
-//! other voters, which may know better. If none of these is running, old copies can win: see `leader/past.rs`.
+//! **Who checks it.** Each promise contains what its replica remembers. A candidate does not count a replica that any
+//! promise contradicts, not even its own. If its majority includes a replica that has just started, it first waits for
+//! the other voters, which may know better. If none of these is running, old copies can win: see `leader/forks.rs`.
 //!
-//! **A report only counts as far as the own log goes.** A replica never suspects another one that has at least as much
-//! as itself. So the replica with the best log can always be elected, whatever the others were told.
+//! **A record only counts as far as its holder's log goes.** A replica never suspects another one that has at least as
+//! much as itself. So the replica with the best log can always be elected, even if a record is wrong.
 
 use std::collections::BTreeMap;
 

@@ -54,8 +54,8 @@
 //!   induction, because a log is accepted under *a* only after a synchronisation that contained it whole.
 //!
 //! There are no gaps to fill, no entry of an old ballot can surface behind a newer one, and the highest contiguous
-//! position cannot mix ballots. So neither an old ballot nor a lagging candidate can change what is chosen
-//! (hazards S19, S20, S21, S35).
+//! position cannot mix ballots. So neither an old ballot nor a lagging candidate can change what is chosen.
+//!
 //! The argument depends on two more rules:
 //!
 //! - **Persist before sending.** A promise or an acceptance leaves a replica only when it is on disk. The type
@@ -68,38 +68,38 @@
 //! # Serving
 //!
 //! A leader's first entry, [`LeaderStart`], contains its ballot. The leader serves clients only when that entry is
-//! chosen *and applied* at its own replica (hazard S22). A linearizable read needs two things: a quorum that has
+//! chosen *and applied* at its own replica. A linearizable read needs two things: a quorum that has
 //! responded to a round of heartbeats sent after the read arrived, and a replica that has applied everything chosen by
-//! then (hazard S23). Neither depends on clocks, which only decide when a replica starts an election.
+//! then. Neither depends on clocks, which only decide when a replica starts an election.
 //!
 //! # Elections
 //!
-//! A follower suspects its leader when heartbeats are later than their measured rhythm explains, or at once when the
+//! A follower suspects its leader when a heartbeat is overdue, judging by the measured intervals, or at once when the
 //! connection to the leader's process breaks. It first asks whether others have lost the leader, too
 //! ([`PreVoteRequest`]), so a node that returns from a partition cannot depose a healthy leader. Heartbeats contain the
-//! order of succession, so usually only one replica stands for election. A leader steps down, and announces it, when it
-//! has not heard from a majority for an election timeout, or when its own disk has not finished a write for that long
-//! while the others' disks have (hazard L7). Its own pauses do not count.
-//! To transfer leadership, a leader sends [`StartElection`] to its successor,
-//! which then skips the pre-vote but never phase 1. After four failed elections in a row, a replica stands less and less often,
-//! until a node returns or anything else changes.
+//! order of succession, so usually only one replica campaigns. After four failed elections in a row, a replica
+//! campaigns less and less often, until a node returns or anything else changes.
+//!
+//! A leader steps down, and announces it, when it has not heard from a majority for an election timeout, or when its
+//! own disk has not finished a write for that long while the others' disks have. Its own pauses do not count. To
+//! transfer leadership, a leader sends [`StartElection`] to its successor, which then skips the pre-vote but never
+//! phase 1.
 //!
 //! # Uncertain logs
 //!
 //! A replica whose log may be truncated ([`Promise::maybe_truncated`]) may have forgotten entries that it accepted. In
 //! phase 1 it counts only if the candidate has heard from *every* replica of the group, because the others with the
-//! same entries are then included. Otherwise it abstains until a leader elected without it has synchronised it (hazard
-//! S28).
+//! same entries are then included. Otherwise it abstains until a leader elected without it has synchronised it.
 //!
-//! A replica that has provably lost the end of its log also has [`Promise::lost_tail`]. Such replicas must be no majority of any set
-//! of voters, so that one of each entry's acceptors still has it; otherwise the group waits (hazard D12). Damage among a replica's
-//! chosen entries does not affect its vote: see `replica/holes.rs`.
+//! A replica that has provably lost the end of its log also sets [`Promise::lost_tail`]. If such replicas are a
+//! majority of any set of voters, all acceptors of a chosen entry may have lost it, so the group waits. Damage among a
+//! replica's chosen entries does not affect its vote: see `replica/holes.rs`.
 //!
-//! A replica that is made anew does not vote: promises contain its incarnation, a random number drawn when it is created,
-//! and the group's first entry records which incarnations belong to it (hazard S25). The first leader therefore needs a promise
-//! from every replica, unless the creation of the cluster has [fixed them](LeaderConfig::first_members).
-//! A replica also accepts and acknowledges nothing under a ballot that it has not promised itself. So a
-//! replica that is wiped under a running leader has no promise for its ballot, reports this, and no longer counts.
+//! A wiped replica does not vote. Promises contain the replica's *incarnation*, a random number drawn when it is
+//! created, and the group's first entry records which incarnations belong to it. The first leader therefore needs a
+//! promise from every replica, unless bootstrapping has [fixed them](LeaderConfig::first_members). A replica also
+//! accepts and acknowledges nothing under a ballot that it has not promised itself. So a replica that is wiped under a
+//! running leader has no promise for its ballot, reports this, and no longer counts.
 //!
 //! # Restarts
 //!
@@ -110,8 +110,8 @@
 //! and leaves the group until an operator admits it again. Otherwise the leader synchronises it; until then it accepts
 //! no entries, even if its log has the leader's ballot.
 //!
-//! If no replica that knows better is running, old copies can elect a leader, and the claim above fails. `leader/past.rs`
-//! stops the group as soon as a replica, another group or a backup reveals that.
+//! If no replica that knows better is running, old copies can elect a leader, and the claim above fails.
+//! `leader/forks.rs` stops the group as soon as a replica, another group or a backup reveals that.
 //!
 //! # Snapshots
 //!
@@ -127,10 +127,11 @@
 //!
 //! # Members
 //!
-//! The members of a group are part of its state: the first entry lists them, and [`Members`] entries change them. A member is
-//! an incarnation of a replica, not a node. A change may exchange any number of voters. It is an ordinary entry with two
-//! additional rules (hazard S24). It is proposed alone: everything before it is chosen, and nothing follows until it is chosen,
-//! too. And it needs a majority of the old members and a majority of the new ones.
+//! The members of a group are part of its state: the first entry lists them, and [`Members`] entries change them. A
+//! member is an incarnation of a replica, not a node. A change may exchange any number of voters. It is an ordinary
+//! entry with two additional rules. It is proposed alone: everything before it is chosen, and nothing follows until it
+//! is chosen, too. And it needs a majority of the old members and a majority of the new ones. The second rule is that
+//! of Raft's joint consensus (Ongaro and Ousterhout, 2014, section 6).
 //!
 //! This is sufficient. Let *c* be a chosen change. A candidate that does not know of *c* needs a majority of the old
 //! members; one of them has accepted *c*, so by the claim above *c* is in the log that the candidate adopts. The
@@ -139,24 +140,24 @@
 //! after it is either, and either set may continue without it. A candidate knows the members for certain only up to its
 //! last applied entry, so it waits until it has applied everything that it knows to be chosen.
 //!
-//! A new voter gets a replica id that was never used before, so ballots are never reused (hazard S25). Four more rules keep a
+//! A new voter gets a replica id that was never used before, so ballots are never reused. Four more rules keep a
 //! group from getting stuck in the midst of a change:
 //!
-//! - **Only the proposer counts.** Every replica promises and accepts, whether it believes that it is a voter or not. Candidates
-//!   and leaders count those that the members name; the others are learners (hazards G32, G33).
-//! - **Only a voter by its applied entries stands for election.** Any other replica that hears no leader asks around what is
-//!   chosen, and so learns of its admission (hazard G34).
-//! - **No entry removes its own proposer.** The leader hands over first. One that adopts its own removal leads until that is
-//!   applied (hazard G40).
-//! - **A removed replica stays** until every majority of the new voters has one with the change on disk (hazard G36).
+//! - **The proposer decides whose votes count.** Every replica promises and accepts, whether it believes that it is a
+//!   voter or not. Candidates and leaders count those that the members name; the others are learners.
+//! - **A replica campaigns only if its applied entries make it a voter.** Any other replica that hears from no leader
+//!   asks its peers what is chosen, and so learns of its admission.
+//! - **No entry removes its own proposer.** The leader hands over first. One that adopts its own removal leads until
+//!   that is applied.
+//! - **A removed replica stays** until every majority of the new voters has one with the change on disk.
 //!
 //! `leader/leading/member_change.rs` has the steps, and `replica/witness.rs` a voter without a state.
 //!
-//! # Format levels
+//! # Format versions
 //!
-//! The members include the group's [format level](crate::format), so raising it is a change of members in which all stay. It is
-//! proposed alone, and every later entry has the new level. `leader/leading/raise.rs` decides when. A replica that does not know
-//! a level refuses its entries, as if they were lost, which is always safe.
+//! The members include the group's [format version](crate::format), so finalizing an upgrade is a change of members in
+//! which all stay. It is proposed alone, and every later entry has the new version. `leader/leading/upgrade.rs` decides
+//! when. A replica that does not know a version refuses its entries, as if they were lost, which is always safe.
 //!
 //! # Limitations
 //!
@@ -206,24 +207,24 @@ use crate::planted::{Bug, planted};
 use crate::role::{Effects, Event};
 use crate::wal::entry;
 
-/// Bytes of entries in one part of a promise, synchronisation or catch-up. A peer's frame has room for a part plus the
+/// Bytes of entries in one part of a promise, synchronisation or catch-up. A peer's frame can hold a part plus the
 /// largest entry that a client can cause.
 const PART_BYTES: usize = 1024 * 1024;
 
-/// The limit of a part. The bug that needs several parts uses tiny ones, because simulated transfers never fill a large
-/// one.
+/// The size limit of a part. The planted bug that needs several parts uses tiny ones, because simulated transfers never
+/// fill a large one.
 fn part_bytes() -> usize {
     planted!(Bug::SynchronisedInParts => 1, else PART_BYTES)
 }
 
-/// Whether a node that knows the levels up to `known` can apply a peer's entries. Reports why not.
+/// Whether a node that supports format versions up to `known` can apply a peer's entries. Reports the reason if not.
 fn can_apply(peer: NodeId, entries: &[Bytes], known: u8, effects: &mut Effects) -> bool {
     if entries.iter().all(|entry| Entry::is_well_formed(entry, known)) {
         return true;
     }
     match entry::newer(entries, known) {
-        Some(level) => {
-            let detail = format!("{peer} sends an entry written by a newer version, at format level {level}");
+        Some(version) => {
+            let detail = format!("{peer} sends an entry written by a newer version, at format level {version}");
             effects.note(Event::IgnoreNewer, detail);
         }
         None => effects.note(Event::IgnoreMalformed, format!("{peer} sends bytes that are no entry")),

@@ -32,7 +32,7 @@ impl Window {
         Window { start: chosen, entries: tail.into(), bytes, chosen, leader, leadership: None }
     }
 
-    /// The same, if the leadership of the last chosen entry is known.
+    /// Sets the leadership of the last chosen entry, if it is known.
     pub(super) fn led_by(self, leadership: Option<Leadership>) -> Window {
         Window { leadership, ..self }
     }
@@ -111,9 +111,9 @@ impl Window {
     /// If the log is shorter.
     pub(super) fn choose(&mut self, chosen: Slot) {
         assert!(chosen <= self.length(), "the chosen length is at most the length of the log");
-        let news =
+        let newly_chosen =
             self.entries.iter().skip(self.chosen.distance_from(self.start)).take(chosen.distance_from(self.chosen));
-        for leadership in Leadership::among(self.chosen, news) {
+        for leadership in Leadership::among(self.chosen, newly_chosen) {
             self.leader = self.leader.max(leadership.ballot);
             self.leadership = Some(leadership);
         }

@@ -1,5 +1,5 @@
-//! Runs [`next_steps`] for all open events, and makes the calls that they need. The placer has one driver, and so has a command
-//! that runs an event without the placement group.
+//! Runs [`next_steps`] for all open events, and makes the calls that they need. The placer has one driver, and so has a
+//! command that runs an event without the placement group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use crate::placement::routes::Routes;
 use crate::planted::{Bug, planted};
 use crate::time::{Span, Time};
 
-/// Steps that wait are reconsidered at least this often. A longer gap means that the driver itself was stalled, so only twice
-/// this much of it counts as another node's silence (hazard P13).
+/// Waiting steps are reconsidered at least this often. A longer gap means that the driver itself was stalled, so at
+/// most two intervals of it count as another node's silence.
 const RECHECK: Span = Span::from_millis(500);
 /// Maximum number of an event's waiting steps that are reported.
 const WAITS_LIMIT: usize = 256;
 
-/// What the owner of a driver has to do.
+/// The actions that the driver's owner must carry out.
 #[derive(Clone, Debug, Default)]
 pub struct Work {
     /// Apply these to the catalog before the next [`Driver::run`].
@@ -42,7 +42,7 @@ struct Watch {
     waits: Vec<StepWait>,
 }
 
-/// See the module. A new driver needs nothing of an earlier one.
+/// Drives the open events to their end. All its state is volatile: a new driver resumes from the catalog alone.
 #[derive(Clone, Debug)]
 pub struct Driver {
     map: Arc<ClusterMap>,
@@ -56,8 +56,8 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// A driver for a cluster with these maps. Requests are numbered from `first`, which must be random, so that no response to
-    /// an earlier driver is mistaken for an answer.
+    /// A driver for a cluster with these maps. Requests are numbered from `first`, which must be random, so that no
+    /// response to an earlier driver is mistaken for an answer.
     pub fn new(map: Arc<ClusterMap>, shards: ShardMap, first: u64) -> Driver {
         let routes = Routes::new([]);
         let watches = BTreeMap::new();
@@ -92,8 +92,8 @@ impl Driver {
         self.map = map;
     }
 
-    /// Takes in a node's response to the request with this number. Ignores it unless that node was asked, or is a member of the
-    /// group whose leader was.
+    /// Takes in a node's response to the request with this number. Ignores it unless that node was asked, or is a
+    /// member of the group whose leader was.
     pub fn on_response(&mut self, now: Time, node: NodeId, number: u64, response: Response) {
         let mut watches = self.watches.values_mut();
         let Some(Watch { reports, .. }) = watches.find(|watch| watch.reports.ask(number).is_some()) else { return };
@@ -107,15 +107,16 @@ impl Driver {
         reports.on_response(now, (node, number), response, &mut self.routes);
     }
 
-    /// Decides the next steps of all open events. Call it after each change of the catalog or the map, after each response, and
-    /// at the [deadline](Driver::deadline).
+    /// Decides the next steps of all open events. Call it after each change of the catalog or the map, after each
+    /// response, and at the [deadline](Driver::deadline).
     pub fn run(&mut self, now: Time, catalog: &Catalog, veto: Veto<'_>) -> Work {
-        let passed = now.since(std::mem::replace(&mut self.last_run, now)).min(Span(2 * RECHECK.0));
+        let elapsed = now.since(std::mem::replace(&mut self.last_run, now)).min(Span(2 * RECHECK.0));
         let dead_after = catalog.policy.span(Setting::DeadAfter);
         let is_repairing =
-            catalog.open().any(|it| (it.request.kind, it.state) == (EventKind::Replace, EventState::Running));
-        let around = Surroundings { map: &self.map, shards: &self.shards, dead_after, is_repairing, veto };
+            catalog.open().any(|event| (event.request.kind, event.state) == (EventKind::Replace, EventState::Running));
+        let cluster = Surroundings { map: &self.map, shards: &self.shards, dead_after, is_repairing, veto };
         let mut work = Work::default();
+
         self.watches.retain(|number, _| catalog.event(*number).is_some_and(|event| !event.state.has_ended()));
         for event in catalog.open() {
             let Watch { version, reports, waits } = self.watches.entry(event.number).or_default();
@@ -123,10 +124,14 @@ impl Driver {
                 reports.expire();
             }
             reports.time_out(now, &mut self.routes);
-            let mut next = next_steps(event, around, reports);
-            planted!(Bug::OrderedBeforeLogged => next.asks.extend(unlogged(event, &next.stages, around, reports)), else {});
-            let silence = |step| reports.silences.get(&step).map_or(Span(0), |so_far| Span(so_far.0 + passed.0));
+
+            let mut next = next_steps(event, cluster, reports);
+            planted!(Bug::OrderedBeforeLogged => next.asks.extend(unlogged(event, &next.stages, cluster, reports)), else {});
+
+            // A step's silence accumulates only while it is uninterrupted.
+            let silence = |step| reports.silences.get(&step).map_or(Span(0), |so_far| Span(so_far.0 + elapsed.0));
             reports.silences = next.silent.iter().map(|step| (*step, silence(*step))).collect();
+
             reports.keep(next.asks, now, &mut self.number);
             reports.send(now, &self.routes, &mut work.calls);
             next.waits.truncate(WAITS_LIMIT);
@@ -185,7 +190,7 @@ pub fn summary(event: &Event, wait: Option<&StepWait>) -> EventSummary {
     }
 }
 
-/// What an event has skipped, and what it waits for (hazard P16).
+/// Describes an event's first skipped step and what it waits for, so that operators can see why it is stuck.
 pub fn detail(event: &Event, wait: Option<&StepWait>) -> String {
     let skip = event.first_skip().filter(|_| event.state != EventState::Cancelled).map(|skip| skip.text.clone());
     let waiting =
@@ -198,12 +203,12 @@ pub fn detail(event: &Event, wait: Option<&StepWait>) -> String {
 fn unlogged(
     event: &Event,
     stages: &[(u32, crate::placement::event::Stage)],
-    around: Surroundings<'_>,
+    cluster: Surroundings<'_>,
     reports: &Reports,
 ) -> Vec<super::Ask> {
     let mut event = event.clone();
     for (index, stage) in stages.iter() {
         event.steps[*index as usize].stage = stage.clone();
     }
-    next_steps(&event, around, reports).asks
+    next_steps(&event, cluster, reports).asks
 }

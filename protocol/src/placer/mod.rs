@@ -4,34 +4,36 @@
 //! ```text
 //! operator    placement group                                   data group
 //! submit ---> Order logged: all steps are Planned
-//!             question -----------------------------------------> the term, or the members
+//!             query --------------------------------------------> the generation, or the members
 //!             Advance logged: Sending, with that version
 //!             order, repeated ----------------------------------> logged there; it continues by itself
 //!             Advance logged: Running
-//!             question, repeated -------------------------------> progress
+//!             query, repeated ----------------------------------> progress
 //!             Configure logged; Advance logged: Done
 //! ```
 //!
-//! The role runs beside the placement group's leader. It makes the same calls as an operator, so the data groups have no code for
-//! it, and no client request depends on it. [`next_steps`] makes all decisions, and a [`Driver`] turns them into calls. The
-//! [`balancer`](crate::balancer) submits events of its own.
+//! The role runs beside the placement group's leader. It makes the same calls as an operator, so the data groups have
+//! no code for it, and no client request depends on it. [`next_steps`] makes all decisions, and a [`Driver`] turns them
+//! into calls. The [`balancer`](crate::balancer) submits events of its own.
 //!
 //! # Why it is safe
 //!
-//! **The groups judge every order.** Their logs remain the truth about shards and members. So a placer that lags, repeats itself or
-//! runs twice can at worst cause a change that an operator could have ordered.
+//! **The groups validate every order.** Their logs remain the source of truth about shards and members. So a placer
+//! that lags, repeats itself or runs twice can at worst cause a change that an operator could have ordered.
 //!
-//! **A step is logged before it is ordered.** Orders come only from applied stages, so the next placer knows every order that may
-//! be on its way, and can settle or cancel it.
+//! **A step is logged before it is ordered.** Orders come only from applied stages, so the next placer knows every
+//! order that may be on its way, and can settle or cancel it.
 //!
-//! **Orders name the state that they start from**: a shard's term, or the version of the members. Once the step has taken effect,
-//! a late copy is refused. A deposed placer can therefore only repeat a logged step. If that step was a move and has been cancelled
-//! since, the move starts again, and completes like one that an operator has ordered directly.
+//! **Orders name the state that they start from**: a shard's generation, or the membership version. Once the step has
+//! taken effect, a late copy is refused. A deposed placer can therefore only repeat a logged step. If that step was a
+//! move and has been cancelled since, the move starts again, and completes like one that an operator has ordered
+//! directly.
 //!
-//! **Stages change by compare-and-set.** An `Advance` names the event's version, so it never undoes a pause or a cancellation.
+//! **Stages change by compare-and-set.** An `Advance` names the event's version, so it never undoes a pause or a
+//! cancellation.
 //!
-//! **It holds no desired state.** Once an event has ended, the placer undoes nothing that operators do, and it leaves moves alone
-//! that belong to no event.
+//! **It holds no desired state.** Once an event has ended, the placer undoes nothing that operators do, and it leaves
+//! moves alone that belong to no event.
 
 mod driver;
 mod policies;
@@ -81,12 +83,12 @@ const ORDERS_LIMIT: usize = 32;
 pub struct Placer {
     me: Address,
     map: Arc<ClusterMap>,
-    /// Which group owned what when the cluster was founded.
+    /// The owners of the shards at bootstrap.
     founding: ShardMap,
     rng: Rng,
-    /// As it was applied when this node last led.
+    /// The applied catalog, as of this node's last leadership.
     catalog: Arc<Catalog>,
-    /// The group's date at a time of this node.
+    /// The group's date, and the local time at which it was observed.
     clock: (Date, Time),
     follow: Follow,
     serving: Option<Box<Serving>>,
@@ -99,7 +101,8 @@ struct Serving {
     policies: Policies,
     /// Until when the driver waits for the first reports of nodes.
     held: Option<Time>,
-    /// The number of the last command. It begins at random, because one from an earlier leadership may still be applied.
+    /// The number of the last command. It begins at random, because one from an earlier leadership may still be
+    /// applied.
     number: u64,
     /// The commands that are not applied yet, each with the operator who waits for it.
     proposed: BTreeMap<u64, Option<Origin>>,
@@ -109,24 +112,25 @@ struct Serving {
 impl Serving {
     fn propose(&mut self, command: CatalogCommand, origin: Option<Origin>) {
         self.number = self.number.wrapping_add(1);
-        self.proposed.insert(self.number, origin);
+        let earlier = self.proposed.insert(self.number, origin);
+        assert!(earlier.is_none(), "two pending catalog commands have the same number");
         self.proposals.push(Command::Catalog(Box::new((self.number, command))));
     }
 
-    /// Whether a decision of its own is not applied yet. It would only make the same one again.
+    /// Whether one of the placer's own decisions is not applied yet. Until it is, the placer would only repeat it.
     fn awaits_log(&self) -> bool {
         self.proposed.values().any(Option::is_none)
     }
 }
 
 impl Placer {
-    /// A placer whose node does not lead yet. `founding` has the owners of the shards when the cluster was founded, and `seed`
+    /// A placer whose node does not lead yet. `initial_shards` has the owners of the shards at bootstrap, and `seed`
     /// must differ between processes.
-    pub fn new(me: Address, map: Arc<ClusterMap>, founding: ShardMap, seed: u64) -> Placer {
+    pub fn new(me: Address, map: Arc<ClusterMap>, initial_shards: ShardMap, seed: u64) -> Placer {
         Placer {
             me: Address { role: RoleKind::Placer, ..me },
             map,
-            founding,
+            founding: initial_shards,
             rng: Rng::new(seed),
             catalog: Arc::default(),
             clock: (Date(0), Time(0)),
@@ -139,8 +143,8 @@ impl Placer {
     pub fn shown(&self) -> Summary {
         let Some(serving) = &self.serving else { return vec![("phase", "its node does not lead".to_owned())] };
         let rows = self.catalog.open().map(|event| serving.driver.summary(event));
-        let lines =
-            rows.map(|it| format!("{} {} {}: {}/{} {}", it.number, it.kind, it.state, it.done, it.steps, it.detail));
+        let lines = rows
+            .map(|row| format!("{} {} {}: {}/{} {}", row.number, row.kind, row.state, row.done, row.steps, row.detail));
         vec![("phase", "serves".to_owned()), ("events", lines.collect::<Vec<_>>().join("\n"))]
     }
 
@@ -173,9 +177,10 @@ impl Placer {
             LocalMessage::Serve(_) => {
                 self.follow = Follow { leader: Some(self.me.node), no_quorum: false };
                 self.stop(effects);
-                // Halved, so that the numbers take no special care near their end.
-                let [calls, number] = [(); 2].map(|()| self.rng.next_u64() / 2);
-                let driver = Driver::new(self.map.clone(), self.founding.clone(), calls);
+                // Halved, so that the counters never come near overflow.
+                let first_request = self.rng.next_u64() / 2;
+                let number = self.rng.next_u64() / 2;
+                let driver = Driver::new(self.map.clone(), self.founding.clone(), first_request);
                 self.serving = Some(Box::new(Serving {
                     driver,
                     policies: Policies::new(self.rng.fork()),
@@ -198,10 +203,12 @@ impl Placer {
         self.clock = (applied.date, now);
         let Some(serving) = self.serving.as_mut().filter(|_| !applied.results.is_empty()) else { return };
         for (number, result) in applied.results {
-            for origin in serving.proposed.remove(&number).flatten() {
+            if let Some(origin) = serving.proposed.remove(&number).flatten() {
                 answer(origin, result, effects);
             }
         }
+
+        // Log each event that is new or has changed its state.
         let is_new = |number: &u64| before.event(*number).is_none();
         let all = self.catalog.open().chain(self.catalog.ended().rev().take(ORDERS_LIMIT)).map(|event| event.number);
         for number in before.open().map(|event| event.number).chain(all.filter(is_new)) {
@@ -232,29 +239,34 @@ impl Placer {
             OperatorCall::SetAccess(SetAccessCall { after, text }) => {
                 let version = AccessVersion { group: self.me.group, number: after.saturating_add(1) };
                 let list = Some(AccessList { version, text }).filter(AccessList::is_sound);
-                return on_order(serving, origin, list.map(|it| CatalogCommand::Access((it.into(), author))), effects);
+                return on_order(
+                    serving,
+                    origin,
+                    list.map(|list| CatalogCommand::Access((list.into(), author))),
+                    effects,
+                );
             }
             OperatorCall::Events(call) => {
                 let mut events: Vec<_> =
-                    catalog.open().chain(catalog.ended().rev().take(call.ended as usize)).into_iter().collect();
+                    catalog.open().chain(catalog.ended().rev().take(call.ended as usize)).collect();
                 events.sort_by_key(|event| std::cmp::Reverse(event.number));
                 let events = events.into_iter().map(|event| serving.driver.summary(event)).collect();
                 OperatorAnswer::Events(EventsPage { events, date })
             }
             OperatorCall::Event(call) => OperatorAnswer::Event(
-                catalog.event(call.number).map_or_else(EventPage::default, |it| serving.driver.page(it)),
+                catalog.event(call.number).map_or_else(EventPage::default, |event| serving.driver.page(event)),
             ),
             OperatorCall::Placement(call) => {
                 let all = &catalog.configurations;
                 let newest = catalog.configurations.newest().number;
-                let situation = situation((now, date), catalog, serving.driver.map(), serving.driver.shards());
+                let input = situation((now, date), catalog, serving.driver.map(), serving.driver.shards());
                 OperatorAnswer::Placement(Box::new(PlacementPage {
                     policy: catalog.policy,
                     marks: catalog.marks.iter().map(|(node, mark)| (*node, *mark)).collect(),
                     oldest: all.oldest(),
                     newest,
                     configuration: all.get(call.number.unwrap_or(newest)),
-                    outlook: assess(&serving.policies.observer, &situation).0,
+                    outlook: assess(&serving.policies.observer, &input).0,
                 }))
             }
             _ => return effects.reply(origin, Response::refused(Why::Malformed)),
@@ -267,8 +279,8 @@ impl Placer {
         let Some(Serving { driver, policies, .. }) = self.serving.as_deref_mut() else { return };
         match answer.response {
             Response::Operator(OperatorAnswer::Load(report)) => {
-                let situation = situation((now, date), &self.catalog, driver.map(), driver.shards());
-                policies.on_report((from.node, answer.number), &report, &situation);
+                let input = situation((now, date), &self.catalog, driver.map(), driver.shards());
+                policies.on_report((from.node, answer.number), &report, &input);
             }
             response => driver.on_response(now, from.node, answer.number, response),
         }
@@ -277,24 +289,29 @@ impl Placer {
     fn on_turn(&mut self, now: Time, effects: &mut Effects) {
         let date = self.date(now);
         let Some(serving) = &mut self.serving else { return };
-        let is_free = !serving.awaits_log();
-        // First, so that an event that ends names the configuration with its result, and the policies know every move.
-        if is_free
+        let may_decide = !serving.awaits_log();
+
+        // Log a changed configuration first, so that an event that ends refers to the configuration with its
+        // result, and the policies know of every move.
+        if may_decide
             && let Some(difference) =
                 self.catalog.configurations.newest().difference(serving.driver.map(), serving.driver.shards())
         {
             serving.propose(CatalogCommand::Configure(difference), None);
         }
+
         let shards = serving.driver.shards().clone();
-        let situation = situation((now, date), &self.catalog, &self.map, &shards);
+        let input = situation((now, date), &self.catalog, &self.map, &shards);
         // An order on its way to the log may be an event, or may switch the policies off.
-        let (polls, event) = serving.policies.run(&situation, serving.proposed.is_empty());
+        let (polls, event) = serving.policies.run(&input, serving.proposed.is_empty());
         for call in polls {
             send(self.me, call, effects);
         }
+
+        // Advance the open events. After a new node appears, first wait briefly for its disk usage.
         serving.held = serving.policies.observer.awaits(now);
-        if is_free && serving.held.is_none() {
-            let Work { advances, calls } = serving.driver.run(now, &self.catalog, &serving.policies.veto(&situation));
+        if may_decide && serving.held.is_none() {
+            let Work { advances, calls } = serving.driver.run(now, &self.catalog, &serving.policies.veto(&input));
             for advance in advances {
                 serving.propose(CatalogCommand::Advance(advance), None);
             }
@@ -302,6 +319,7 @@ impl Placer {
                 send(self.me, call, effects);
             }
         }
+
         if let Some(request) = event {
             serving.propose(
                 CatalogCommand::Order((CatalogOrder::Submit(request.into()), Author::Placer(Nothing {}))),
@@ -343,7 +361,7 @@ impl Role for Placer {
             }
             Input::Request { origin, request, by } => self.on_request(now, origin, request, &by, effects),
             Input::Map(map) => {
-                for serving in self.serving.iter_mut() {
+                if let Some(serving) = &mut self.serving {
                     serving.driver.on_map(map.clone());
                 }
                 self.map = map;

@@ -1,4 +1,5 @@
-//! Connects the [`balancer`](crate::balancer) to the placer: polls the nodes, turns proposals into events, and vetoes copies.
+//! Connects the [`balancer`](crate::balancer) to the placer: polls the nodes, turns proposals into events, and vetoes
+//! copies.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,9 +62,9 @@ fn exchanges(event: &Event) -> impl Iterator<Item = (NodeId, Option<NodeId>)> {
 #[derive(Clone, Debug)]
 pub(super) struct Policies {
     pub(super) observer: Observer,
-    /// The number of all its calls. Any report is welcome, however late.
+    /// The request number that all polls share: a late report is still useful.
     number: u64,
-    /// The nodes that have not answered the last poll; `None` once the policies have judged it.
+    /// The nodes that have not answered the last poll; `None` once the policies have evaluated it.
     awaited: Option<BTreeSet<NodeId>>,
     rng: Rng,
 }
@@ -73,72 +74,71 @@ impl Policies {
         Policies { observer: Observer::default(), number: rng.next_u64(), awaited: None, rng }
     }
 
-    pub(super) fn on_report(&mut self, (node, number): (NodeId, u64), report: &NodeReport, situation: &Situation<'_>) {
+    pub(super) fn on_report(&mut self, (node, number): (NodeId, u64), report: &NodeReport, input: &Situation<'_>) {
         if number == self.number {
-            self.observer.on_report(node, report, situation);
-            self.awaited.iter_mut().for_each(|awaited| _ = awaited.remove(&node));
+            self.observer.on_report(node, report, input);
+            if let Some(awaited) = &mut self.awaited {
+                awaited.remove(&node);
+            }
         }
     }
 
-    /// Returns the requests for reports that are due, and the event to submit. The policies judge each poll once: when all nodes
+    /// Returns the polls that are due, and the event to submit. The policies evaluate each poll once: when all nodes
     /// have answered it, or else when the next one begins.
-    pub(super) fn run(&mut self, situation: &Situation<'_>, may_submit: bool) -> (Vec<Outgoing>, Option<EventRequest>) {
-        let is_due = situation.now >= self.observer.next_poll(situation.policy);
-        // First, so that a stalled placer has forgotten what it knew.
-        let asked = self.observer.poll(situation);
+    pub(super) fn run(&mut self, input: &Situation<'_>, may_submit: bool) -> (Vec<Outgoing>, Option<EventRequest>) {
+        let is_due = input.now >= self.observer.next_poll(input.policy);
+        // Poll before assessing, because that discards the stale observations of a stalled placer.
+        let asked = self.observer.poll(input);
         let is_complete = self.awaited.take_if(|awaited| may_submit && (is_due || awaited.is_empty())).is_some();
-        let proposal = is_complete.then(|| assess(&self.observer, situation).1).flatten();
+        let proposal = is_complete.then(|| assess(&self.observer, input).1).flatten();
         if is_due {
             self.awaited = Some(asked.iter().copied().collect());
         }
         let call = OperatorCall::Load(NoArguments {});
         let ask = |node| Outgoing { node, group: GroupId::NONE, number: self.number, call: call.clone() };
         let calls = asked.into_iter().map(ask).collect();
-        (calls, proposal.map(|proposal| request(self.rng.next_u128(), proposal, situation)))
+        (calls, proposal.map(|proposal| request(self.rng.next_u128(), proposal, input)))
     }
 
-    /// The [`Veto`](super::Veto) of the rule for disks.
-    pub(super) fn veto<'a>(
-        &'a self,
-        situation: &'a Situation<'_>,
-    ) -> impl Fn(&Event, &Goal, bool) -> Option<String> + 'a {
+    /// Returns a check that refuses or cancels the steps that would fill a disk.
+    pub(super) fn veto<'a>(&'a self, input: &'a Situation<'_>) -> impl Fn(&Event, &Goal, bool) -> Option<String> + 'a {
         let arriving = RefCell::new(BTreeMap::new());
         move |event, goal, is_running| {
             let observer = &self.observer;
-            let nodes = receivers(goal, is_running, situation);
+            let nodes = receivers(goal, is_running, input);
             if event.request.force || nodes.is_empty() {
                 return None;
             } else if is_running {
-                return observer.overflow(&nodes, situation);
+                return observer.overflow(&nodes, input);
             }
             let bytes = match goal {
                 // An event's moves to one group fit together, or not at all.
                 Goal::Move(MoveGoal { to, .. }) => {
-                    let count = || arriving_bytes(event, *to, observer, situation.shards);
+                    let count = || arriving_bytes(event, *to, observer, input.shards);
                     *arriving.borrow_mut().entry((event.number, *to)).or_insert_with(count)
                 }
                 Goal::Members(goal) => observer.bytes(goal.group),
                 // The size of single accounts is unknown, and small beside their group.
                 _ => 0,
             };
-            observer.check_copy(&nodes, bytes, situation).err().map(|why| format!("{why}; --force ignores that"))
+            observer.check_copy(&nodes, bytes, input).err().map(|why| format!("{why}; --force ignores that"))
         }
     }
 }
 
 /// The nodes to whose disks a step still copies.
-fn receivers(goal: &Goal, is_running: bool, situation: &Situation<'_>) -> Vec<NodeId> {
+fn receivers(goal: &Goal, is_running: bool, input: &Situation<'_>) -> Vec<NodeId> {
     match goal {
-        Goal::Move(goal) if situation.shards.ownership(goal.shard).is_some_and(|it| it.owner == goal.to) => Vec::new(),
+        Goal::Move(goal) if input.shards.ownership(goal.shard).is_some_and(|current| current.owner == goal.to) => {
+            Vec::new()
+        }
         Goal::Members(goal) => {
-            let Some(fact) = situation.map.group(goal.group) else { return Vec::new() };
+            let Some(fact) = input.map.group(goal.group) else { return Vec::new() };
             let is_new = |node: &NodeId| !fact.voters.contains(node) && (is_running || !fact.read_only.contains(node));
             let full = goal.roles.iter().filter(|(_, role)| role.is_some_and(|role| role != MemberRole::Witness));
             full.map(|(node, _)| *node).filter(is_new).collect()
         }
-        goal if goal.is_move() => {
-            situation.map.group(goal.groups()[1]).map(GroupFact::full_replicas).unwrap_or_default()
-        }
+        goal if goal.is_move() => input.map.group(goal.groups()[1]).map(GroupFact::full_replicas).unwrap_or_default(),
         _ => Vec::new(),
     }
 }
@@ -147,17 +147,18 @@ fn receivers(goal: &Goal, is_running: bool, situation: &Situation<'_>) -> Vec<No
 fn arriving_bytes(event: &Event, target: GroupId, observer: &Observer, shards: &ShardMap) -> u64 {
     let bytes = |(goal, _): (&Goal, _)| {
         let Goal::Move(MoveGoal { shard, to, .. }) = goal else { return None };
-        let sizes = observer.shards(shards.ownership(*shard).filter(|it| *to == target && it.owner != target)?.owner);
+        let sizes =
+            observer.shards(shards.ownership(*shard).filter(|current| *to == target && current.owner != target)?.owner);
         sizes.binary_search_by_key(shard, |size| size.shard).ok().map(|at| sizes[at].bytes)
     };
     event.goals().filter(|(_, step)| !step.stage.has_ended()).filter_map(bytes).fold(0, u64::saturating_add)
 }
 
-fn request(id: u128, Proposal { action, reason }: Proposal, situation: &Situation<'_>) -> EventRequest {
+fn request(id: u128, Proposal { action, reason }: Proposal, input: &Situation<'_>) -> EventRequest {
     let (kind, subject, goals) = match action {
         Action::MoveShards(moves) => {
             let subject = moves.iter().map(|(shard, to)| format!("{shard} to {to}")).collect::<Vec<_>>().join(", ");
-            let goal = |(shard, to)| Goal::Move(MoveGoal { shard, from: situation.shards.owner(shard), to });
+            let goal = |(shard, to)| Goal::Move(MoveGoal { shard, from: input.shards.owner(shard), to });
             (EventKind::Balance, subject, moves.into_iter().map(goal).collect())
         }
         Action::MoveLeader(group, node) => {
@@ -165,17 +166,20 @@ fn request(id: u128, Proposal { action, reason }: Proposal, situation: &Situatio
         }
         Action::Replace { dead, spare } => {
             let goal = |fact: &GroupFact| {
-                let role = match () {
-                    () if fact.read_only.contains(&dead) => MemberRole::ReadOnly,
-                    () if !fact.voters.contains(&dead) => return None,
-                    () if fact.witnesses.contains(&dead) => MemberRole::Witness,
-                    () => MemberRole::Voter,
+                let role = if fact.read_only.contains(&dead) {
+                    MemberRole::ReadOnly
+                } else if !fact.voters.contains(&dead) {
+                    return None;
+                } else if fact.witnesses.contains(&dead) {
+                    MemberRole::Witness
+                } else {
+                    MemberRole::Voter
                 };
                 let roles = vec![(dead, None), (spare, Some(role))];
                 Some(Goal::Members(MembersGoal { group: fact.group, roles, even: false }))
             };
-            // The placement group comes last, because the data is what cannot be founded again.
-            let groups = situation.map.data_groups().chain(situation.map.placement_group());
+            // Data groups come first: a lost placement group can be bootstrapped again, but lost data cannot.
+            let groups = input.map.data_groups().chain(input.map.placement_group());
             (EventKind::Replace, format!("{dead} with {spare}"), groups.filter_map(goal).collect())
         }
     };

@@ -1,4 +1,4 @@
-//! The responses that an event's steps have asked for, and the calls that fetch them.
+//! Tracks the requests of an event's steps: sends and retries them, and keeps their latest responses.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ pub enum Report {
     Pending,
     /// Its last call has timed out, or has reached a node that does not lead.
     Silent,
-    /// The node takes it for malformed, so a retry does not help.
+    /// The node has rejected it as malformed, so a retry does not help.
     Rejected,
     /// The last response.
     Answer(OperatorAnswer),
@@ -64,10 +64,10 @@ struct Entry {
     misses: u32,
 }
 
-/// What the groups have reported about one event.
+/// The requests of one event, with their latest responses.
 ///
-/// The answer to a question is never older than the last change of the event. So a step cannot mistake the state before its order
-/// for the state after it.
+/// The answer to a question is never older than the last change of the event. So a step cannot mistake the state before
+/// its order for the state after it.
 #[derive(Clone, Debug, Default)]
 pub struct Reports {
     entries: Vec<Entry>,
@@ -81,7 +81,7 @@ impl Reports {
         self.entries.iter().find(|entry| entry.ask == *ask).map_or(&Report::Pending, |entry| &entry.report)
     }
 
-    /// Forgets the answers to questions, because the event has changed. Those to orders stay true.
+    /// Discards the answers to queries, because the event has changed. The answers to orders remain valid.
     pub(super) fn expire(&mut self) {
         self.entries.retain(|entry| entry.ask.call.is_change());
     }
@@ -110,7 +110,7 @@ impl Reports {
         }
     }
 
-    /// The calls that are due.
+    /// Appends the calls that are due to `calls`.
     pub(super) fn send(&mut self, now: Time, routes: &Routes, calls: &mut Vec<Outgoing>) {
         for entry in self.entries.iter_mut().filter(|entry| entry.due <= now) {
             let Ask { node, group, call } = &entry.ask;
@@ -128,7 +128,7 @@ impl Reports {
         self.entries.iter().find(|entry| entry.number == number).map(|entry| &entry.ask)
     }
 
-    /// Takes in the response of a node that may give it.
+    /// Records a response. The caller has checked that this node may answer the request.
     pub(super) fn on_response(
         &mut self,
         now: Time,
@@ -139,7 +139,7 @@ impl Reports {
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.number == number) else { return };
         let group = entry.ask.group;
         let is_for_leader = entry.ask.node.is_none();
-        let (report, hint) = match response {
+        let (report, (leader, no_quorum)) = match response {
             Response::Operator(OperatorAnswer::LeaderStatus(status)) if status.phase != LeaderPhase::Serving => {
                 (Report::Silent, (status.leader, status.no_quorum))
             }
@@ -149,20 +149,23 @@ impl Reports {
             _ => (Report::Silent, (None, false)),
         };
         let is_miss = report == Report::Silent;
-        match is_miss {
-            // A late refusal says nothing about the node that is being asked now.
-            true if entry.awaited != Some(node) => return,
-            true if is_for_leader => routes.redirect(group, node, hint.0, hint.1),
-            false if is_for_leader => routes.confirm(group, node),
-            _ => {}
+        // A late refusal says nothing about the node that is being asked now.
+        if is_miss && entry.awaited != Some(node) {
+            return;
+        }
+        if is_for_leader && is_miss {
+            routes.redirect(group, node, leader, no_quorum);
+        } else if is_for_leader {
+            routes.confirm(group, node);
         }
         entry.misses = if is_miss { entry.misses.saturating_add(1) } else { 0 };
-        // The first redirection is followed at once, and is no news.
-        let is_detour = is_for_leader && entry.misses == 1 && hint.0.is_some();
+
+        // The first redirect is followed at once, and does not count as silence.
+        let is_first_redirect = is_for_leader && entry.misses == 1 && leader.is_some();
         let pause = Span(now.since(entry.since).0 / 10).clamp(SHORTEST_POLL, LONGEST_POLL);
         entry.awaited = None;
-        entry.due = if is_detour { now } else { now + pause };
-        if !is_detour {
+        entry.due = if is_first_redirect { now } else { now + pause };
+        if !is_first_redirect {
             entry.report = report;
         }
     }

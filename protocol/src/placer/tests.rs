@@ -1,4 +1,5 @@
-//! Runs a placer against a model of two groups: g1 on n1 to n3, led by n2, and g2 on n4. The simulator runs it against real ones.
+//! Runs a placer against a model of two groups: g1 on n1 to n3, led by n2, and g2 on n4. The simulator runs it against
+//! real ones.
 
 mod accounts;
 
@@ -114,14 +115,14 @@ impl World {
 
     /// A new placer begins to serve.
     fn fail_over(&mut self) {
-        let founding = ShardMap::new(Layout::hash(100), vec![G1; 100]);
-        self.placer = Placer::new(ME, Arc::new(self.map.clone()), founding.clone(), self.now.0);
+        let bootstrap = ShardMap::new(Layout::hash(100), vec![G1; 100]);
+        self.placer = Placer::new(ME, Arc::new(self.map.clone()), bootstrap.clone(), self.now.0);
         let serve = Serve {
             ballot: Ballot::default(),
             time: LogTime(0),
             date: Date(0),
             counter: 0,
-            map: founding,
+            map: bootstrap,
             coordinated: Vec::new(),
             in_doubt: Vec::new(),
             bundles: Vec::new(),
@@ -242,10 +243,10 @@ impl World {
     }
 
     fn move_order(&mut self, MoveOrder { shard, term, action }: MoveOrder) -> OrderResult {
-        if self.shards.ownership(shard).is_none_or(|it| (it.term, it.owner) != (term, G1)) {
+        if self.shards.ownership(shard).is_none_or(|current| (current.term, current.owner) != (term, G1)) {
             return OrderResult::Outdated;
         }
-        let open = self.moves.iter_mut().find(|it| it.shard == shard && it.phase != MovePhase::Cancelled);
+        let open = self.moves.iter_mut().find(|status| status.shard == shard && status.phase != MovePhase::Cancelled);
         match (action, open) {
             (MoveAction::Start(to), Some(open)) if open.target != to.target => return OrderResult::OtherTarget,
             (MoveAction::Start(_), Some(open)) => open.phase = MovePhase::Copying,
@@ -255,7 +256,7 @@ impl World {
                 open.cancelled = Some(CancelReason::Ordered);
             }
             (MoveAction::Start(to), None) => {
-                self.moves.retain(|it| it.shard != shard);
+                self.moves.retain(|status| status.shard != shard);
                 self.moves.push(copying(shard, term, to.target));
             }
             (_, None) => return OrderResult::NotMoving,
@@ -305,7 +306,7 @@ impl World {
         else {
             panic!("the placer serves");
         };
-        page.events.into_iter().find(|it| it.number == number).map(|it| (it.state, it.detail)).unwrap()
+        page.events.into_iter().find(|event| event.number == number).map(|event| (event.state, event.detail)).unwrap()
     }
 
     #[track_caller]

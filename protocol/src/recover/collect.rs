@@ -1,4 +1,14 @@
-//! Turns a replica, or a backup, into a [`Salvage`] and its [`Block`]s.
+//! The first step of a recovery: turns a replica, or a backup, into a [`Salvage`] and its [`Block`]s.
+//!
+//! A replica's log ends with a *tail*: entries that it has accepted, but does not know to be chosen. The collector
+//! applies those too, and records the state both before and after them, because only the merge can decide whether they
+//! count.
+//!
+//! # Invariants
+//!
+//! - The applied commands are a prefix of the log. The collector stops at an entry that is damaged or panics, and never
+//!   skips it.
+//! - A block of rows comes either entirely from the tail, or entirely from before it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,14 +33,15 @@ use crate::wal::lineage::{Leadership, LogMark};
 use crate::wal::record::Recovered;
 use crate::wire::codec::{wire_enum, wire_struct};
 
-/// What one replica, or a backup, has left. Its rows, keys and accounts are in numbered [`Block`]s.
+/// The data collected from one replica or backup. Its rows, keys and accounts are stored separately, in numbered
+/// [`Block`]s.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Salvage {
     /// The cluster.
     pub cluster: ClusterId,
     /// The state before its first change.
     pub origin: StreamOrigin,
-    /// `None` for a backup, and for the marks of a node.
+    /// The replica's Paxos state. `None` for a backup, and for a salvage that only carries a node's log marks.
     pub replica: Option<ReplicaLog>,
     /// `None` for a witness, or if the state cannot be loaded. The replica's log still counts as a vote.
     pub contents: Option<Contents>,
@@ -39,7 +50,7 @@ pub struct Salvage {
 }
 wire_struct!(Salvage { cluster, origin, replica, contents, marks });
 
-/// Tells how far groups had come, and so reveals those that have gone back.
+/// Log positions that groups are known to have reached. A group that lacks one of them has been rolled back.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Marks {
     /// Entries that were seen chosen.
@@ -59,9 +70,9 @@ impl Marks {
 }
 
 impl Salvage {
-    /// Whether a collector can have made it. Otherwise a merge might need any amount of memory.
+    /// Whether a collector could have produced this salvage. Merging a malformed one could take unbounded memory.
     pub(super) fn is_possible(&self) -> bool {
-        let rows = self.contents.iter().flat_map(|it| &it.rows);
+        let rows = self.contents.iter().flat_map(|contents| &contents.rows);
         self.origin.is_possible() && rows.is_sorted_by(|one, next| one.number < next.number)
     }
 }
@@ -87,7 +98,7 @@ pub struct ReplicaLog {
 wire_struct!(ReplicaLog { group, node, incarnation, accepted, chosen, length, maybe_truncated });
 
 impl ReplicaLog {
-    /// That of a replica whose log was read.
+    /// Summarises a log that was read from disk.
     pub fn new(group: GroupId, node: NodeId, log: &Recovered) -> ReplicaLog {
         let Recovered { incarnation, accepted, chosen, maybe_truncated, .. } = *log;
         let length = Slot(chosen.0 + log.tail.len() as u64);
@@ -110,9 +121,9 @@ pub struct Contents {
     /// For a backup that ends within a gap of its keys: those that it may lack, or have with old values.
     pub(super) unknown_keys: Option<KeyParts>,
     pub(super) accounts: Vec<u64>,
-    /// The slot of each leader's first entry since the snapshot, and the mark before it.
+    /// The slot of each leader's first entry since the snapshot, and the watermark before it.
     pub(super) elections: Vec<(Slot, Moment)>,
-    /// Whether it has stopped because that entry, or a row that the entry needs, is damaged.
+    /// Whether the collector stopped because the entry at `stopped`, or a row that it needs, is damaged.
     pub is_at_hole: bool,
     /// The rows that could not be read.
     pub lost: Vec<LostRows>,
@@ -144,7 +155,7 @@ pub(super) struct KeyCopy {
 }
 wire_struct!(KeyCopy { shard, version, blocks, gaps, is_tail });
 
-/// About half a megabyte of a salvage. Its last row may exceed that.
+/// A piece of a salvage, about half a megabyte in size. Its last row may exceed that.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Block {
     /// Rows in the order of the replica's history, each with its sides in the group.
@@ -159,13 +170,13 @@ wire_enum!(Block { 1 => Rows, 2 => Keys, 3 => Accounts });
 /// Divides sorted keys into pages.
 pub(super) fn pages(rows: impl IntoIterator<Item = (Key, Value)>) -> Vec<Vec<(Key, Value)>> {
     let mut pages = Vec::<Vec<_>>::new();
-    let mut room = 0usize;
+    let mut bytes_left = 0usize;
     for (key, value) in rows {
-        if room == 0 {
+        if bytes_left == 0 {
             pages.push(Vec::new());
-            room = PAGE_BYTES;
+            bytes_left = PAGE_BYTES;
         }
-        room = room.saturating_sub(ROW_BYTES + key.as_bytes().len() + value.as_bytes().len());
+        bytes_left = bytes_left.saturating_sub(ROW_BYTES + key.as_bytes().len() + value.as_bytes().len());
         pages.last_mut().expect("a page was just begun").push((key, value));
     }
     pages
@@ -176,10 +187,11 @@ pub(super) fn pages(rows: impl IntoIterator<Item = (Key, Value)>) -> Vec<Vec<(Ke
 struct Writer {
     contents: Contents,
     blocks: u64,
-    /// The next block of other rows, and that of the tail; each with its size.
+    /// The unfinished blocks for rows before the tail and for rows of the tail, each with its size in bytes.
     open: [(Vec<SalvagedRow>, usize); 2],
-    /// The transaction and the stay of the last posting, and how often each of their postings has come.
+    /// The timestamp, transaction and ownership period of the last posting.
     run: (Timestamp, TxnId, u64),
+    /// How often each posting has been repeated within `run`.
     postings: BTreeMap<(Transfer, Sides), u32>,
 }
 
@@ -190,10 +202,11 @@ impl Writer {
         Ok(self.blocks - 1)
     }
 
-    /// The number of equal postings that the same transaction has right before this row. A move brings them together.
-    fn repeat(&mut self, row: &Change, stay: u64) -> u32 {
+    /// Counts the identical postings of the same transaction that precede this row, so that the merge does not mistake
+    /// them for copies of one posting.
+    fn repeat(&mut self, row: &Change, period: u64) -> u32 {
         let Changed::Posted(Posting { transfer, sides, kind: PostingKind::Within }) = row.what else { return 0 };
-        let run = (row.at.timestamp, row.txn, stay);
+        let run = (row.at.timestamp, row.txn, period);
         if std::mem::replace(&mut self.run, run) != run {
             self.postings.clear();
         }
@@ -203,11 +216,11 @@ impl Writer {
     fn row<E>(
         &mut self,
         mut row: SalvagedRow,
-        stay: u64,
+        period: u64,
         is_tail: bool,
         emit: &mut impl FnMut(&Block) -> Result<(), E>,
     ) -> Result<(), E> {
-        row.repeat = self.repeat(&row.change, stay);
+        row.repeat = self.repeat(&row.change, period);
         let (rows, bytes) = &mut self.open[usize::from(is_tail)];
         *bytes += row.change.bytes();
         rows.push(row);
@@ -288,8 +301,8 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// Begins with a snapshot, or the first state. `chosen` is that of the replica's log. It applies nothing from
-    /// `stop` on.
+    /// Starts from a snapshot or the initial state. `chosen` is the chosen length of the replica's log. Nothing is
+    /// applied from `stop` onwards.
     pub fn new(ledger: Ledger, chosen: Slot, stop: Option<Step>) -> Collector {
         Collector {
             chosen: stop.map_or(chosen, |stop| chosen.min(stop.slot)),
@@ -313,8 +326,8 @@ impl Collector {
         self.is_at_hole = true;
     }
 
-    /// Whether damage has stopped it. If [`apply`](Collector::apply) has met an unreadable row, begin again as after a
-    /// panic: to guess whether the row has the entry's id could pay twice.
+    /// Whether damage has stopped the collector. If [`apply`](Collector::apply) has met an unreadable row, start over
+    /// as after a panic. The row may hold the id of the command being applied, so guessing could pay twice.
     pub fn is_at_hole(&self) -> bool {
         self.is_at_hole
     }
@@ -342,13 +355,14 @@ impl Collector {
     ///
     /// # Panics
     /// If the entry panics every replica. Begin again with its [`step`](Collector::step) as the stop: the commands
-    /// before that may have been acknowledged, and nothing after it may be applied without it (hazard B18).
+    /// before that may have been acknowledged, and nothing after it may be applied without it.
     pub fn apply<D: RowDevice>(&mut self, entry: Bytes, device: &mut D) -> Result<(), D::Error> {
         assert!(!self.has_stopped, "no entry is skipped");
         if self.before.is_none() && self.step.slot >= self.chosen {
             self.before = Some(BeforeTail::of(&self.ledger));
             self.note_key_changes();
         }
+
         let is_at_stop = |step: Step| {
             let is_reached = |stop: Step| planted!(Bug::RecoverSkipsEntry => step.slot == stop.slot, else step == stop);
             self.stop.is_some_and(is_reached)
@@ -358,9 +372,12 @@ impl Collector {
         if self.has_stopped {
             return Ok(());
         }
+
         if Leadership::among(self.step.slot, [&entry]).next().is_some() {
             self.elections.push((self.step.slot, self.ledger.timeline().mark()));
         }
+
+        // Apply one step at a time, so that the collector can stop in the middle of an entry.
         let stop = self.stop;
         self.ledger.begin(self.step.slot, entry);
         loop {
@@ -399,10 +416,12 @@ impl Collector {
 
     /// Runs after each step of the tail, because a later step may drop the changes.
     fn note_key_changes(&mut self) {
-        let (Some(before), timeline) = (&self.before, self.ledger.timeline()) else { return };
-        for shard in before.stage.holdings.iter().map(|it| it.shard) {
+        let Some(before) = &self.before else { return };
+        let timeline = self.ledger.timeline();
+        for shard in before.stage.holdings.iter().map(|holding| holding.shard) {
             let Some(queues) = timeline.key_queues(shard) else { continue };
-            // What a shard has when it is first seen is not of the tail. After that, a new queue is.
+            // The changes that a shard has when it is first seen predate the tail. A queue that appears later belongs
+            // to the tail.
             let is_known = self.seen.contains_key(&shard);
             let seen = self.seen.entry(shard).or_default();
             for queue in queues {
@@ -424,8 +443,9 @@ impl Collector {
         writer.contents.chosen = stage;
         writer.contents.accepted = remains.stage();
         writer.contents.stopped = self.has_stopped.then_some(self.step.slot);
-        let mut lost = remains.rows(end, |row, stay, is_tail| writer.row(row, stay, is_tail, &mut emit))?;
-        // Their index may be lost, too.
+
+        let mut lost = remains.rows(end, |row, period, is_tail| writer.row(row, period, is_tail, &mut emit))?;
+        // The index of the lost rows may be lost too, but they cannot be newer than the files that held them.
         for rows in lost.iter_mut() {
             rows.to = rows.to.min(Timestamp(self.files_end.0.saturating_sub(1)));
         }
@@ -435,13 +455,16 @@ impl Collector {
         for change in self.key_changes {
             writer.row(change.into(), 0, true, &mut emit)?;
         }
+
         let mut accounts = remains.accounts().peekable();
         while accounts.peek().is_some() {
             let block = Block::Accounts(accounts.by_ref().take(PAGE_BYTES / size_of::<Account>()).collect());
             let number = writer.block(&block, &mut emit)?;
             writer.contents.accounts.push(number);
         }
-        let versions: BTreeMap<_, _> = keys.iter().map(|it| (it.shard, it.version)).collect();
+
+        // Write a second copy of a shard's keys only if the tail has changed them.
+        let versions: BTreeMap<_, _> = keys.iter().map(|table| (table.shard, table.version)).collect();
         writer.keys(keys, false, &mut emit)?;
         writer.keys(remains.keys(|shard, version| versions.get(&shard) != Some(&version)), true, &mut emit)?;
         writer.finish(&mut emit)
@@ -457,7 +480,7 @@ pub struct BackupCollector {
 }
 
 impl BackupCollector {
-    /// Before the first part.
+    /// Creates a collector that expects the backup's first part.
     pub fn new(origin: &StreamOrigin) -> BackupCollector {
         let books = Replay::new(origin);
         let layout = origin.layout.clone();
@@ -474,9 +497,9 @@ impl BackupCollector {
         tip: &Tip,
         mut emit: impl FnMut(&Block) -> Result<(), E>,
     ) -> Result<(), E> {
-        if let Part::Changes(stretch) = part {
-            stretch.transactions().try_for_each(|rows| self.books.apply(rows))?;
-            let mut rows = stretch.rows.iter().filter(|row| !matches!(row.what, Changed::Key(_)));
+        if let Part::Changes(batch) = part {
+            batch.transactions().try_for_each(|rows| self.books.apply(rows))?;
+            let mut rows = batch.rows.iter().filter(|row| !matches!(row.what, Changed::Key(_)));
             rows.try_for_each(|row| self.writer.row(row.clone().into(), 0, false, &mut emit))?;
         }
         self.tip = tip.clone();
@@ -488,11 +511,11 @@ impl BackupCollector {
     /// # Errors
     /// Those of `emit`.
     pub fn finish<E>(mut self, mut emit: impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
-        let mark = Moment { date: self.tip.complete, timestamp: self.tip.end };
+        let watermark = Moment { date: self.tip.complete, timestamp: self.tip.end };
         self.writer.contents.unknown_keys = (!self.tip.has_keys_at(self.tip.end)).then_some(self.books.lost);
-        self.writer.contents.chosen = Stage { mark, next: mark, ..Stage::default() };
+        self.writer.contents.chosen = Stage { mark: watermark, next: watermark, ..Stage::default() };
         self.writer.contents.accepted = self.writer.contents.chosen.clone();
-        let last = Timestamp(mark.timestamp.0.saturating_sub(1));
+        let last = Timestamp(watermark.timestamp.0.saturating_sub(1));
         let empty = |shard| KeyTable {
             shard: ShardId(shard),
             version: (last, u64::MAX),

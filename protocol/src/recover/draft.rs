@@ -1,7 +1,7 @@
 //! Joins the copies of a transaction's rows, and derives the rows that no survivor has.
 //!
-//! A derived row follows from another row or from the transaction's own operations. The rows stay in the order of the
-//! change stream.
+//! Nothing is invented: a derived row follows from a surviving row or from the transaction's own operations. The rows
+//! of a draft stay in the order of the change stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::stream::{Replay, rank};
 use crate::time::Moment;
 use crate::wire::codec::to_vec;
 
-/// What speaks for a row, the strongest first.
+/// The evidence that a row is real, ordered from strongest to weakest.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Proof {
     /// A chosen entry has written it.
@@ -47,11 +47,11 @@ pub(super) struct Found {
 /// The new value of a key.
 pub(super) struct Write {
     pub(super) value: Option<Value>,
-    /// Empty if it is derived.
+    /// Where the write was found. Empty if it was derived from the transaction's operations.
     pub(super) holders: Vec<Holder>,
 }
 
-/// A transaction on its way into the merged history.
+/// A transaction as reassembled from the surviving rows, before the merge keeps it or leaves it out.
 pub(super) struct Draft {
     pub(super) at: Moment,
     pub(super) txn: TxnId,
@@ -61,7 +61,7 @@ pub(super) struct Draft {
     /// Each row once, without those of keys.
     pub(super) rows: Vec<Changed>,
     pub(super) writes: BTreeMap<Key, Write>,
-    /// The accounts that it closes or opens although they are like that already.
+    /// The accounts that the transaction closes or opens, but that are already in that state.
     pub(super) unchanged: Vec<AccountId>,
     pub(super) footprint: Option<Footprint>,
     /// From the footprints of all groups whose outcomes have survived.
@@ -88,7 +88,7 @@ pub(super) fn verdict(txn: TxnId, row: &Changed) -> Option<(Outcome, Option<Cont
     }
 }
 
-/// Adds what another copy of the same row knows.
+/// Merges another copy of a row into it. Each group stores only its own side of a transfer or hold.
 fn absorb(row: &mut Changed, copy: &Changed) {
     let joined = |one: Sides, other: Sides| if one == other { one } else { Sides::Both };
     match (row, copy) {
@@ -108,8 +108,9 @@ fn absorb(row: &mut Changed, copy: &Changed) {
 
 impl Draft {
     /// Joins the rows of one transaction, which must be sorted by their proofs. Returns `None` if there are none.
-    pub(super) fn join(found: Vec<Found>) -> Option<Draft> {
-        let first = found.first()?;
+    pub(super) fn join(copies: Vec<Found>) -> Option<Draft> {
+        assert!(copies.is_sorted_by_key(|copy| copy.proof), "the copy with the strongest proof comes first");
+        let first = copies.first()?;
         let mut draft = Draft {
             at: first.row.change.at,
             txn: first.row.change.txn,
@@ -122,9 +123,11 @@ impl Draft {
             footprint: None,
             local: BTreeMap::new(),
         };
+
         let mut rows = BTreeMap::new();
-        for Found { holder, row: SalvagedRow { change, footprint, repeat }, .. } in found {
-            draft.holders.insert(holder);
+        for Found { holder: origin, row: SalvagedRow { change, footprint, repeat }, .. } in copies {
+            assert!(change.txn == draft.txn && change.at.timestamp == draft.at.timestamp, "rows of two transactions");
+            draft.holders.insert(origin);
             draft.by = draft.by.max(change.by);
             if let Some(mut footprint) = footprint {
                 draft.local.extend(footprint.local.take().map(|local| (local.group, local)));
@@ -132,7 +135,7 @@ impl Draft {
             }
             match change.what {
                 Changed::Key((key, value)) => {
-                    draft.writes.entry(key).or_insert(Write { value, holders: Vec::new() }).holders.push(holder);
+                    draft.writes.entry(key).or_insert(Write { value, holders: Vec::new() }).holders.push(origin);
                 }
                 row => {
                     // In the rows of an old backup, a transaction may have several postings under one id.
@@ -175,8 +178,8 @@ impl Draft {
         self.rows.iter().filter_map(Changed::accounts).flatten()
     }
 
-    /// Whether one row has all of it: it is a rejection, a single transfer, an expiry, or a new account outside a
-    /// transaction.
+    /// Whether a single row describes the whole transaction. That is true of a rejection, a single transfer, an expiry,
+    /// and an account that is created outside a transaction.
     pub(super) fn is_single(&self) -> bool {
         self.rows.iter().any(|row| match row {
             Changed::Posted(posting) => posting.kind != PostingKind::Within,
@@ -198,8 +201,8 @@ impl Draft {
 
     /// Adds a row, unless it is there.
     fn add(&mut self, row: Changed) {
-        if let Err(place) = self.rows.binary_search_by_key(&rank(&row), rank) {
-            self.rows.insert(place, row);
+        if let Err(index) = self.rows.binary_search_by_key(&rank(&row), rank) {
+            self.rows.insert(index, row);
         }
     }
 
@@ -215,7 +218,9 @@ impl Draft {
         self.add(Changed::Outcome(Box::new(decided)));
     }
 
-    /// Gives every transfer and hold both sides. An operation's own outcome was beside its debit side.
+    /// Gives every transfer and hold both sides, so that debits equal credits even if only one group survives.
+    ///
+    /// An operation's own outcome is stored with its debit side, so it is restored too if only the credit side is left.
     pub(super) fn add_sides(&mut self, books: &Replay) {
         let single_kind = if self.outcome().is_some() { PostingKind::Recorded } else { PostingKind::Alone };
         // The posting of a capture looks like a transfer, but its id has the digest of the capture.
@@ -278,16 +283,16 @@ impl Draft {
                     self.add_transition(Transition::Created((*new, label.cloned())));
                 }
                 Operation::Transfer(transfer) => postings.push((index, *transfer)),
-                Operation::Pend(pend) => self.begin_hold(pend),
-                Operation::Post(post) => {
-                    let held = self.end_hold(post.named(), PendingState::Posted, post.amount, books)?;
-                    postings.push((index, post.posted(&held)));
+                Operation::Pend(hold) => self.begin_hold(hold),
+                Operation::Post(capture) => {
+                    let held = self.end_hold(capture.named(), PendingState::Posted, capture.amount, books)?;
+                    postings.push((index, capture.posted(&held)));
                 }
-                Operation::Void(void) => _ = self.end_hold(void.named(), PendingState::Voided, Some(0), books)?,
+                Operation::Void(release) => _ = self.end_hold(release.named(), PendingState::Voided, Some(0), books)?,
                 Operation::Close(account) => switches.push((*account, true)),
                 Operation::Open(account) => switches.push((*account, false)),
                 Operation::Update(update) => {
-                    // Its surviving row may begin with the terms of an update that is left out.
+                    // The surviving row may build on the controls of an update that is left out, so compute it again.
                     self.rows.retain(|row| row.updated().is_none_or(|updated| updated.account != update.account));
                     let before = books.account(update.account).map(|account| account.terms).unwrap_or_default();
                     self.add_transition(Transition::Updated(update.applied_to(before)));
@@ -296,10 +301,13 @@ impl Draft {
             }
             self.add_commit(operation);
         }
+
         for (account, is_closed) in switches {
             let ledger = books.account(account).ok_or(Cause::Rule)?.ledger;
             self.add_transition(Transition::Switched(Switch { account, ledger, is_closed }));
         }
+
+        // Replace the surviving postings with the complete list, so that none is missing or doubled.
         self.rows.retain(|row| posted_within(row).is_none());
         for (index, mut transfer) in postings {
             if transfer.id == TransferId(0) {
@@ -311,13 +319,13 @@ impl Draft {
         Ok(())
     }
 
-    fn begin_hold(&mut self, pend: &Pend) {
+    fn begin_hold(&mut self, hold: &Pend) {
         self.add_transition(Transition::Hold(PendingTransfer {
-            transfer: pend.transfer,
+            transfer: hold.transfer,
             sides: Sides::Both,
             made_at: self.at.date,
-            timeout: pend.timeout,
-            expires_at: pend.timeout.map(|timeout| self.at.date + timeout),
+            timeout: hold.timeout,
+            expires_at: hold.timeout.map(|timeout| self.at.date + timeout),
             state: PendingState::Open,
             ended_at: None,
             posted: 0,
@@ -346,8 +354,8 @@ impl Draft {
         Ok(open.transfer)
     }
 
-    /// Removes the rows that create, close or open an account which is like that already. The ledger writes none for
-    /// them either.
+    /// Removes the rows that create, close or open an account which is already in that state. The ledger writes no rows
+    /// for those operations either.
     pub(super) fn remove_unchanged(&mut self, books: &Replay) {
         self.rows.retain(|row| match transition_of(row) {
             Some(Transition::Created((new, _))) => books.account(new.id).is_none_or(|account| !new.is(account)),

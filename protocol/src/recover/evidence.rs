@@ -54,13 +54,13 @@ struct Vote {
     digest: ContentDigest,
 }
 
-/// See the module.
+/// The votes and conflicting rows that can refute an unproven transaction.
 #[derive(Default)]
 pub(super) struct Evidence<'a> {
     /// What the sources have prepared or just committed.
     doubts: BTreeMap<TxnId, Vec<(usize, &'a Doubt)>>,
     votes: BTreeMap<TxnId, Vec<Vote>>,
-    /// The claims of unproven rows, each with whether a proven row has it.
+    /// The exclusive actions of unproven rows, each with whether a proven row performs it too.
     claims: BTreeMap<Claim, bool>,
     /// The sources whose tails have turned out not to be chosen.
     deposed: BTreeSet<usize>,
@@ -87,7 +87,7 @@ impl<'a> Evidence<'a> {
         evidence
     }
 
-    /// The attempts whose content a transaction has committed, each with its source.
+    /// The prepared attempts that match a committed transaction, each with its source.
     pub(super) fn doubts_of(&self, draft: &Draft) -> Vec<(usize, &'a Doubt)> {
         let mut doubts = self.doubts.get(&draft.txn).cloned().unwrap_or_default();
         // A participant may vote without knowing that the home has committed the id long ago.
@@ -117,13 +117,15 @@ impl<'a> Evidence<'a> {
         self.votes.contains_key(&id) || self.claims.contains_key(&Claim::Decide(id))
     }
 
-    /// Notes a row. All unproven rows must come before the proven ones.
+    /// Records the exclusive actions of a row. All unproven rows must be recorded before the proven ones, because only
+    /// conflicts with a known unproven row are remembered.
     pub(super) fn note(&mut self, proof: Proof, row: &Change) {
         let own = claim(&row.what);
         if proof != Proof::Chosen {
             self.claims.extend(own.map(|claim| (claim, false)));
             return;
         }
+
         let own = own.filter(|claim| self.claims.contains_key(claim) && !has_derived_id(row.txn, &row.what));
         let mut taken: Vec<Claim> = own.into_iter().collect();
         if row.what.hold().is_none_or(|hold| hold.state != PendingState::Expired) {
@@ -155,12 +157,18 @@ impl<'a> Evidence<'a> {
         let accounts = draft.accounts().chain(draft.decided().map(|id| id.first)).map(Subject::Account);
         let keys = draft.writes.keys().map(Subject::Key);
         let subjects = accounts.chain(keys).chain(transaction.into_iter().flat_map(Transaction::subjects));
-        (draft.proof == Proof::Accepted && draft.holders.iter().any(is_deposed))
-            || draft.rows.iter().any(is_taken)
-            || subjects.filter_map(|subject| owners.of(subject)).any(|owner| !self.has_voted(owner, draft))
+
+        // Chosen entries are a prefix of the log, so nothing after a refuted entry of the same tail was chosen.
+        let follows_refuted_entry = draft.proof == Proof::Accepted && draft.holders.iter().any(is_deposed);
+        if follows_refuted_entry || draft.rows.iter().any(is_taken) {
+            return true;
+        }
+
+        // A healthy group that took part would have a proven row, or would still hold its vote.
+        subjects.filter_map(|subject| owners.of(subject)).any(|owner| !self.has_voted(owner, draft))
     }
 
-    /// Notes that a transaction has not happened, so that the tails which have written it were not chosen.
+    /// Records that a transaction never happened, which shows that the tails that contain it were not chosen.
     pub(super) fn depose(&mut self, draft: &Draft) {
         self.deposed.extend(draft.holders.iter().filter(|holder| holder.is_tail).map(|holder| holder.source));
     }
@@ -170,8 +178,12 @@ pub(super) fn transfers_of(bundle: &Bundle) -> Vec<Transfer> {
     from_slice(&bundle.body).unwrap_or_default()
 }
 
-/// The rows of the bundles that have both votes. Their clients have their answers, although no group has a row yet.
+/// Derives the rows of the bundles whose two votes both survive.
+///
+/// The votes alone decide a bundle, so its clients may have their answers although no group has written a row. Aborting
+/// it would lose acknowledged transfers.
 pub(super) fn ended_bundles(sources: &[Source<'_>]) -> Vec<Found> {
+    // For each bundle, find the vote of its home (index 0) and the vote of its target (index 1).
     let mut bundles = BTreeMap::<_, (&Bundle, [Option<((Proof, usize), &BundleVote)>; 2])>::new();
     for (index, source) in sources.iter().enumerate() {
         let of_tail = if source.is_tail_chosen { Proof::Votes } else { Proof::Accepted };
@@ -182,11 +194,13 @@ pub(super) fn ended_bundles(sources: &[Source<'_>]) -> Vec<Found> {
             }
         }
     }
+
     let mut rows = Vec::new();
     for (bundle, votes) in bundles.into_values().filter(|_| !is_planted(Bug::RecoverAbortsBundles)) {
         let [Some((home_proof, home)), Some((target_proof, target))] = votes else { continue };
+        // The outcome is only as certain as the weaker of the two votes.
         let (proof, source) = home_proof.max(target_proof);
-        // A vote may be chosen although its bundle has come to nothing, so these rows never depose a tail.
+        // A vote may be chosen although its bundle never took effect, so these rows never refute a tail.
         let holder = Holder { source, is_tail: false };
         let verdicts: BTreeMap<_, _> = bundle_verdicts(bundle, &home.refused, &target.refused).into_iter().collect();
         for (index, transfer) in (0..).zip(transfers_of(bundle)) {

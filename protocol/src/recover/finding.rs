@@ -1,4 +1,4 @@
-//! What a merge tells the operator. A transaction that is kept needs no finding.
+//! The findings that a merge reports to the operator. A transaction that is kept needs no finding.
 
 use crate::ids::{AccountId, ShardId, TxnId};
 use crate::model::{AccountName, Key, TxnName, Value};
@@ -63,7 +63,7 @@ pub enum Cause {
     Rule,
     /// It closes a period that may lack a transfer, or stores the totals of such a period.
     OpenPeriod,
-    /// A group that went back has decided one of its ids twice, and the first outcome stays.
+    /// A group that was rolled back has decided one of its ids twice. The first outcome is kept.
     IdTaken,
 }
 

@@ -2,7 +2,9 @@
 //!
 //! Keys have no permanent rows. Each shard begins with its newest copy, its *base*, and the recent changes that come
 //! with it. The writes that the base lacks are added, and those of transactions that are left out are undone. A write
-//! is *hidden* if the base has it, but has dropped its change; only a footprint then tells of it.
+//! is *hidden* if the base reflects it but no longer has its change. Only the transaction's footprint then reveals it.
+//!
+//! # Invariant
 //!
 //! A key never keeps a value that a transaction which is left out has written, or one that was computed from such a
 //! value.
@@ -27,7 +29,7 @@ use crate::time::Timestamp;
 pub(super) struct Base<'a> {
     pub(super) source: usize,
     pub(super) copy: &'a KeyCopy,
-    /// Whether it is that of the shard's healthy owner.
+    /// Whether the copy comes from the shard's healthy owner.
     is_current: bool,
     /// The keys whose values it does not know.
     unknown: Option<&'a KeyParts>,
@@ -60,13 +62,15 @@ struct Writes {
     left_out_in_base: Timestamp,
 }
 
+/// Tracks the writes to keys during a merge, and corrects each shard's base at the end.
 pub(super) struct Keys<'a> {
     layout: &'a Layout,
     sources: Vec<Source<'a>>,
     cut: Timestamp,
     pub(super) bases: BTreeMap<ShardId, Base<'a>>,
     pub(super) backups: BTreeMap<ShardId, Base<'a>>,
-    /// The older copies of the bases with unknown keys. They only tell the names and last values of these.
+    /// The older copies that a base with unknown keys has replaced. They only supply the names and last values of those
+    /// keys.
     pub(super) replaced: BTreeMap<ShardId, Base<'a>>,
     /// The sources that have taken part in no move since the cut, each with its shards. They have the footprint of
     /// every later write to these, and every write that their own footprints count.
@@ -83,6 +87,7 @@ fn parts_of(local: &LocalEffects) -> Vec<Option<u32>> {
 }
 
 impl<'a> Keys<'a> {
+    /// Chooses the base of each shard: the healthy owner's copy if there is one, and otherwise the newest.
     pub(super) fn new(layout: &'a Layout, sources: &[Source<'a>], owners: &Owners<'_>, cut: Timestamp) -> Keys<'a> {
         let mut bases = BTreeMap::<ShardId, Base<'a>>::new();
         let mut backups = BTreeMap::new();
@@ -193,8 +198,8 @@ impl<'a> Keys<'a> {
         draft.writes.len() + self.hidden_writes(draft).iter().map(|(.., count)| count).sum::<usize>()
     }
 
-    /// Whether a transaction may have found other values in the keys that it writes than the kept transactions leave
-    /// there.
+    /// Whether the transaction may have read a value that the kept transactions do not produce, in one of the keys that
+    /// it writes.
     pub(super) fn has_seen_other_values(&self, draft: &Draft) -> bool {
         let is_of_other_branch = |key: &Key, write: &Write| {
             let base = self.base(key).map(|base| base.source);
@@ -217,6 +222,7 @@ impl<'a> Keys<'a> {
 
     /// Adds the writes of a committed transaction that no survivor has applied, as far as they are known.
     pub(super) fn complete(&self, draft: &mut Draft, transaction: &Transaction, doubts: &[(usize, &Doubt)]) {
+        // Collect the values that the participants computed, read and locked when they voted.
         let mut derived = BTreeMap::new();
         let mut before = BTreeMap::new();
         let mut locked = BTreeMap::new();
@@ -232,6 +238,8 @@ impl<'a> Keys<'a> {
                 }
             }
         }
+
+        // Puts and deletes do not depend on the old value, so the operation alone gives their result.
         let mut assigned = BTreeMap::new();
         for operation in &transaction.operations {
             match operation {
@@ -252,6 +260,8 @@ impl<'a> Keys<'a> {
                 _ => {}
             }
         }
+
+        // A surviving write always takes precedence over a derived one.
         assigned.retain(|key, _| self.is_base_before(key, draft.at.timestamp));
         for (key, value) in derived.into_iter().chain(assigned) {
             draft.writes.entry(key).or_insert(Write { value, holders: Vec::new() });
@@ -267,6 +277,7 @@ impl<'a> Keys<'a> {
                 || self.is_base_before(key, draft.at.timestamp)
                 || self.base(key).is_some_and(is_in_tail_of);
             let writes = self.writes_mut(key);
+            assert!(writes.kept <= draft.at.timestamp, "the writes to a key are kept in timestamp order");
             writes.kept = draft.at.timestamp;
             writes.value.clone_from(&write.value);
             writes.is_after_base = is_after_base;
@@ -295,7 +306,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Turns the keys of a shard's base into those of the result. `saved` are those of the backup.
+    /// Corrects the keys of a shard's base, so that they reflect only kept transactions. `saved` has the backup's keys.
     pub(super) fn correct(
         &self,
         shard: ShardId,
@@ -312,17 +323,22 @@ impl<'a> Keys<'a> {
             findings.push(Finding::UnknownKeys(shard));
             suspects.extend(keys.keys().chain(saved.keys()).cloned());
         }
+
         let backup = self.backups.get(&shard);
         for key in suspects {
             let writes = self.writes_of(&key);
             let dropped = self.base(&key).map_or(Timestamp(0), |base| base.dropped(&key));
             let value = if writes.is_after_base || writes.kept >= dropped {
+                // The last kept write is known, and no hidden write can follow it.
                 writes.value
             } else if writes.left_out_in_base.max(self.hidden_until(&key)) <= writes.kept {
+                // Nothing that is left out has overwritten the last kept write, so the base is right.
                 continue;
             } else if backup.is_some_and(|backup| backup.knows(&key) && backup.copy.version.0 >= dropped) {
+                // The backup covers all changes that the base has dropped.
                 saved.get(&key).cloned()
             } else {
+                // The right value is unknown. Remove the key rather than keep a wrong value.
                 findings.push(Finding::LostKey(key.clone(), keys.get(&key).cloned()));
                 None
             };

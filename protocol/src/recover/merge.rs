@@ -1,8 +1,13 @@
 //! Goes through the transactions of all salvages in the order of their timestamps, and keeps each one or leaves it out.
 //!
-//! Every prefix of the result obeys the accounts' rules, and no id has two outcomes. A block is only read when the
-//! merge reaches its first row. So memory grows with the accounts, the open holds, the recent changes of keys, and the
-//! ids that damaged shards have decided since the first loss.
+//! A block is only read when the merge reaches its first row. So memory grows with the accounts, the open holds, the
+//! recent changes of keys, and the ids that damaged shards have decided since the first loss.
+//!
+//! # Invariants
+//!
+//! - The output is in timestamp order, and no timestamp is split over two parts.
+//! - A transaction is kept with all of its effects, or with none.
+//! - Every prefix of the result obeys the accounts' rules, and no id has two outcomes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +39,7 @@ pub enum MergeError {
     /// There is no salvage with a state.
     #[error("nothing to merge: no collected replica has a state; collect a full replica, or add a backup")]
     Empty,
-    /// They are of different clusters.
+    /// The salvages come from different clusters.
     #[error("the collected data is from two clusters, {0} and {1}; remove that of the wrong one")]
     Clusters(ClusterId, ClusterId),
     /// A salvage, by its index, was not made by a collector.
@@ -71,8 +76,9 @@ pub struct Merge<'a> {
     /// Everything below it is kept.
     cut: Timestamp,
     sources: Vec<Source<'a>>,
-    /// The healthy owners, and those that went back.
+    /// The owners of shards among the healthy sources.
     owners: Owners<'a>,
+    /// The owners among the sources that were rolled back.
     owners_gone_back: Owners<'a>,
     evidence: Evidence<'a>,
     keys: Keys<'a>,
@@ -100,7 +106,7 @@ struct Past {
     /// The accounts of kept transactions that their groups still had in doubt.
     completed_accounts: BTreeSet<AccountId>,
     account_names: BTreeMap<AccountId, AccountName>,
-    /// Where a request that is sent again may find another state than it did.
+    /// The accounts and keys in which a resubmitted request may find a different state than it did the first time.
     reordered_accounts: BTreeSet<AccountId>,
     reordered_keys: BTreeSet<Key>,
 }
@@ -122,6 +128,7 @@ struct Output {
 
 impl Output {
     fn add(&mut self, at: Timestamp, rows: Vec<Change>) {
+        assert!(at >= self.last, "transactions are merged in timestamp order");
         if self.bytes >= PART_BYTES && at > self.last {
             self.end_part(at, Date(0));
         }
@@ -134,18 +141,18 @@ impl Output {
     fn end_part(&mut self, until: Timestamp, complete: Date) {
         let rows = std::mem::take(&mut self.rows);
         let trimmed = Some(Timestamp(until.0 - 1));
-        let stretch = Stretch { until, complete, trimmed, rows, lost: KeyParts::default() };
-        self.ready.push(Merged::Part(Part::Changes(stretch)));
+        let batch = Stretch { until, complete, trimmed, rows, lost: KeyParts::default() };
+        self.ready.push(Merged::Part(Part::Changes(batch)));
         self.bytes = 0;
     }
 }
 
 impl<'a> Merge<'a> {
-    /// Plans the merge. `went_back` is what earlier runs on the same salvages have [found](MergeError::WentBack).
+    /// Plans the merge. `rollbacks` lists what earlier runs on the same salvages have [found](MergeError::WentBack).
     ///
     /// # Errors
     /// If the salvages are of different clusters, or none has a state; if rows are lost that no backup has.
-    pub fn new(salvages: &'a [Salvage], went_back: &[WentBack]) -> Result<Merge<'a>, MergeError> {
+    pub fn new(salvages: &'a [Salvage], rollbacks: &[WentBack]) -> Result<Merge<'a>, MergeError> {
         let usable = salvages.iter().find(|salvage| salvage.contents.is_some());
         let Salvage { cluster, origin, .. } = usable.ok_or(MergeError::Empty)?;
         for (index, salvage) in salvages.iter().enumerate() {
@@ -156,11 +163,13 @@ impl<'a> Merge<'a> {
                 return Err(MergeError::Invalid(index));
             }
         }
-        let (plan, sources) = plan(origin, salvages, went_back);
+
+        let (plan, sources) = plan(origin, salvages, rollbacks);
         let lost = plan.groups.iter().flat_map(|group| group.lost.iter().map(|rows| (rows.to, group.group)));
         if let Some((to, group)) = lost.max().filter(|(to, _)| *to >= end_of_backup(&sources)) {
             return Err(MergeError::LostRows(group, to));
         }
+
         let cut = plan.exact_until.map_or(Timestamp(u64::MAX), |cut| cut.timestamp.max(FIRST));
         let owners = Owners::new(&origin.layout, &sources, |source| source.is_healthy);
         Ok(Merge {
@@ -179,7 +188,7 @@ impl<'a> Merge<'a> {
         })
     }
 
-    /// What it will use, and what may be lost.
+    /// The sources that the merge will use, and what may be lost.
     pub fn plan(&self) -> &Plan {
         &self.plan
     }
@@ -217,10 +226,12 @@ impl<'a> Merge<'a> {
         for (index, source) in self.sources.iter().enumerate() {
             blocks.extend(source.contents.rows.iter().map(|block| (index, *block)));
         }
+
+        // First pass: find the conflicts and dependencies of recent rows, reading the unproven rows first.
         let mut rows = ended_bundles(&self.sources);
         rows.retain(|found| self.origin.layout.shard_of(found.row.change.txn.first).is_some());
         self.look_ahead(&rows);
-        // Each source has known the rows below its mark when it wrote its tail, so they compete with nothing.
+        // Each source knew the rows below its watermark when it wrote its tail, so those rows conflict with nothing.
         let floor = self.sources.iter().map(|source| source.mark.timestamp).fold(self.cut, Timestamp::min);
         blocks.sort_by_key(|(source, block)| self.proof(*source, block) == Proof::Chosen);
         for (source, block) in blocks.iter().filter(|(_, block)| block.span.1 >= floor) {
@@ -228,6 +239,8 @@ impl<'a> Merge<'a> {
             self.look_ahead(&found);
         }
 
+        // Second pass: decide the transactions in timestamp order. Blocks are read in the order of their lowest
+        // timestamps, so a transaction that is older than the next block has all of its surviving rows.
         blocks.sort_by_key(|(_, block)| block.span.0);
         let mut waiting = BTreeMap::<(Timestamp, TxnId), Vec<Found>>::new();
         for next in blocks.iter().map(Some).chain([None]) {
@@ -243,6 +256,8 @@ impl<'a> Merge<'a> {
             let Some((source, block)) = next else { break };
             rows = self.read_rows(*source, block, &mut read)?;
         }
+        assert!(waiting.is_empty(), "every transaction is kept or left out");
+
         self.compare_accounts(&mut read)?;
         self.finish(&mut read, &mut out)?;
         // A backup does not show for certain that it has what a group has forgotten.
@@ -290,20 +305,21 @@ impl<'a> Merge<'a> {
     }
 
     /// Keeps the transaction of these rows, or leaves it out.
-    fn settle(&mut self, mut found: Vec<Found>) -> Result<(), MergeError> {
-        found.sort_by_key(|found| found.proof);
+    fn settle(&mut self, mut copies: Vec<Found>) -> Result<(), MergeError> {
+        copies.sort_by_key(|copy| copy.proof);
         // A tail that was not chosen may have given the same id another outcome at the same timestamp.
-        let strongest = found.partition_point(|other| other.proof == found[0].proof);
+        let strongest = copies.partition_point(|other| other.proof == copies[0].proof);
         let verdict_of =
-            |rows: &[Found]| rows.iter().find_map(|found| verdict(found.row.change.txn, &found.row.change.what));
-        if let Some(weaker) = verdict_of(&found[strongest..])
-            && verdict_of(&found[..strongest]).is_some_and(|stronger| stronger != weaker)
-            && let Some(rival) = Draft::join(found.split_off(strongest))
+            |rows: &[Found]| rows.iter().find_map(|copy| verdict(copy.row.change.txn, &copy.row.change.what));
+        if let Some(weaker) = verdict_of(&copies[strongest..])
+            && verdict_of(&copies[..strongest]).is_some_and(|stronger| stronger != weaker)
+            && let Some(rival) = Draft::join(copies.split_off(strongest))
         {
             self.evidence.depose(&rival);
             self.keys.leave_out(&rival);
         }
-        let Some(mut draft) = Draft::join(found) else { return Ok(()) };
+
+        let Some(mut draft) = Draft::join(copies) else { return Ok(()) };
         let doubts = self.evidence.doubts_of(&draft);
         if is_planted(Bug::RecoverPresumesAbort) && doubts.iter().any(|(_, doubt)| doubt.since.is_some()) {
             return Ok(());
@@ -313,6 +329,8 @@ impl<'a> Merge<'a> {
                 self.past.account_names.insert(new.id, name.clone());
             }
         }
+
+        // First establish that the transaction happened at all.
         if draft.proof == Proof::Chosen {
             self.check_owners(&draft)?;
         }
@@ -322,6 +340,9 @@ impl<'a> Merge<'a> {
             self.leave_out(&draft, Cause::Undecided);
             return Ok(());
         }
+
+        // Below the cut nothing is lost, so a proven transaction must fit, or the input is corrupt. Any other
+        // transaction may depend on a lost one, and is checked before it is kept.
         let completed = self.complete(&mut draft, transaction, &doubts);
         if draft.proof == Proof::Chosen && draft.at.timestamp < self.cut {
             if completed.is_err() {
@@ -335,13 +356,15 @@ impl<'a> Merge<'a> {
         self.keep(&draft)
     }
 
-    /// A healthy group has applied its part of a proven transaction, or waits for the decision. That finds a group
-    /// which went back before any other node had learned how far it had come, or further than its log shows.
+    /// Checks that each healthy group has applied its part of a proven transaction, or still waits for the decision.
+    ///
+    /// This detects a group that was rolled back before any other node had learned of its progress, or further than its
+    /// log shows.
     fn check_owners(&self, draft: &Draft) -> Result<(), MergeError> {
         for account in draft.accounts().chain(draft.decided().map(|id| id.first)) {
-            let gone_back = self.owners_gone_back.of(Subject::Account(account));
-            let gone_back = gone_back.filter(|owner| draft.at.timestamp < self.sources[*owner].mark.timestamp);
-            if let Some(owner) = self.owners.of(Subject::Account(account)).or(gone_back)
+            let rolled_back = self.owners_gone_back.of(Subject::Account(account));
+            let rolled_back = rolled_back.filter(|owner| draft.at.timestamp < self.sources[*owner].mark.timestamp);
+            if let Some(owner) = self.owners.of(Subject::Account(account)).or(rolled_back)
                 && !draft.is_from(owner)
                 && !self.evidence.has_voted(owner, draft)
                 && self.sources[owner].contents.lost.is_empty()
@@ -353,9 +376,11 @@ impl<'a> Merge<'a> {
         Ok(())
     }
 
-    /// Whether a transaction is not part of the history that the chosen entries and the backup tell.
+    /// Whether the chosen entries or the backup show that a transaction is not part of the history.
     fn is_refuted(&self, draft: &Draft, transaction: Option<&Transaction>) -> bool {
         let at = draft.at.timestamp;
+        // The history is complete below the cut and up to the backup's end. A transaction in that range that appears
+        // only in an uncertain tail, or only on a fork that the backup did not follow, is not part of it.
         match draft.proof {
             Proof::Chosen => {
                 draft.holders.iter().all(|holder| self.sources[holder.source].went_back)
@@ -390,11 +415,15 @@ impl<'a> Merge<'a> {
             has_operations = false;
         }
         draft.add_sides(&self.books);
-        // Even a rejection may lack its record: after a move, the clean-up may remove a record before its outcome.
+
+        // Even a rejection may lack its record: after a move, garbage collection may remove a record before its
+        // outcome.
         let lacks_record = draft.txn.first.is_name_home() && draft.outcome().is_none_or(|own| own.record.is_none());
         if lacks_record && draft.at.timestamp >= self.cut {
             return Err(Cause::Incomplete);
         }
+
+        // The footprint counts the effects in all groups, so it reveals those that were lost without a trace.
         if may_lack_effects {
             let footprint = draft.footprint.as_ref().ok_or(Cause::Incomplete)?;
             let has_effects = (has_operations || draft.has_all_rows())
@@ -424,6 +453,7 @@ impl<'a> Merge<'a> {
         if self.books.allows(&draft.changes()) { Ok(()) } else { Err(Cause::Rule) }
     }
 
+    /// Whether the holds, names, earlier reversals and key values that a transaction depends on are all kept.
     fn has_requirements(&self, draft: &Draft) -> bool {
         let mut ended = draft.rows.iter().filter_map(Changed::hold).filter(|hold| hold.state != PendingState::Open);
         if ended.any(|hold| self.books.open_hold(TxnId::from(&hold.transfer)).is_none()) {
@@ -450,7 +480,8 @@ impl<'a> Merge<'a> {
             && self.past.undecided.values().all(|other| other.at.timestamp >= draft.at.timestamp)
     }
 
-    /// Such totals would count once their period is closed again.
+    /// Whether a key stores the totals of a period that is open in the result. They may be wrong, and would be trusted
+    /// once the period is closed again.
     fn is_total_of_open_period(&self, key: &Key) -> bool {
         KeptTotals::closing_of(key).is_some_and(|closing| closing.before > self.books.closed_before(closing.ledger))
     }
@@ -459,8 +490,14 @@ impl<'a> Merge<'a> {
         self.owners.of(subject).is_none()
     }
 
+    /// Adds a transaction to the result.
     fn keep(&mut self, draft: &Draft) -> Result<(), MergeError> {
         let at = draft.at.timestamp;
+        assert!(
+            draft.proof != Proof::Accepted || at >= self.cut || is_planted(Bug::RecoverTrustsTail),
+            "an uncertain tail adds nothing below the cut"
+        );
+
         let rows = draft.changes();
         self.books.apply(&rows)?;
         self.output.add(at, rows);
@@ -471,7 +508,9 @@ impl<'a> Merge<'a> {
         if self.evidence.is_open(draft.txn) {
             self.past.completed_accounts.extend(draft.accounts());
         }
-        // A healthy group has checked its own ids against each other, and so has any other below its mark.
+
+        // Remember only the ids that may be decided again. A healthy group has already checked its own ids for
+        // duplicates, and so has any other group below its watermark.
         let is_after_loss =
             at >= self.cut || self.sources.iter().any(|source| source.went_back && at >= source.mark.timestamp);
         for id in draft.decided() {
@@ -487,8 +526,8 @@ impl<'a> Merge<'a> {
         Ok(())
     }
 
-    /// Notes where a kept transaction can change the result of an earlier one that is sent again. One without a trace
-    /// has only touched damaged shards.
+    /// Records the accounts and keys in which a kept transaction can change the result of an earlier one that is
+    /// resubmitted. A transaction that was lost without a trace can only have touched damaged shards.
     fn note_order(&mut self, draft: &Draft) {
         let has_rule = |id: AccountId, rule| self.books.account(id).is_some_and(|account| account.flags.has(rule));
         let mut accounts = draft.unchanged.clone();
@@ -510,6 +549,8 @@ impl<'a> Merge<'a> {
         }
     }
 
+    /// Omits a transaction from the result. An unproven one is only reported at the end, since a later attempt may
+    /// still decide its id.
     fn leave_out(&mut self, draft: &Draft, cause: Cause) {
         self.keys.leave_out(draft);
         let accounts: BTreeSet<AccountId> = draft.accounts().chain(draft.unchanged.iter().copied()).collect();
@@ -576,6 +617,7 @@ impl<'a> Merge<'a> {
         for left_out in std::mem::take(&mut self.past.undecided).into_values() {
             out(Merged::Finding(Finding::LeftOut(left_out)))?;
         }
+
         for shard in (0..self.origin.layout.shards() as u16).map(ShardId) {
             let mut keys = self.read_keys(self.keys.bases.get(&shard), read)?;
             for (key, value) in self.read_keys(self.keys.replaced.get(&shard), read)? {

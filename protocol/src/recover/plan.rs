@@ -1,4 +1,12 @@
-//! Chooses a replica of each group, and finds out what may be lost.
+//! Plans a merge: chooses a replica to represent each group, and computes the cut below which nothing is lost.
+//!
+//! Choosing a replica repeats phase 1 of Paxos offline. Every chosen entry is on a majority, so the most up-to-date log
+//! of any majority has them all. Without a majority, a group is only certain up to the watermark of its best survivor.
+//!
+//! # Invariants
+//!
+//! - A healthy group has exactly one source, which has not been rolled back.
+//! - Every missing shard also counts as damaged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,8 +53,8 @@ pub struct GroupPlan {
     pub chosen: Option<NodeId>,
     /// Whether that state has everything that the group has acknowledged.
     pub is_healthy: bool,
-    /// Whether a majority has forgotten chosen entries, for example with old copies of its disks. It may have gone on
-    /// since.
+    /// Whether a majority has forgotten chosen entries, for example because old copies of its disks were restored. The
+    /// group may have written new entries since.
     pub went_back: bool,
     /// The entry that could not be applied to its end.
     pub stopped: Option<Slot>,
@@ -76,7 +84,7 @@ pub(super) struct Source<'a> {
     pub(super) group: Option<GroupId>,
     pub(super) is_healthy: bool,
     pub(super) went_back: bool,
-    /// It has all rows of its shards below this.
+    /// The source has all rows of its shards below this moment.
     pub(super) mark: Moment,
     /// Whether its tail is as certain as the rest: its replica could be elected, or the tail is the beginning of a
     /// chosen entry that panics.
@@ -90,7 +98,7 @@ impl<'a> Source<'a> {
         if self.is_healthy { &self.contents.accepted } else { &self.contents.chosen }
     }
 
-    /// That state, and the one after an uncertain tail.
+    /// The last certain state, followed by the state after the tail if the tail is uncertain.
     pub(super) fn stages(self) -> impl Iterator<Item = &'a Stage> {
         std::iter::once(self.certain()).chain((!self.is_healthy).then_some(&self.contents.accepted))
     }
@@ -103,9 +111,11 @@ impl<'a> Source<'a> {
 /// Whether the voters that survive would elect a replica with this log. It then has every chosen entry.
 fn is_electable(best: &ReplicaLog, all: &[&ReplicaLog], members: &Members) -> bool {
     let is_behind =
-        |it: &ReplicaLog| (it.accepted, it.length) <= (best.accepted, best.length) || it.length <= best.chosen;
+        |log: &ReplicaLog| (log.accepted, log.length) <= (best.accepted, best.length) || log.length <= best.chosen;
     let votes = members.voters.iter().filter(|voter| {
-        all.iter().any(|it| it.node == voter.node && voter.is(it.incarnation) && !it.maybe_truncated && is_behind(it))
+        // A log that may be truncated cannot vote: it may have acknowledged entries that it no longer has.
+        all.iter()
+            .any(|own| own.node == voter.node && voter.is(own.incarnation) && !own.maybe_truncated && is_behind(own))
     });
     !members.voters.is_empty() && Quorum::new(members.voters.len()).is_quorum(votes.count())
 }
@@ -143,13 +153,14 @@ impl<'a> Candidate<'a> {
         !self.has(mark) && self.contents.chosen.lineage.contradicts(self.contents.chosen.applied, mark)
     }
 
-    /// Its mark before the election at a slot; `None` if that is older than its snapshot.
+    /// The replica's watermark before the election at a slot; `None` if that is older than its snapshot.
     fn mark_before(self, election: Slot) -> Option<Moment> {
         self.contents.elections.iter().find(|(slot, _)| *slot == election).map(|(_, mark)| *mark)
     }
 
-    /// Its mark when its log left that of some lost entries, if that is known. A group that has gone back holds an
-    /// election before it writes again.
+    /// The replica's watermark at the point where its log diverged from the log with the `lost` entries, if that is
+    /// known. A fork always begins with an election, because a group that was rolled back holds one before it writes
+    /// again.
     fn mark_at_fork(self, lost: LogMark) -> Option<Moment> {
         if !self.contradicts(lost) {
             return Some(self.contents.chosen.mark);
@@ -161,7 +172,7 @@ impl<'a> Candidate<'a> {
         self.mark_before(self.contents.chosen.lineage.all().iter().find(|own| !may_be_shared(own))?.slot)
     }
 
-    /// The same if the other log is that of a collected replica.
+    /// The watermark at the point where the logs of two collected replicas diverged.
     fn mark_shared_with(self, other: Candidate<'a>) -> Option<Moment> {
         let first_of_its_own = |(one, other): (Candidate<'a>, Candidate<'a>)| {
             let theirs = other.contents.chosen.lineage.all();
@@ -173,7 +184,7 @@ impl<'a> Candidate<'a> {
         [(self, other), (other, self)].into_iter().filter_map(first_of_its_own).min_by_key(|(slot, _)| *slot)?.1
     }
 
-    /// The same if only the moment of a lost row is known.
+    /// The last watermark at which the log can have diverged, if only the moment of a lost row is known.
     fn mark_below(self, lost: Moment) -> Option<Moment> {
         let Contents { chosen, elections, .. } = self.contents;
         let marks = elections.iter().filter(|(slot, _)| *slot < chosen.applied).map(|(_, mark)| *mark);
@@ -206,8 +217,8 @@ fn chosen_marks(group: GroupId, salvages: &[Salvage], candidates: &[Candidate<'_
 fn choose<'a>(
     group: GroupId,
     salvages: &'a [Salvage],
-    went_back: &[WentBack],
-    founding: Moment,
+    rollbacks: &[WentBack],
+    bootstrap: Moment,
 ) -> (GroupPlan, Vec<Source<'a>>) {
     let mut logs = Vec::new();
     let mut candidates = Vec::new();
@@ -216,8 +227,9 @@ fn choose<'a>(
         logs.push(log);
         candidates.extend(contents.as_ref().map(|contents| Candidate { salvage, log, contents }));
     }
+
     let marks = chosen_marks(group, salvages, &candidates);
-    let lost_rows = went_back.iter().filter(|found| found.group == group).map(|found| found.lacks);
+    let lost_rows = rollbacks.iter().filter(|found| found.group == group).map(|found| found.lacks);
     let has_all =
         |candidate: Candidate<'_>| lost_rows.clone().count() == 0 && marks.iter().all(|mark| candidate.has(*mark));
     let has_forked = |candidate: Candidate<'_>| marks.iter().any(|mark| candidate.contradicts(*mark));
@@ -234,6 +246,8 @@ fn choose<'a>(
     let Some(&best) = elected.or(candidates.last()) else {
         return (GroupPlan { group, nodes, ..GroupPlan::default() }, Vec::new());
     };
+
+    // A survivor that has the other branch of a fork becomes a second source.
     let is_lost = |mark: LogMark| marks.contains(&mark) && best.contradicts(mark);
     let rival = candidates.iter().copied().rfind(|other| other.last_write().is_some_and(is_lost));
     let mut sources = Vec::new();
@@ -241,18 +255,21 @@ fn choose<'a>(
         let mut source = candidate.source(elected.is_some());
         source.went_back = !has_all(candidate) && (candidate.could_lead(&logs) || has_forked(candidate));
         if source.went_back {
-            // If the place of a fork is unknown, only the founding of the cluster is certain.
+            // If the position of a fork is unknown, only the cluster's initial state is certain.
             for lost in marks.iter().copied().filter(|mark| !candidate.has(*mark)) {
                 let rival = rival.filter(|rival| rival.has(lost) || best.has(lost));
                 let fork = rival.map_or_else(|| candidate.mark_at_fork(lost), |rival| best.mark_shared_with(rival));
-                source.mark = source.mark.earliest(fork.unwrap_or(founding));
+                source.mark = source.mark.earliest(fork.unwrap_or(bootstrap));
             }
             for lost in lost_rows.clone() {
-                source.mark = source.mark.earliest(candidate.mark_below(lost).unwrap_or(founding)).earliest(lost);
+                source.mark = source.mark.earliest(candidate.mark_below(lost).unwrap_or(bootstrap)).earliest(lost);
             }
         }
+        assert!(!(source.is_healthy && source.went_back), "a healthy group has all of its chosen entries");
         sources.push(source);
     }
+    assert!(elected.is_none() || sources.len() == 1, "the log of a healthy group has not forked");
+
     let plan = GroupPlan {
         group,
         nodes,
@@ -268,21 +285,25 @@ fn choose<'a>(
     (plan, sources)
 }
 
-/// The shards of which some of the sources do not have everything. A copy only counts if the record of its commit
-/// survives: after a cancelled move, the shard has gone on elsewhere. And only in a healthy group: any other may have
-/// the copy of an earlier handover, which failed, and its mark says nothing of what the source has written since.
+/// The shards that the sources selected by `counts` do not have in full.
+///
+/// The incoming copy of a move only counts if the record of its commit survives, because after a cancelled move the
+/// shard has continued elsewhere. It also counts only in a healthy group. Any other group may have the copy from an
+/// earlier, failed handover, and its watermark says nothing about what the shard's owner has written since.
 fn uncovered(layout: &Layout, sources: &[Source<'_>], counts: impl Fn(&Source<'_>) -> bool) -> Vec<ShardId> {
-    let committed: BTreeSet<_> = sources.iter().flat_map(|it| &it.certain().departed).collect();
+    let committed: BTreeSet<_> = sources.iter().flat_map(|source| &source.certain().departed).collect();
     let holdings: Vec<_> = sources
         .iter()
-        .filter(|it| counts(it))
+        .filter(|source| counts(source))
         .flat_map(|source| {
-            source.holdings().filter(|it| it.arrival.is_none_or(|id| source.is_healthy && committed.contains(&id)))
+            source
+                .holdings()
+                .filter(|holding| holding.arrival.is_none_or(|id| source.is_healthy && committed.contains(&id)))
         })
         .collect();
-    let guests: BTreeSet<_> = holdings.iter().flat_map(|it| &it.guests).collect();
-    let complete = holdings.iter().filter(|it| it.away.iter().all(|account| guests.contains(account)));
-    let covered: BTreeSet<_> = complete.map(|it| it.shard).into_iter().collect();
+    let moved_in: BTreeSet<_> = holdings.iter().flat_map(|holding| &holding.guests).collect();
+    let complete = holdings.iter().filter(|holding| holding.away.iter().all(|account| moved_in.contains(account)));
+    let covered: BTreeSet<_> = complete.map(|holding| holding.shard).collect();
     (0..layout.shards() as u16).map(ShardId).filter(|shard| !covered.contains(shard)).collect()
 }
 
@@ -290,12 +311,12 @@ fn uncovered(layout: &Layout, sources: &[Source<'_>], counts: impl Fn(&Source<'_
 /// have its answer already: from the refusal of a bundle's target, or from the home of a swap, whose record has the
 /// values that are still to be written.
 fn needs(stage: &Stage) -> impl Iterator<Item = (GroupId, Moment)> {
-    let swaps = stage.doubts.iter().filter(|it| !it.before.is_empty());
-    let homes = swaps.filter_map(|it| Some((it.attempt.home, it.since?)));
+    let swaps = stage.doubts.iter().filter(|doubt| !doubt.before.is_empty());
+    let homes = swaps.filter_map(|swap| Some((swap.attempt.home, swap.since?)));
     stage.bundles.iter().map(|(bundle, vote)| (bundle.id.target, vote.at)).chain(homes)
 }
 
-/// Whether a backup has followed a group after that went back.
+/// Whether a backup has followed a group after that group was rolled back.
 fn has_followed_fork(backup: &Salvage, source: &Source<'_>) -> bool {
     let Stage { lineage, applied, .. } = &source.contents.accepted;
     let is_after_fork = |mark: &LogMark| {
@@ -310,29 +331,35 @@ fn has_followed_fork(backup: &Salvage, source: &Source<'_>) -> bool {
 pub(super) fn plan<'a>(
     origin: &StreamOrigin,
     salvages: &'a [Salvage],
-    went_back: &[WentBack],
+    rollbacks: &[WentBack],
 ) -> (Plan, Vec<Source<'a>>) {
     let restored = origin.ancestors.last().map(|(_, cut)| *cut);
-    let founding = Moment { timestamp: restored.unwrap_or_default(), date: Date(0) };
+    let bootstrap = Moment { timestamp: restored.unwrap_or_default(), date: Date(0) };
     let collected: BTreeSet<GroupId> = salvages.iter().filter_map(|salvage| Some(salvage.replica?.group)).collect();
     let mut groups = Vec::new();
     let mut sources = Vec::new();
     for group in collected {
-        let (plan, chosen) = choose(group, salvages, went_back, founding);
+        let (plan, chosen) = choose(group, salvages, rollbacks, bootstrap);
         groups.push(plan);
         sources.extend(chosen);
     }
+
     let damaged = uncovered(&origin.layout, &sources, |source| source.is_healthy);
     let missing = uncovered(&origin.layout, &sources, |_| true);
-    // A mark speaks for the shards of its state, wherever they have gone since.
+    assert!(missing.iter().all(|shard| damaged.binary_search(shard).is_ok()), "a missing shard has no healthy owner");
+
+    // The cut is the earliest moment at which something may be lost. A source's watermark covers the shards of its
+    // state, wherever they have moved since.
     let stale = sources.iter().filter(|source| source.went_back || !source.is_healthy && source.holdings().count() > 0);
-    let marks = stale.clone().map(|source| source.mark).chain((!missing.is_empty()).then(Moment::default));
+    let watermarks = stale.clone().map(|source| source.mark).chain((!missing.is_empty()).then(Moment::default));
     let healthy = sources.iter().filter(|source| source.is_healthy);
     let covered: BTreeSet<GroupId> = healthy.clone().chain(stale).filter_map(|source| source.group).collect();
     let needed = healthy.flat_map(|source| needs(source.certain()));
     let unmet: Vec<_> = needed.filter(|(group, _)| !covered.contains(group)).collect();
     let awaited = unmet.iter().map(|(group, _)| *group).collect::<BTreeSet<_>>().into_iter().collect();
-    let mut exact_until = marks.chain(unmet.iter().map(|(_, since)| *since)).reduce(Moment::earliest);
+    let mut exact_until = watermarks.chain(unmet.iter().map(|(_, since)| *since)).reduce(Moment::earliest);
+
+    // A backup has every row up to its end, so it can only move the cut forward.
     let mut ignores_backup = false;
     for (salvage, backup) in salvages.iter().enumerate().filter(|(_, salvage)| salvage.replica.is_none()) {
         let Some(contents) = &backup.contents else { continue };
@@ -340,14 +367,14 @@ pub(super) fn plan<'a>(
             ignores_backup = true;
             continue;
         }
-        let mark = contents.chosen.mark;
-        exact_until = exact_until.map(|cut| cut.latest(mark));
+        let watermark = contents.chosen.mark;
+        exact_until = exact_until.map(|cut| cut.latest(watermark));
         sources.push(Source {
             salvage,
             group: None,
             is_healthy: false,
             went_back: false,
-            mark,
+            mark: watermark,
             is_tail_chosen: true,
             contents,
         });
@@ -355,7 +382,7 @@ pub(super) fn plan<'a>(
     (Plan { groups, damaged, missing, awaited, exact_until, ignores_backup }, sources)
 }
 
-/// Tells which of some sources owns an account or a key.
+/// Finds the source that owns an account or a key, among a subset of the sources.
 pub(super) struct Owners<'a> {
     layout: &'a Layout,
     shards: BTreeMap<ShardId, (usize, &'a Holding)>,
@@ -366,9 +393,9 @@ impl<'a> Owners<'a> {
     pub(super) fn new(layout: &'a Layout, sources: &[Source<'a>], counts: fn(&Source<'_>) -> bool) -> Owners<'a> {
         let mut owners = Owners { layout, shards: BTreeMap::new(), guests: BTreeMap::new() };
         for (index, source) in sources.iter().enumerate().filter(|(_, source)| counts(source)) {
-            for holding in source.holdings().filter(|it| it.arrival.is_none()) {
+            for holding in source.holdings().filter(|holding| holding.arrival.is_none()) {
                 owners.shards.insert(holding.shard, (index, holding));
-                owners.guests.extend(holding.guests.iter().map(|guest| (*guest, index)));
+                owners.guests.extend(holding.guests.iter().map(|account| (*account, index)));
             }
         }
         owners

@@ -69,11 +69,12 @@ pub enum Effect {
     },
     /// The role has learned of moves: merge these owners into the node's cluster map, and announce the new ones.
     Owners(Vec<Ownership>),
-    /// The coordinator has learned the guests of a shard: add them to those that the node locates for clients.
+    /// The coordinator has learned where a shard's moved accounts are: add them to the locations that the node gives
+    /// clients.
     Guests(GuestList),
     /// The replica has new members on its disk, or its group is closed: merge this into the node's cluster map.
     Group(GroupFact),
-    /// The replica of a placement group has applied this access list: give it to the node's keeper.
+    /// The replica of a placement group has applied this access list: pass it to the node's cluster map sync.
     Access(Arc<AccessList>),
     /// More work is left: provide another [`Turn`](super::Input::Turn), after the inputs that have arrived meanwhile.
     Continue,

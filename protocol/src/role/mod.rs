@@ -34,7 +34,7 @@ pub const CLOCK_EVERY: Span = Span::from_millis(100);
 /// The free space on a node's disk, in bytes. As it shrinks, the least important writers stop first.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct FreeSpace {
-    /// All of it.
+    /// The total free space, including the reserve.
     pub free: u64,
     /// What the node's replicas need for their next segments and snapshots.
     pub reserve: u64,
@@ -44,12 +44,13 @@ impl FreeSpace {
     /// The value that a replica assumes before the first measurement.
     pub const UNLIMITED: FreeSpace = FreeSpace { free: u64::MAX, reserve: 0 };
 
-    /// What copies of shards and new replicas may take.
+    /// The space that copies of shards and new replicas may use.
     pub fn room(self) -> u64 {
         self.free.saturating_sub(self.reserve)
     }
 
-    /// What snapshots and merges leave free. They go on after writes are refused, because snapshots make room.
+    /// The space that snapshots and merges leave free. They continue after writes are refused, because snapshots free
+    /// up space.
     pub fn kept_for_log(self) -> u64 {
         self.reserve / 4
     }
@@ -93,7 +94,8 @@ pub enum Input {
         origin: Origin,
         /// The request.
         request: Request,
-        /// The user of the connection. The shell guarantees that it has the [role](crate::message::client::Call::role) for the call.
+        /// The user of the connection. The shell guarantees that it has the [role](crate::message::client::Call::role)
+        /// for the call.
         by: Grant,
     },
     /// The records with this token, and all earlier ones, are as durable as the configuration promises.
@@ -130,8 +132,8 @@ pub enum Input {
     },
     /// A task of [`Effect::RunTask`] is done.
     TaskDone,
-    /// The node's log is long or old, and this group still needs its oldest segment: take a snapshot, even if few entries
-    /// were applied since the last one.
+    /// The node's log is long or old, and this group still needs its oldest segment: take a snapshot, even if few
+    /// entries were applied since the last one.
     SnapshotDue,
     /// A file of the snapshot of this slot is damaged or missing. Ignored if a newer snapshot has replaced it.
     SnapshotDamaged(Slot),
@@ -150,8 +152,8 @@ pub enum Input {
     Owners(Vec<Ownership>),
     /// The node's cluster map. Only the placer gets it, after each change.
     Map(Arc<ClusterMap>),
-    /// Applying the entry at this slot panics: the replica applies nothing from there on, and the leader role stands for no
-    /// election. `None` ends that. Both get it before any other input.
+    /// Applying the entry at this slot panics. The replica applies nothing from there on, and the leader role does not
+    /// campaign. `None` lifts the quarantine. Both roles get it before any other input.
     Quarantine(Option<Slot>),
     /// The time of [`Role::deadline`] has come.
     Timer,
@@ -176,8 +178,8 @@ pub trait Role {
     /// The latest time at which this role needs [`Input::Timer`].
     fn deadline(&self) -> Option<Time>;
 
-    /// Makes this role's state smaller, which can take longer than a step, and returns whether it has replayed its log. The shell asks
-    /// until it has. No result depends on it.
+    /// Compacts this role's state after startup, and returns whether the role has replayed its log. The shell calls it
+    /// until it returns true. It can take longer than a step, and no result depends on it.
     fn finish_start(&mut self) -> bool {
         true
     }

@@ -45,21 +45,21 @@ mod tests {
         let all = (0..600).map(|n| (Origin { connection: 1, correlation: n }, Response::refused(Why::NotLeader)));
         let mut answers = ReplyQueue::default();
         let mut effects = Effects::new(me);
-        let mut told = Vec::new();
+        let mut sent = Vec::new();
         answers.tell(all, &mut effects);
         for slice in [256, 256, 88, 0] {
-            let before = told.len();
+            let before = sent.len();
             let mut again = false;
             while let Some(effect) = effects.pop() {
                 match effect {
-                    Effect::Reply { to, .. } => told.push(to.correlation),
+                    Effect::Reply { to, .. } => sent.push(to.correlation),
                     Effect::Continue => again = true,
                     other => panic!("{other:?}"),
                 }
             }
-            assert_eq!((told.len() - before, again), (slice, told.len() < 600));
+            assert_eq!((sent.len() - before, again), (slice, sent.len() < 600));
             answers.on_turn(&mut effects);
         }
-        assert!(told.iter().copied().eq(0..600));
+        assert!(sent.iter().copied().eq(0..600));
     }
 }

@@ -26,7 +26,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// The same for [`Store::report`](crate::wal::store::Store::report), if the file belongs to the log.
+    /// This finding as input for [`Store::report`](crate::wal::store::Store::report), if the file belongs to the log.
     pub fn of_log(&self) -> Option<DamagedFile> {
         let offset = if let Flaw::At(offset) = self.flaw { u32::try_from(offset).unwrap_or(u32::MAX) } else { 0 };
         match self.file {
@@ -43,7 +43,7 @@ impl Finding {
 pub enum Flaw {
     /// It does not exist.
     Missing,
-    /// It is a small file, and damaged, missing or older than its twin.
+    /// It is a small file, and damaged, missing or older than its mirror.
     Contents,
     /// It is damaged, cut off or unreadable at this offset or soon after it. The rest was not checked.
     At(u64),
@@ -80,7 +80,7 @@ pub(super) struct Progress {
     pub(super) read: u64,
     /// The size of the file.
     pub(super) size: u64,
-    /// After the last step: the flaw, if there is one.
+    /// After the last step: the corruption, if there is any.
     pub(super) end: Option<Option<Flaw>>,
 }
 
@@ -105,7 +105,7 @@ impl<'a, D: ScrubDevice> Reader<'a, D> {
         Reader { device, file, bytes: Vec::new(), size: 0, read: 0 }
     }
 
-    /// Up to `length` bytes. Unreadable ones are a flaw at `offset`.
+    /// Reads up to `length` bytes. A read error counts as corruption at `offset`.
     fn read(&mut self, offset: u64, length: usize) -> Result<&[u8], Stop> {
         self.size = self.device.read(self.file, offset, length, &mut self.bytes).map_err(|error| match error {
             ReadError::Missing => Stop::Flaw(Flaw::Missing),
@@ -116,7 +116,7 @@ impl<'a, D: ScrubDevice> Reader<'a, D> {
         Ok(&self.bytes)
     }
 
-    /// As [`read`](Self::read), but unreadable bytes are none.
+    /// As [`read`](Self::read), but a read error gives no bytes.
     fn read_or_empty(&mut self, offset: u64, length: usize) -> Result<&[u8], Stop> {
         match self.read(offset, length) {
             Err(Stop::Flaw(Flaw::At(_))) => Ok(&[]),
@@ -200,7 +200,7 @@ impl Check {
         let end = match stepped {
             Ok(()) => None,
             Err(Stop::Intact) => Some(None),
-            Err(Stop::Flaw(flaw)) => Some(Some(flaw)),
+            Err(Stop::Flaw(corruption)) => Some(Some(corruption)),
             Err(Stop::Busy) => return Err(Busy),
         };
         Ok(Progress { read: reader.read, size: reader.size, end })
@@ -215,7 +215,7 @@ impl Check {
         let Inventory { owner, end, .. } = *inventory;
         if self.offset == 0 {
             let header = Header::decode(reader.read(0, segment::HEADER as usize)?).ok();
-            let header = header.filter(|it| (it.owner, it.segment) == (owner, number)).ok_or(at(0))?;
+            let header = header.filter(|header| (header.owner, header.segment) == (owner, number)).ok_or(at(0))?;
             if u64::from(header.size) != reader.size {
                 return Err(at(reader.size.min(header.size.into())));
             }
@@ -226,15 +226,19 @@ impl Check {
         if self.is_past_records {
             return self.zeros(number, reader);
         }
+
+        // Read one step, or more if its first record is larger.
         let until = if number == end.segment { Some(&end.offset) } else { inventory.outline.ends.get(&number) };
         let until = until.map_or(u64::MAX, |until| u64::from(*until));
         let start = self.offset;
         let bytes = reader.read(start, STEP)?;
         if let Some(length) =
-            segment::length_at(bytes, self.seed, number, start as u32).filter(|it| *it as usize > STEP)
+            segment::length_at(bytes, self.seed, number, start as u32).filter(|length| *length as usize > STEP)
         {
             reader.read(start, length as usize)?;
         }
+
+        // Each record must continue the chain of sequence numbers and checksums.
         while self.offset < until {
             let rest = &reader.bytes[(self.offset - start) as usize..];
             let record = segment::decode(rest, self.seed, number, self.offset as u32).map(|(head, _)| head);
@@ -242,7 +246,7 @@ impl Check {
                 // It may only be cut off by the end of this step.
                 return if self.offset > start { Ok(()) } else { Err(self.end_of_records(number, end, reader)) };
             };
-            self.offset = self.offset + u64::from(head.length);
+            self.offset += u64::from(head.length);
             self.link = (head.sequence + 1, head.checksum);
             if head.kind == Kind::Continued as u8 {
                 return Err(Stop::Intact);
@@ -252,8 +256,8 @@ impl Check {
         if number == end.segment { Ok(()) } else { Err(Stop::Intact) }
     }
 
-    /// Judges a segment whose records end without one that says so, if the log could not be recovered. After a torn write, the next
-    /// segment continues from there.
+    /// Decides on a segment whose records end without an end marker, if the log could not be recovered. That is a
+    /// harmless torn write if the next segment continues the chain from there.
     fn end_of_records(&self, number: u32, end: Position, reader: &mut Reader<'_, impl ScrubDevice>) -> Stop {
         match reader.other(DataFile::Segment(number + 1)).read(0, segment::HEADER as usize).map(Header::decode) {
             Err(Stop::Busy) => Stop::Busy,
@@ -273,8 +277,8 @@ impl Check {
                 return Err(Stop::Intact);
             }
             let written = u64::from(end.offset).saturating_sub(start) as usize;
-            if let Some((place, _)) = reader.bytes.iter().enumerate().skip(written).find(|(_, byte)| **byte != 0) {
-                return Err(at(start + place as u64));
+            if let Some((index, _)) = reader.bytes.iter().enumerate().skip(written).find(|(_, byte)| **byte != 0) {
+                return Err(at(start + index as u64));
             }
         }
         self.offset += length as u64;
@@ -310,7 +314,9 @@ impl Check {
                 // One bad sector fails a whole read.
                 None => reader.read_or_empty(from, (ends[page] - from) as usize)?,
             };
-            bad.extend((!pages::is_intact(number, page, bytes)).then_some(page));
+            if !pages::is_intact(number, page, bytes) {
+                bad.push(page);
+            }
         }
         self.offset = end;
         self.bad_pages.append(&mut bad);

@@ -28,7 +28,7 @@ pub enum DataFile {
 }
 
 impl DataFile {
-    /// The place of a history file in a pass, whichever snapshot links it.
+    /// The sort key of a history file within a pass, whichever snapshot links it.
     pub(super) fn place(self) -> Option<(GroupId, u64)> {
         if let DataFile::History(group, _, number) = self { Some((group, number)) } else { None }
     }
@@ -45,7 +45,7 @@ pub struct Inventory {
     pub first_segment: u32,
     /// The position of the next record. Everything before it is written.
     pub end: Position,
-    /// The rest that the log knows about its files.
+    /// Everything else that the log knows about its files.
     pub outline: Outline,
     /// Each replica's id, and the slot at which its log begins.
     pub replicas: BTreeMap<GroupId, (Incarnation, Slot)>,
@@ -106,7 +106,7 @@ impl Inventory {
     }
 }
 
-/// An operation has failed for a reason that says nothing about the data, such as a lack of file descriptors (hazard D10).
+/// An operation has failed for a reason that says nothing about the data, such as a lack of file descriptors.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Busy;
 
@@ -129,14 +129,14 @@ pub trait ScrubDevice {
     /// If that is not known at the moment.
     fn inventory(&mut self) -> Result<Inventory, Busy>;
 
-    /// Replaces the contents of `into` by `length` bytes of a file from `offset` on, or fewer at its end, and returns the size of the
-    /// file. The bytes must come from the disk, because a cache hides a bad sector (hazard D9).
+    /// Replaces the contents of `into` by `length` bytes of a file from `offset` on, or fewer at its end, and returns
+    /// the size of the file. The bytes must come from the disk, because a cache hides a bad sector.
     ///
     /// # Errors
     /// See [`ReadError`].
     fn read(&mut self, file: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError>;
 
-    /// Whether a [small file](DataFile::Small) is intact, and as new as its twin.
+    /// Whether a [small file](DataFile::Small) is intact, and as new as its mirror.
     ///
     /// # Errors
     /// If that is not known at the moment.

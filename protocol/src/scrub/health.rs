@@ -1,4 +1,4 @@
-//! Judges a disk by the damage of the last day.
+//! Assesses a disk by the damage of the last day.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,8 +24,8 @@ pub struct DiskHealth {
 }
 
 impl DiskHealth {
-    /// Takes in the status of a group's replica, or with [`GroupId::NONE`] that of the node's other files. Returns whether it has new
-    /// damage.
+    /// Takes in the status of a group's replica, or with [`GroupId::NONE`] that of the node's other files. Returns
+    /// whether it has new damage.
     pub fn note(&mut self, now: Time, group: GroupId, status: &DamageStatus) -> bool {
         let (found, relapses) = self.counted.insert(group, (status.found, status.relapses)).unwrap_or_default();
         // A replica that has left the node and come back counts from zero.

@@ -1,12 +1,15 @@
 //! The scrubber: reads a node's files in the background, and finds damage before a start or a request needs them.
 //!
-//! It makes two kinds of passes side by side. One covers everything that the next start needs: the small files, the promises, the log
-//! and the snapshots. The other covers the history files that the snapshots link, and keeps a [`Cursor`] on disk (hazard D9).
+//! It makes two kinds of passes side by side. One covers everything that the next start needs: the small files, the
+//! promises, the log and the snapshots. The other covers the history files that the snapshots link, and keeps a
+//! [`Cursor`] on disk.
 //!
-//! A pass begins every half period and takes at most that long, so two reads of a byte are never more than a period apart.
+//! A pass begins every half period and takes at most that long, so two reads of a byte are never more than a period
+//! apart.
 //!
-//! The node keeps writing and deleting files meanwhile. So a flaw is a [`Finding`] only if a second read has it, too, and the node
-//! still needs the file. The scrubber changes nothing: the owner of a file counts its damage, and repairs it.
+//! The node keeps writing and deleting files meanwhile. So corruption is a [`Finding`] only if a second read confirms
+//! it, and the node still needs the file. The scrubber changes nothing: the owner of a file counts its damage, and
+//! repairs it.
 
 mod check;
 mod device;
@@ -33,9 +36,11 @@ const START_DELAY: Span = Span::from_millis(60_000);
 const RETRY: Span = Span::from_millis(200);
 /// The longest time between two saves of the cursor during a pass.
 const SAVE_EVERY: Span = Span::from_millis(10_000);
-/// The slowest and the fastest pace of a pass, in bytes per second.
-const PACE: (u64, u64) = (1 << 20, 32 << 20);
-/// The bytes that a read counts for at least, so that small files do not flood the disk.
+/// The slowest pace of a pass, in bytes per second.
+const MIN_PACE: u64 = 1 << 20;
+/// The fastest pace of a pass, in bytes per second.
+const MAX_PACE: u64 = 32 << 20;
+/// Each read counts as at least this many bytes, so that small files do not flood the disk.
 const LEAST_READ: u64 = 4096;
 
 const CURSOR: Format = Format { title: b"Drachma scrubber\n", version: 1, single_version: None };
@@ -143,7 +148,7 @@ impl Scrubber {
     }
 }
 
-/// Reads all files of a stopped node without pauses, and passes each with its size and its flaw to `report`.
+/// Reads all files of a stopped node without pauses, and passes each with its size and any corruption to `report`.
 ///
 /// # Errors
 /// If a read fails for another reason than damage.
@@ -159,8 +164,8 @@ pub fn check_all(
         loop {
             let Progress { read, end, .. } = check.step(&inventory, device)?;
             bytes += read;
-            if let Some(flaw) = end {
-                break report(file, bytes, flaw);
+            if let Some(corruption) = end {
+                break report(file, bytes, corruption);
             }
         }
     }
@@ -173,7 +178,7 @@ enum Files {
     History,
 }
 
-/// One kind of pass.
+/// The state of one kind of pass.
 #[derive(Clone, Debug)]
 struct Passes {
     files: Files,
@@ -199,15 +204,18 @@ struct Passes {
 impl Passes {
     fn new(files: Files, period: Span, now: Date, stored: Option<Cursor>) -> Passes {
         // The clock may have been set back.
-        let stored = stored.map(|it| Cursor { begun: it.begun.min(now), verified: it.verified.min(now), ..it });
+        let stored =
+            stored.map(|cursor| Cursor { begun: cursor.begun.min(now), verified: cursor.verified.min(now), ..cursor });
         // A pass that was still in its first file has no place to continue after, but must not be skipped.
-        let is_running = stored.is_some_and(|it| it.after.is_some() || it.begun > it.verified);
+        let is_running = stored.is_some_and(|cursor| cursor.after.is_some() || cursor.begun > cursor.verified);
         let earliest = now + START_DELAY.min(Span(period.0 / 8));
         Passes {
             files,
             period,
             cursor: stored.unwrap_or(Cursor { begun: now, verified: now, after: None }),
-            next: stored.filter(|_| !is_running).map_or(earliest, |it| earliest.max(it.begun + Span(period.0 / 2))),
+            next: stored
+                .filter(|_| !is_running)
+                .map_or(earliest, |cursor| earliest.max(cursor.begun + Span(period.0 / 2))),
             is_running,
             is_partial: false,
             hurried: 0,
@@ -236,17 +244,20 @@ impl Passes {
             self.end_pass(now);
             return Ok(None);
         };
+
         let (check, is_second) = self.check.get_or_insert_with(|| (Check::new(file), false));
         let is_second = *is_second;
         let Progress { read, size, end } = check.step(inventory, device)?;
         self.bytes += read;
         self.next = now + self.pause(now, read, size);
-        let Some(flaw) = end else { return Ok(None) };
-        let Some(flaw) = flaw else {
+        let Some(corruption) = end else { return Ok(None) };
+        let Some(corruption) = corruption else {
             self.was_missing = false;
             self.finish_file();
             return Ok(None);
         };
+
+        // The file looks corrupt. Rule out that the node has deleted it, or was writing to it.
         let current = device.inventory()?;
         if !current.needs(file) {
             // A newer snapshot links most of the same history. Other new files wait for the next pass.
@@ -258,14 +269,17 @@ impl Passes {
             return Ok(None);
         }
         if !is_second {
-            (self.check, self.next) = (Some((Check::new(file), true)), now + self.retry());
-            // A snapshot of the same slot may have replaced the one that was listed. A run of missing files lists only once.
-            self.inventory.take_if(|_| self.files == Files::History && flaw == Flaw::Missing && !self.was_missing);
+            self.check = Some((Check::new(file), true));
+            self.next = now + self.retry();
+            // A snapshot of the same slot may have replaced the one that was listed. A run of missing files lists only
+            // once.
+            self.inventory
+                .take_if(|_| self.files == Files::History && corruption == Flaw::Missing && !self.was_missing);
             return Ok(None);
         }
         self.finish_file();
-        self.was_missing = flaw == Flaw::Missing;
-        Ok(Some(Finding { file, flaw }))
+        self.was_missing = corruption == Flaw::Missing;
+        Ok(Some(Finding { file, flaw: corruption }))
     }
 
     /// Lists the files that the pass has yet to read.
@@ -306,17 +320,17 @@ impl Passes {
             (now + self.retry()).max(self.cursor.begun + Span(if self.hurried > 0 { 0 } else { self.period.0 / 2 }));
     }
 
-    /// The pause after reading some bytes of a file of `size`. Each remaining file of the history gets the same time, so no sizes need to be
-    /// known in advance, and a pass that is late speeds up.
+    /// The pause after reading some bytes of a file of `size`. Each remaining file of the history gets the same time,
+    /// so no sizes need to be known in advance, and a pass that is late speeds up.
     fn pause(&self, now: Date, read: u64, size: u64) -> Span {
         let at = |pace: u64| read.max(LEAST_READ).saturating_mul(1_000_000) / pace;
         if self.files == Files::Log || self.hurried > 0 {
-            return Span(at(PACE.1));
+            return Span(at(MAX_PACE));
         }
         // The rest of the half period is for large files at the end.
         let left = (self.cursor.begun + Span(self.period.0 / 8 * 3)).since(now);
         let share = u128::from(left.0) * u128::from(read) / u128::from(size.max(read).max(1));
-        Span(((share / self.queue.len().max(1) as u128) as u64).clamp(at(PACE.1), at(PACE.0)))
+        Span(((share / self.queue.len().max(1) as u128) as u64).clamp(at(MAX_PACE), at(MIN_PACE)))
     }
 }
 

@@ -1,8 +1,8 @@
-//! Answers on behalf of closed groups (hazard G31).
+//! Answers on behalf of closed groups.
 //!
-//! A closed group has no replicas, but others may still need its response: a coordinator with an outdated map asks for its
-//! vote, an acknowledgement was lost, or one of its messages arrives late. So a role that would send to such a group makes the
-//! response itself.
+//! A closed group has no replicas, but others may still need its response: a coordinator with an outdated map asks for
+//! its vote, an acknowledgement was lost, or one of its messages arrives late. So a role that would send to such a
+//! group makes the response itself.
 //!
 //! | message to the closed group | response |
 //! |---|---|
@@ -17,32 +17,32 @@
 //!
 //! # Why it is safe
 //!
-//! A map only says that a group is closed after the group has applied `Close`. That command is void unless the group has no
-//! shard and no copy, holds nothing, and has no record. Afterwards it never gets any of these again. The table relies on
-//! nothing else:
+//! A map only says that a group is closed after the group has applied `Close`. That command is void unless the group
+//! has no shard and no copy, holds nothing, and has no record. Afterwards it never gets any of these again. The table
+//! relies on nothing else:
 //!
-//! **As a participant** the group held each yes vote until it had applied the decision. So every commit that involves it is
-//! applied there, and acknowledging is true (hazard S11). `Moved` can only abort an attempt, which gives no id an outcome.
+//! **As a participant** the group held each yes vote until it had applied the decision. So every commit that involves
+//! it is applied there, and acknowledging is true. `Moved` can only abort an attempt, which gives no id an outcome.
 //!
-//! **As the target of a bundle** it kept its votes until it had applied the end, and an end is only sent once it is applied at
-//! home, or the bundle is void (hazard S36). So if the group has ever voted on a bundle, these other votes come too late to
-//! change it. They can reach a deposed leader, whose clients then get `Moved`, which is not final.
+//! **As the target of a bundle** it kept its votes until it had applied the end, and an end is only sent once it is
+//! applied at home, or the bundle is void. So if the group has ever voted on a bundle, these other votes come too late
+//! to change it. They can reach a deposed leader, whose clients then get `Moved`, which is not final.
 //!
-//! **As a home** it kept each commit, and each end of a bundle, until all participants had applied it. So whatever another
-//! group still holds for it has not committed, and never will: a late `Prepare` or `Bundle` that got a yes. This is presumed
-//! abort, rows I4 and I5 of [`recovery`](super::recovery).
+//! **As a home** it kept each commit, and each end of a bundle, until all participants had applied it. So whatever
+//! another group still holds for it has not committed, and never will: a late `Prepare` or `Bundle` that got a yes.
+//! This is presumed abort, rows I4 and I5 of [`recovery`](super::recovery).
 //!
-//! **As the target of a move** it kept a complete copy until it had applied the end. So a committed move has arrived, and an
-//! undecided one has no complete copy, and cannot commit. **As a source** it kept its record until the target had applied
-//! the end, after which a late offer begins no copy.
+//! **As the target of a move** it kept a complete copy until it had applied the end. So a committed move has arrived,
+//! and an undecided one has no complete copy, and cannot commit. **As a source** it kept its record until the target
+//! had applied the end, after which a late offer begins no copy.
 //!
-//! So no message of the group is still needed, and all are dropped once it is known to be closed. Those that arrive earlier are
-//! late copies like any others.
+//! So no message of the group is still needed, and all are dropped once it is known to be closed. Those that arrive
+//! earlier are late copies like any others.
 //!
 //! # Why it terminates
 //!
-//! A role that waits for a group repeats its probe, inquiry or end until there is a response, and the cluster map reaches every
-//! node. The present owners of the group's former shards announce them, so a retry goes there.
+//! A role that waits for a group repeats its probe, inquiry or end until there is a response, and the cluster map
+//! reaches every node. The present owners of the group's former shards announce them, so a retry goes there.
 
 use std::collections::VecDeque;
 
@@ -58,8 +58,8 @@ use crate::time::Moment;
 /// Maximum number of responses that a role handles in one step.
 const SLICE: usize = 512;
 
-/// The responses that a role has made in place of closed groups, and not handled yet. There is at most one for each message
-/// that it has sent.
+/// The responses that a role has made in place of closed groups, and not handled yet. There is at most one for each
+/// message that it has sent.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StandIn(VecDeque<(Address, TxnMessage)>);
 

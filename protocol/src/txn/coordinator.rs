@@ -1,8 +1,8 @@
 //! The coordinator: begins, decides and completes transactions whose first account or key its group owns.
 //!
 //! Inputs: clients' commands across groups; `Serve`, `Follow` and `Events` from its own
-//! node; `Vote`, `Resolved`, `Inquire`, `ProbeReply` and `Redirect` from other groups. Outputs: `Propose` to the leader,
-//! once per turn; `Prepare`, `Resolve` and `Probe` to participants; responses to clients.
+//! node; `Vote`, `Resolved`, `Inquire`, `ProbeReply` and `Redirect` from other groups. Outputs: `Propose` to the
+//! leader, once per turn; `Prepare`, `Resolve` and `Probe` to participants; responses to clients.
 //!
 //! All of its state can be rebuilt from the group's log. After a crash its successor gets the records in
 //! [`Serve`](crate::message::local::Serve); see the table in [`recovery`](super::recovery).

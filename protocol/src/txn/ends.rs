@@ -20,7 +20,8 @@ impl Ends {
         self.due.get_or_insert(now + DELAY);
     }
 
-    /// Adds the ends to the proposals, if there are others, or it is time. They come first, because they release accounts.
+    /// Adds the ends to the proposals, if there are others, or it is time. They come first, because they release
+    /// accounts.
     pub(super) fn propose(&mut self, proposals: &mut Vec<Command>, now: Time) {
         if !self.ends.is_empty() && (!proposals.is_empty() || self.due.is_some_and(|due| due <= now)) {
             self.due = None;

@@ -1,8 +1,9 @@
-//! Fetches the guests of other groups' shards, so that the coordinator and its node can locate accounts.
+//! Fetches the lists of accounts that have moved into other groups' shards, so that the coordinator and its node can
+//! locate them.
 //!
-//! The map only says how many guests a shard has. When the term of a shard with guests rises, the coordinator asks the nodes of its
-//! owner in turn, until one has the list. It does so whether or not it leads: its node answers clients, and it may lead soon.
-//! Without guests nothing is sent.
+//! The map only says how many moved accounts a shard hosts. When the generation of such a shard rises, the coordinator
+//! asks the nodes of its owner in turn, until one has the list. It does so whether or not it leads: its node answers
+//! clients, and it may lead soon. If no account has moved, nothing is sent.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ const FIRST_PAUSE: Span = Span::from_millis(5);
 /// How often the pause doubles: up to 640 ms.
 const DOUBLINGS: u32 = 7;
 
-/// The guests that a coordinator knows, and the lists that it lacks.
+/// The account locations that a coordinator knows, and the lists that it lacks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Guests {
     pub(super) directory: Directory,
@@ -47,19 +48,21 @@ impl Guests {
 impl Context<'_> {
     /// Finds the lists that are missing, after the map or the directory has changed.
     pub(super) fn follow_guests(&mut self) {
-        let Guests { directory, lacking } = &mut self.shared.guests;
-        let before = std::mem::take(lacking);
-        for of in directory.follow(&self.shared.map) {
+        let Guests { directory, lacking: missing } = &mut self.shared.guests;
+        let before = std::mem::take(missing);
+        for ownership in directory.follow(&self.shared.map) {
             let new = || Lacking { shards: Vec::new(), asked: Vec::new(), due: self.now, tries: 0 };
-            let shards = &mut lacking.entry(of.owner).or_insert_with(new).shards;
-            shards.extend((shards.len() < ASKED_LISTS_LIMIT).then_some((of.shard, of.term)));
+            let shards = &mut missing.entry(ownership.owner).or_insert_with(new).shards;
+            shards.extend((shards.len() < ASKED_LISTS_LIMIT).then_some((ownership.shard, ownership.term)));
         }
         for (group, Lacking { asked, due, tries, .. }) in before {
             // While a response is outstanding, further shards wait for it.
-            if let Some(now) = lacking.get_mut(&group).filter(|now| asked.iter().any(|it| now.shards.contains(it))) {
-                now.asked = asked;
-                now.due = due;
-                now.tries = tries;
+            if let Some(current) =
+                missing.get_mut(&group).filter(|current| asked.iter().any(|shard| current.shards.contains(shard)))
+            {
+                current.asked = asked;
+                current.due = due;
+                current.tries = tries;
             }
         }
     }
@@ -68,11 +71,11 @@ impl Context<'_> {
     pub(super) fn ask_for_guests(&mut self) {
         let now = self.now;
         let mut due = Vec::new();
-        for (group, lacking) in self.shared.guests.lacking.iter_mut().filter(|(_, lacking)| lacking.due <= now) {
-            due.push((*group, lacking.tries, lacking.shards.clone()));
-            lacking.asked.clone_from(&lacking.shards);
-            lacking.due = now + Span(FIRST_PAUSE.0 << lacking.tries.min(DOUBLINGS));
-            lacking.tries = lacking.tries.wrapping_add(1);
+        for (group, missing) in self.shared.guests.lacking.iter_mut().filter(|(_, missing)| missing.due <= now) {
+            due.push((*group, missing.tries, missing.shards.clone()));
+            missing.asked.clone_from(&missing.shards);
+            missing.due = now + Span(FIRST_PAUSE.0 << missing.tries.min(DOUBLINGS));
+            missing.tries = missing.tries.wrapping_add(1);
         }
         for (group, tries, shards) in due {
             self.effects.timer(Timer::CoordinatorGuests);
@@ -86,9 +89,10 @@ impl Context<'_> {
 
     /// Sends the lists of this group that are new enough.
     pub(super) fn on_ask_guests(&mut self, from: Address, ask: &AskGuests) {
-        for (shard, term) in ask.shards.iter().take(ASKED_LISTS_LIMIT) {
+        for (shard, generation) in ask.shards.iter().take(ASKED_LISTS_LIMIT) {
             let list = self.shared.guests.directory.list(*shard);
-            if let Some(list) = list.filter(|list| list.of.owner == self.shared.me.group && list.of.term >= *term) {
+            if let Some(list) = list.filter(|list| list.of.owner == self.shared.me.group && list.of.term >= *generation)
+            {
                 self.send_about_guests(from, TxnMessage::Guests(list.clone()));
             }
         }

@@ -15,7 +15,8 @@ use crate::time::{Span, Time};
 #[derive(Clone, Debug)]
 pub(super) struct Leaders {
     routes: Routes,
-    // The nodes of each open group that have a replica, voters or not. A map may lag: any of them may lead by now, or still.
+    // The nodes of each open group that have a replica, voters or not. A map may lag: any of them may lead by now, or
+    // still.
     hosts: BTreeMap<GroupId, Vec<NodeId>>,
     closed: BTreeSet<GroupId>,
     levels: BTreeMap<GroupId, u8>,
@@ -35,14 +36,15 @@ struct Contact {
     // The earliest time at which a redirection may cause everything for the group to be resent, and how often that has
     // happened since its leader responded.
     hurry: (Time, u32),
-    // Whether `patience` has run out since the last response, so that the next hint is not followed.
+    // Whether the timeout has run out since the last response, so that the next hint is not followed.
     tired: bool,
     // Counts the nodes contacted against the hints.
     turn: usize,
 }
 
-/// Minimum interval between such resends. It doubles each time until the group's leader responds. Otherwise two nodes
-/// that consider each other the leader, or that name an unreachable one, could keep us resending forever.
+/// Minimum interval between resends after a redirection. It doubles each time until the group's leader responds.
+/// Otherwise two nodes that consider each other the leader, or that name an unreachable one, could keep us resending
+/// forever.
 const HURRY: Span = Span::from_millis(5);
 /// A group that has not responded for longer counts as not responding.
 const RECENT: Span = Span::from_millis(1_000);
@@ -50,8 +52,8 @@ const RECENT: Span = Span::from_millis(1_000);
 const DOUBLINGS: u32 = 6;
 
 impl Leaders {
-    /// A group that has not responded for `patience` is contacted at another node.
-    pub(super) fn new(routes: Routes, patience: Span, paths: Paths) -> Leaders {
+    /// A group that has not responded for `timeout` is contacted at another node.
+    pub(super) fn new(routes: Routes, timeout: Span, paths: Paths) -> Leaders {
         let hosts = routes.groups().map(|group| (group, routes.voters(group).collect())).collect();
         Leaders {
             routes,
@@ -59,7 +61,7 @@ impl Leaders {
             closed: BTreeSet::new(),
             levels: BTreeMap::new(),
             contacts: BTreeMap::new(),
-            patience,
+            patience: timeout,
             paths,
         }
     }
@@ -85,9 +87,9 @@ impl Leaders {
         self.paths.keep(group, self.hosts.get(&group).map_or(&[], Vec::as_slice));
     }
 
-    /// Whether all open groups are known to have a format level.
-    pub(super) fn all_have(&self, level: u8) -> bool {
-        self.hosts.keys().all(|group| self.levels.get(group).is_some_and(|has| *has >= level))
+    /// Whether all open groups are known to have a format version.
+    pub(super) fn all_have(&self, version: u8) -> bool {
+        self.hosts.keys().all(|group| self.levels.get(group).is_some_and(|has| *has >= version))
     }
 
     /// Whether a group is known to be closed.
@@ -97,7 +99,7 @@ impl Leaders {
 
     /// The node to send a message to; `None` if the group is unknown. A response is expected from now on. If the group
     /// has not responded for too long, this selects another node, for any message: a single transaction may end before
-    /// `patience` does, and the next one would contact the same silent node. A node that was named meanwhile and not
+    /// `timeout` does, and the next one would contact the same silent node. A node that was named meanwhile and not
     /// contacted yet comes first.
     pub(super) fn ask(&mut self, group: GroupId, now: Time) -> Option<NodeId> {
         let contact = self.contacts.entry(group).or_default();
@@ -118,8 +120,8 @@ impl Leaders {
         !self.routes.nodes(group).is_empty()
     }
 
-    /// Whether a message is allowed from this sender: only roles of an open group, on nodes with its replicas, may speak for
-    /// it.
+    /// Whether a message is allowed from this sender: only roles of an open group, on nodes with its replicas, may
+    /// speak for it.
     pub(super) fn may_say(&self, from: Address, message: &TxnMessage) -> bool {
         message.speaks_for() == from.group && self.hosts(from)
     }
@@ -134,8 +136,8 @@ impl Leaders {
         self.routes.voters(group)
     }
 
-    /// The node for the `turn`-th attempt: the probable leader, then each reachable node of the group in turn, whatever the hints
-    /// say.
+    /// The node for the `turn`-th attempt: the probable leader, then each reachable node of the group in turn, whatever
+    /// the hints say.
     pub(super) fn rotate(&self, group: GroupId, turn: u32) -> Option<NodeId> {
         if turn == 0 {
             return self.routes.target(group);
@@ -146,7 +148,8 @@ impl Leaders {
         nodes.get(turn as usize % nodes.len().max(1)).copied()
     }
 
-    /// The node for the `turn`-th inquiry: the leader if it has spoken `since` the previous one, or else the next in turn.
+    /// The node for the `turn`-th inquiry: the leader if it has spoken `since` the previous one, or else the next in
+    /// turn.
     pub(super) fn inquire_at(&self, group: GroupId, turn: u32, since: Time) -> Option<NodeId> {
         let heard = self.contacts.get(&group).and_then(|contact| contact.heard);
         let speaker = heard.filter(|(node, at)| turn > 0 && *at > since && self.paths.reaches(*node));
@@ -165,10 +168,10 @@ impl Leaders {
         before.is_some_and(|(before, _)| before != node)
     }
 
-    /// Whether this node was the last one to speak for the group, less than `patience` ago.
-    pub(super) fn is_at_work(&self, group: GroupId, node: Option<NodeId>, patience: Span, now: Time) -> bool {
+    /// Whether this node was the last one to speak for the group, less than `timeout` ago.
+    pub(super) fn is_at_work(&self, group: GroupId, node: Option<NodeId>, timeout: Span, now: Time) -> bool {
         let heard = self.contacts.get(&group).and_then(|contact| contact.heard);
-        heard.is_some_and(|(speaker, at)| Some(speaker) == node && now.since(at) < patience)
+        heard.is_some_and(|(speaker, at)| Some(speaker) == node && now.since(at) < timeout)
     }
 
     /// Whether the group has responded recently. The answers in place of a closed one always come.
@@ -185,22 +188,22 @@ impl Leaders {
     /// Records that a node does not lead its group. Returns whether everything that waits for the group should be
     /// resent at once.
     ///
-    /// Hints are followed until `patience` runs out. Then all nodes are tried in turn, because two nodes that consider
+    /// Hints are followed until `timeout` runs out. Then all nodes are tried in turn, because two nodes that consider
     /// each other the leader would keep us from the third.
     pub(super) fn redirected(&mut self, from: NodeId, redirect: &Redirect, now: Time) -> bool {
         if self.routes.nodes(redirect.group).is_empty() {
             return false;
         }
         let contact = self.contacts.entry(redirect.group).or_default();
-        let tired = contact.asked.is_some_and(|asked| now.since(asked) >= self.patience);
-        let tired = std::mem::take(&mut contact.tired) || tired;
+        let timed_out = contact.asked.is_some_and(|asked| now.since(asked) >= self.patience);
+        let timed_out = std::mem::take(&mut contact.tired) || timed_out;
         let mut hint = redirect.leader;
-        if tired {
+        if timed_out {
             contact.turn += 1;
             let nodes = self.routes.nodes(redirect.group);
             hint = nodes.get(contact.turn % nodes.len()).copied();
         }
-        if tired || contact.asked.is_none() {
+        if timed_out || contact.asked.is_none() {
             contact.asked = Some(now);
         }
         self.routes.redirect(redirect.group, from, hint, redirect.no_quorum);
@@ -219,7 +222,7 @@ impl Leaders {
         }
     }
 
-    /// The path to a node has changed. It counts as reachable while it has a relay.
+    /// Handles a change of the path to a node. The node counts as reachable while it has a relay.
     pub(super) fn review(&mut self, node: NodeId) {
         self.routes.link(node, self.paths.reaches(node));
     }

@@ -1,7 +1,7 @@
 //! Collects the steps of transactions that a role sends in one turn, and sends them in bundles.
 //!
-//! There is no timer: a single transaction waits for no other, and bundles grow with the load. Any other message to the same
-//! role first sends what was collected, because probes rely on the order of a link.
+//! There is no timer: a single transaction waits for no other, and bundles grow with the load. Any other message to the
+//! same role first sends what was collected, because probes rely on the order of a link.
 
 use std::collections::BTreeMap;
 
@@ -56,8 +56,8 @@ impl Context<'_> {
 
     fn flush(&mut self, to: Address) {
         if let Some((mut steps, mut reply)) = self.shared.outbox.0.remove(&to) {
-            for it in steps.take().and_then(message_of).into_iter().chain(reply.take()) {
-                self.send_to(to, it);
+            for message in steps.take().and_then(message_of).into_iter().chain(reply.take()) {
+                self.send_to(to, message);
             }
         }
     }

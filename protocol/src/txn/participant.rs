@@ -4,9 +4,12 @@
 //! group; `Serve`, `Follow` and `Events` from its own node. Outputs: `Propose` to the leader, once per turn; `Vote`,
 //! `Resolved`, `Inquire` and `ProbeReply` to coordinators.
 //!
-//! Its messages come from applied state: votes are outputs of an applied `Prepare`, acknowledgements those of an
-//! applied `Resolve` (hazards S9, S11). It never releases anything on its own, however long the coordinator does not
-//! respond (hazard S10); it sends inquiries.
+//! # Invariants
+//!
+//! - A yes vote is the output of an applied `Prepare`, so every later leader of the group stands by it.
+//! - An acknowledgement is the output of an applied `Resolve`, so the coordinator may then forget its decision.
+//! - A prepared attempt is never released on a timeout, because the coordinator may have committed it. The participant
+//!   keeps inquiring instead.
 
 mod bundles;
 #[cfg(any(feature = "planted", debug_assertions))]
@@ -35,12 +38,13 @@ use crate::time::{Moment, Span, Time};
 
 /// Maximum number of inquiries and votes sent in one step.
 const SLICE: usize = 512;
-/// How often the interval between two inquiries about an attempt doubles. If the home's new leader says nothing by itself, an
-/// attempt of its predecessor stays in doubt for up to the longest interval.
+/// How often the interval between two inquiries about an attempt doubles. If the home's new leader says nothing by
+/// itself, an attempt of its predecessor stays in doubt for up to the longest interval.
 const DOUBLINGS: u32 = 2;
-/// How long a proposal may be in the log, as a multiple of [`TxnConfig::inquire_after`](super::TxnConfig::inquire_after).
+/// How long a proposal may be in the log, as a multiple of
+/// [`TxnConfig::inquire_after`](super::TxnConfig::inquire_after).
 const IN_LOG: u64 = 8;
-/// While the coordinator is at work, the decision is only missing if a message was lost on a working connection. So the
+/// While the coordinator is active, the decision is only missing if a message was lost on a working connection. So the
 /// interval is at least this many times [`TxnConfig::inquire_after`](super::TxnConfig::inquire_after).
 const AT_WORK: u64 = 4;
 
@@ -66,15 +70,16 @@ pub struct Serving {
 struct Entry {
     // The node that last sent a message about it for its home.
     node: Option<NodeId>,
-    // The vote with the age counter and its moment, from applied state; `None` while the `Prepare` is in the log or in the
-    // queue.
+    // The vote with the age counter and its moment, from applied state; `None` while the `Prepare` is in the log or in
+    // the queue.
     vote: Option<(VoteKind, u64, Moment)>,
     // The yes vote contains values, which are not stored here: a repeated `Prepare` computes them again.
     yields: bool,
     // A `Resolve` is in the log.
     resolving: bool,
     asked: u32,
-    // The node of the last inquiry, until it has named the leader. Only one hint is followed, because two nodes may name each other.
+    // The node of the last inquiry, until it has named the leader. Only one hint is followed, because two nodes may
+    // name each other.
     awaited: Option<NodeId>,
     // When the coordinator last sent something about it, or the last inquiry was sent.
     since: Time,
@@ -82,8 +87,7 @@ struct Entry {
 }
 
 impl Serving {
-    // Takes over an attempt from the previous leader. A yes vote is repeated from applied state on request (hazard
-    // L13).
+    // Takes over an attempt from the previous leader. A yes vote is repeated from applied state on request.
     fn recover(&mut self, record: InDoubt, counter: u64, cx: &Context<'_>) {
         let InDoubt { txn, attempt, since, waiting, yields } = record;
         let vote = (!waiting).then_some((VoteKind::Yes, counter, since));
@@ -91,8 +95,9 @@ impl Serving {
         assert!(before.is_none(), "an attempt is in doubt only once");
     }
 
-    /// Notes who speaks for a group. A new leader never mentions what its predecessor had begun and not logged (row T1), and the
-    /// clients' retries wait for that. So the latest attempts are checked at once, not only after `inquire_after`.
+    /// Records which node speaks for a group. A new leader never mentions what its predecessor had begun and not
+    /// logged, and the clients' retries wait for that. So the latest attempts are checked at once, not only after
+    /// `inquire_after`.
     ///
     /// Call it after handling the bundles that the message names, or their votes are sent twice.
     fn heard(&mut self, from: Address, cx: &mut Context<'_>) {
@@ -102,8 +107,11 @@ impl Serving {
         let latest = self.attempts.iter().rev().take(SLICE);
         let left = latest.filter(|(key, entry)| key.1.home == from.group && !entry.resolving);
         // Two leaders may speak in turns for a moment, so inquiries keep their shortest interval.
-        let earliest = |it: &Entry| if it.asked == 0 { cx.now } else { it.due.min(it.since + cx.shared.inquire_after) };
-        for (key, due) in left.map(|(key, entry)| (*key, earliest(entry).max(cx.now))).into_iter().collect::<Vec<_>>() {
+        let earliest = |entry: &Entry| {
+            if entry.asked == 0 { cx.now } else { entry.due.min(entry.since + cx.shared.inquire_after) }
+        };
+        let deadlines: Vec<_> = left.map(|(key, entry)| (*key, earliest(entry).max(cx.now))).collect();
+        for (key, due) in deadlines {
             self.arm(key, due);
         }
         self.bundles.follow(from, cx);
@@ -128,22 +136,26 @@ impl Serving {
             }
             return;
         }
+
         if self.attempts.len() >= cx.shared.limits.in_progress {
             return ignore::<Serving>("a prepare beyond the limit", cx);
         }
         let pressure = cx.shared.limits.pressure;
         if pressure.is_full() && prepare.action.decode().is_none_or(|action| is_refused(&action, pressure)) {
-            // An abort is always safe, so this vote needs no entry. Silence would keep the coordinator's places from releases.
+            // An abort is always safe, so this vote needs no log entry. Silence would tie up capacity at the
+            // coordinator that releases need.
             let vote = Some((VoteKind::Expired, prepare.age.counter, Moment::default()));
             return Entry { vote, ..Entry::new(Some(from.node), cx) }.tell(key, cx);
         }
+
+        // The vote is sent when this proposal is applied, not now: a new leader would not know of it yet.
         let entry = Entry::new(Some(from.node), cx);
         let entry = planted!(Bug::VotedOnReceipt => entry.voted(key, prepare.age, cx), else entry);
         self.insert(key, entry);
         self.proposals.push(Command::Prepare(prepare));
     }
 
-    // Never refused, because it relieves an overloaded group (hazard L8).
+    // Never refused, because it relieves an overloaded group.
     fn on_resolve(&mut self, from: Address, resolve: Resolve, cx: &mut Context<'_>) {
         self.heard(from, cx);
         let key = (resolve.txn, resolve.attempt);
@@ -202,7 +214,7 @@ impl Serving {
     }
 
     fn on_redirect(&mut self, from: Address, redirect: &Redirect, cx: &mut Context<'_>) {
-        let hurry = cx.shared.leaders.redirected(from.node, redirect, cx.now);
+        let should_resend = cx.shared.leaders.redirected(from.node, redirect, cx.now);
         let leader = redirect.leader.filter(|node| cx.shared.leaders.hosts(Address { node: *node, ..from }));
         for (key, entry) in self.attempts.iter_mut().take(SLICE) {
             if key.1.home != redirect.group {
@@ -214,23 +226,25 @@ impl Serving {
             if leader.is_some() && entry.awaited.take_if(|node| *node == from.node).is_some() {
                 inquire(*key, leader, cx);
             }
-            if hurry {
+            if should_resend {
                 entry.tell(*key, cx);
             }
         }
-        for leader in leader {
+        if let Some(leader) = leader {
             self.bundles.on_redirect(from, leader, cx);
         }
     }
 
+    /// Handles an attempt's timer: forgets the attempt if it holds nothing, and otherwise inquires about its decision.
     fn on_due(&mut self, key: Key, cx: &mut Context<'_>) {
         let Some(entry) = self.attempts.get_mut(&key) else { return };
-        let patience = cx.shared.inquire_after;
+        let interval = cx.shared.inquire_after;
         // The decision is in the log, which may be long.
-        let applied = entry.since + Span(patience.0 * IN_LOG);
-        if entry.resolving && cx.now < applied {
-            return self.arm(key, applied);
+        let apply_deadline = entry.since + Span(interval.0 * IN_LOG);
+        if entry.resolving && cx.now < apply_deadline {
+            return self.arm(key, apply_deadline);
         }
+
         let refused = entry.vote.is_some_and(|(vote, ..)| vote != VoteKind::Yes);
         if refused || (entry.resolving && entry.vote.is_none()) {
             cx.effects.timer(Timer::ParticipantDrop);
@@ -239,8 +253,9 @@ impl Serving {
             self.remove(key);
             return;
         }
-        let later = entry.since + Span(patience.0 * AT_WORK);
-        if cx.now < later && cx.shared.leaders.is_at_work(key.1.home, entry.node, patience, cx.now) {
+
+        let later = entry.since + Span(interval.0 * AT_WORK);
+        if cx.now < later && cx.shared.leaders.is_at_work(key.1.home, entry.node, interval, cx.now) {
             return self.arm(key, later);
         }
         cx.effects.timer(Timer::ParticipantInquire);
@@ -248,7 +263,7 @@ impl Serving {
         entry.resolving = false;
         let node = cx.shared.leaders.inquire_at(key.1.home, entry.asked, entry.since);
         planted!(Bug::NeverAsks => return self.arm(key, cx.now + cx.shared.inquire_after), else {});
-        let due = cx.now + Span(patience.0 << entry.asked.min(DOUBLINGS));
+        let due = cx.now + Span(interval.0 << entry.asked.min(DOUBLINGS));
         entry.asked = entry.asked.saturating_add(1);
         entry.since = cx.now;
         entry.awaited = node;
@@ -276,7 +291,7 @@ impl Serving {
     }
 }
 
-/// Whether an action must wait until the group has room. An expiry never does, because it frees memory.
+/// Whether an action is refused under this memory or disk pressure. An expiry never is, because it frees memory.
 fn is_refused(action: &Action, pressure: Pressure) -> bool {
     match action {
         Action::Transfer(_) => pressure.is_full(),

@@ -1,16 +1,17 @@
 //! Routes messages between groups around broken links.
 //!
-//! Two leaders may be unable to reach each other, in one direction or both, while each group is healthy and so has no reason
-//! to elect another leader. Their messages then take a *relay*: a third node that votes in one of the two groups. Only these
-//! may relay, because they could speak for the sending group anyway, or corrupt the receiving one.
+//! Two leaders may be unable to reach each other, in one direction or both, while each group is healthy and so has no
+//! reason to elect another leader. Their messages then take a *relay*: a third node that votes in one of the two
+//! groups. Only these may relay, because they could speak for the sending group anyway, or corrupt the receiving one.
 //!
-//! A role doubts the path to a node if the connection is down, if the node has not responded for a while, or if the node's own
-//! messages arrive through a relay. It then pings the node: on the present path first, and if that stays unanswered, through
-//! every relay. The response returns the way its ping came, so it proves both directions, and the first one selects the path.
-//! While a relay is in use, pings also take the direct link, and a response to one of these ends the detour.
+//! A role doubts the path to a node if the connection is down, if the node has not responded for a while, or if the
+//! node's own messages arrive through a relay. It then pings the node: on the present path first, and if that stays
+//! unanswered, through every relay. The response returns the way its ping came, so it proves both directions, and the
+//! first one selects the path. While a relay is in use, pings also take the direct link, and a response to one of these
+//! ends the detour.
 //!
-//! Pings only accompany other messages, so there is no timer, and an idle role sends nothing. Safety does not depend on any of
-//! this: a change of the path loses or reorders messages, as the network may.
+//! Pings only accompany other messages, so there is no timer, and an idle role sends nothing. Safety does not depend on
+//! any of this: a change of the path loses or reorders messages, as the network may.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -125,7 +126,8 @@ impl Context<'_> {
         }
     }
 
-    /// Begins a round of pings, unless the last one is too recent. `is_broken`: there is evidence against the direct link.
+    /// Begins a round of pings, unless the last one is too recent. `is_broken`: there is evidence against the direct
+    /// link.
     fn ping(&mut self, to: Address, is_broken: bool) {
         let paths = &mut self.shared.leaders.paths;
         let Some(ping_after) = paths.ping_after else { return };
@@ -173,8 +175,8 @@ impl Context<'_> {
         let me = self.shared.me;
         let leaders = &self.shared.leaders;
         let Relay { from, to, .. } = &relay;
-        let may_relay = |it: Address| {
-            [from.group, to.group].contains(&it.group) && leaders.voters(it.group).any(|node| node == it.node)
+        let may_relay = |role: Address| {
+            [from.group, to.group].contains(&role.group) && leaders.voters(role.group).any(|node| node == role.node)
         };
         if from.group == to.group || from.node == me.node || !leaders.hosts(*from) {
             return Err("a relayed message in the name of another group");
@@ -200,15 +202,15 @@ impl Context<'_> {
             return;
         }
         let path = paths.of(from);
-        if path.relay.map(|it| it.node) == relay.map(|it| it.node) {
+        if path.relay.map(|address| address.node) == relay.map(|address| address.node) {
             path.unanswered = None;
         } else if path.relay.is_none() {
             self.ping(from, true);
         }
     }
 
-    /// Responds to a ping, or takes the path of a response. Returns whether there is a new relay, so that earlier messages
-    /// are probably lost.
+    /// Responds to a ping, or takes the path of a response. Returns whether there is a new relay, so that earlier
+    /// messages are probably lost.
     pub(super) fn on_ping(&mut self, from: Address, relay: Option<Address>, ping: Ping) -> bool {
         if !ping.is_response {
             self.transmit(relay, from, TxnMessage::Ping(Ping { group: self.shared.me.group, is_response: true }));

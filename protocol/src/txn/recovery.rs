@@ -1,8 +1,9 @@
 //! The recovery table: how a serving coordinator responds to inquiries about attempts, and how it continues the records
 //! of its predecessor.
 //!
-//! Everything here depends only on applied state and on this leader's own proposals. Tests and traces refer to the
-//! labels.
+//! The rules are those of presumed abort (Mohan, Lindsay and Obermarck 1986). They depend only on applied state and on
+//! this leader's own proposals. Traces name the row that was used, so that the simulator can check that it has reached
+//! them all.
 //!
 //! **Inquiries.** A leader serves only after its first entry, which contains its ballot, is applied. So:
 //!
@@ -11,7 +12,7 @@
 //! | I1 | newer than the serving one | nothing (anything else is asserted) | none: this node is deposed |
 //! | I2 | own or older | in progress: proposed, or begun and undecided | none: the decision will be sent |
 //! | I3 | own or older | decided | the decision |
-//! | I4 | older | nothing | abort: its `Begin` had no effect, or never will (hazards S7, S35) |
+//! | I4 | older | nothing | abort: its `Begin` had no effect, or never will |
 //! | I5 | own | nothing | abort: a leader knows each of its attempts until their `Begin` has had no effect |
 //! | I6 | own or older | nothing, but there is another attempt | abort: a retry begins only after the previous one ended |
 //!
@@ -61,13 +62,14 @@ pub(super) enum Answer {
     Resolve(Verdict),
 }
 
-/// Rows I1 to I6.
+/// The response to an inquiry about an attempt of the ballot `asked`, with its row in the first table.
 ///
 /// # Panics
 /// If anything is known about an attempt that a newer leader began.
 pub(super) fn answer(serving: Ballot, asked: Ballot, known: Known) -> (&'static str, Answer) {
     match (asked.cmp(&serving), known) {
         (Ordering::Greater, known) => {
+            // The newer leader may be committing this attempt, so ignorance does not justify an abort.
             let nothing = matches!(known, Known::Nothing | Known::Replaced);
             assert!(nothing, "records of a newer ballot are not applied before that leader's first entry");
             ("I1", planted!(Bug::DeposedPresumes => Answer::Resolve(Verdict::Abort), else Answer::Silence))
@@ -95,7 +97,8 @@ pub(super) enum RecoveryAction {
     Forget,
 }
 
-/// Rows T2 to T5. `remaining` is the time until the record's deadline, `others` the number of other participants.
+/// How to continue a record, with its row in the second table. `remaining` is the time until the record's deadline,
+/// `others` the number of other participants.
 pub(super) fn recovery_action(
     verdict: Option<Verdict>,
     remaining: Span,

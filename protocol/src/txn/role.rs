@@ -49,15 +49,16 @@ pub enum Phase<S> {
 #[derive(Clone, Debug)]
 pub(super) struct Shared {
     pub(super) me: Address,
-    /// The founding map, with the moves in this group's log; for the coordinator, also those in its node's cluster map.
+    /// The initial map, with the moves in this group's log; for the coordinator, also those in its node's cluster map.
     pub(super) map: ShardMap,
-    /// Only the coordinator knows any.
+    /// Where moved accounts are. Only the coordinator fills it.
     pub(super) guests: Guests,
     pub(super) leaders: Leaders,
     pub(super) stand_in: StandIn,
     pub(super) outbox: Outbox,
     pub(super) rng: Rng,
-    /// The number of the next attempt. Never reset, so that attempts are unique even if a ballot were served twice.
+    /// The last number given to an attempt, bundle or order. Never reset, so that they are unique even if a ballot were
+    /// served twice.
     pub(super) number: u64,
     /// Responses left over from an earlier leadership.
     pub(super) answers: ReplyQueue,
@@ -79,7 +80,8 @@ pub(super) struct Limits {
 }
 
 impl Shared {
-    /// This group's own vote, as all groups can read it. Its reason becomes the outcome in each of them.
+    /// Converts this group's vote to one that the format versions of all groups can express, because its reason becomes
+    /// the outcome in each of them.
     pub(super) fn readable(&self, vote: VoteKind) -> VoteKind {
         match vote {
             VoteKind::No(rejection) if rejection == Rejection::OF_TEST_LEVEL && !self.leaders.all_have(NEXT) => {
@@ -108,8 +110,8 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Sends a message to the role's counterpart in another group: on `node`, or on the probable leader. If the group is
-    /// closed, the answer is made here instead, and arrives with the next turn.
+    /// Sends a message to the role's counterpart in another group: on `node`, or on the probable leader. If the group
+    /// is closed, the answer is made here instead, and arrives with the next turn.
     pub(super) fn send(&mut self, group: GroupId, node: Option<NodeId>, message: TxnMessage) {
         let role = receiver(&message).expect("redirections go to the sender of a message");
         assert_eq!(role == self.shared.me.role, role == RoleKind::Mover, "only movers send to their own kind");
@@ -195,7 +197,8 @@ pub(super) fn refused(follow: &Follow) -> Refused {
     Refused { why, leader: follow.leader, after: Span(0) }
 }
 
-/// Takes in the owners of shards that have moved. The coordinator passes them on to its node, which announces the new ones.
+/// Takes in the owners of shards that have moved. The coordinator passes them on to its node, which announces the new
+/// ones.
 fn learn(owners: Vec<Ownership>, cx: &mut Context<'_>) {
     if cx.shared.map.learn(owners) && cx.shared.me.role == RoleKind::Coordinator {
         cx.effects.push(Effect::Owners(cx.shared.map.moved()));
@@ -205,13 +208,13 @@ fn learn(owners: Vec<Ownership>, cx: &mut Context<'_>) {
 
 /// Takes in owners from the node's map. One that is not known yet is left out: it comes again with the next groups.
 fn learn_known(mut owners: Vec<Ownership>, cx: &mut Context<'_>) {
-    owners.retain(|it| cx.shared.leaders.has(it.owner));
+    owners.retain(|ownership| cx.shared.leaders.has(ownership.owner));
     learn(owners, cx);
 }
 
 /// Reports that a message is ignored, and why.
-pub(super) fn ignore<S: Service>(why: &'static str, cx: &mut Context<'_>) {
-    cx.effects.trace(S::IGNORED, || why.to_owned());
+pub(super) fn ignore<S: Service>(reason: &'static str, cx: &mut Context<'_>) {
+    cx.effects.trace(S::IGNORED, || reason.to_owned());
 }
 
 impl<S: Service> GroupRole<S> {
@@ -219,12 +222,12 @@ impl<S: Service> GroupRole<S> {
     pub fn new(config: TxnConfig) -> GroupRole<S> {
         let TxnConfig { me, routes, map, seed, probe_after, inquire_after, ping_after, limit, peer_limit, bundles } =
             config;
-        let patience = Span(probe_after.0.saturating_mul(3));
+        let timeout = Span(probe_after.0.saturating_mul(3));
         let shared = Shared {
             me: Address { role: S::ROLE, ..me },
             map,
             guests: Guests::default(),
-            leaders: Leaders::new(routes, patience, Paths::new(ping_after)),
+            leaders: Leaders::new(routes, timeout, Paths::new(ping_after)),
             stand_in: StandIn::default(),
             outbox: Outbox::default(),
             rng: Rng::new(seed),
@@ -267,7 +270,7 @@ impl<S: Service> GroupRole<S> {
                 }
             }
             (LocalMessage::Pulled(pulled), Phase::Serving(serving)) => serving.on_pulled(pulled, &mut cx),
-            (LocalMessage::Room(room), Phase::Serving(serving)) => serving.on_room(room),
+            (LocalMessage::Room(free_space), Phase::Serving(serving)) => serving.on_room(free_space),
             (LocalMessage::Events(_) | LocalMessage::Pulled(_) | LocalMessage::Room(_), Phase::Following(_)) => {}
             (LocalMessage::Owners(owners), _) => learn(owners, &mut cx),
             (LocalMessage::Guests(lists), _) => cx.learn_guests(lists),
@@ -312,7 +315,7 @@ impl<S: Service> GroupRole<S> {
         match cx.on_relay(sender, relay) {
             Ok(Some(message)) => self.on_txn((from, Some(sender)), message, now, effects),
             Ok(None) => {}
-            Err(why) => ignore::<S>(why, &mut cx),
+            Err(reason) => ignore::<S>(reason, &mut cx),
         }
     }
 
@@ -338,6 +341,7 @@ impl<S: Service> GroupRole<S> {
             let other = format!("{other:?}").to_lowercase();
             return effects.trace(S::IGNORED, || format!("a {other}'s message from {from:?}"));
         }
+
         let mut cx = Context { now, shared: &mut self.shared, effects };
         if !is_own && !matches!(message, TxnMessage::Ping(_)) {
             cx.on_arrival(from, relay);
@@ -347,14 +351,17 @@ impl<S: Service> GroupRole<S> {
         }
         match (&mut self.phase, message) {
             (phase, TxnMessage::Ping(ping)) => {
-                if let (true, Phase::Serving(serving)) = (cx.on_ping(from, relay, ping), phase) {
+                if cx.on_ping(from, relay, ping)
+                    && let Phase::Serving(serving) = phase
+                {
                     serving.on_link_lost(from.node, &mut cx);
                 }
             }
             (_, TxnMessage::AskGuests(ask)) => cx.on_ask_guests(from, &ask),
             // A group is only believed about its own shards.
             (_, TxnMessage::Guests(list)) => {
-                let is_owner = cx.shared.map.ownership(list.of.shard).is_some_and(|it| it.owner == from.group);
+                let is_owner =
+                    cx.shared.map.ownership(list.of.shard).is_some_and(|ownership| ownership.owner == from.group);
                 cx.learn_guests(is_owner.then_some(list));
             }
             (Phase::Serving(serving), message) => serving.on_message(from, message, &mut cx),
@@ -392,7 +399,7 @@ impl<S: Service> Role for GroupRole<S> {
             }
             Input::Link { node, up } => {
                 self.shared.leaders.link(node, up);
-                if let (Phase::Serving(serving), false) = (&mut self.phase, up) {
+                if !up && let Phase::Serving(serving) = &mut self.phase {
                     serving.on_link_lost(node, &mut Context { now, shared: &mut self.shared, effects });
                 }
             }

@@ -390,7 +390,7 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
     }
 }
 
-/// Hazard S5: a decided transaction must get a response.
+/// A decided transaction must get a response.
 #[test]
 fn what_no_answer_has_room_for_is_rejected_before_the_decision() {
     assert_eq!(decision_on([4, 3]), Verdict::Commit);

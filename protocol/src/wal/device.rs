@@ -5,7 +5,7 @@ use super::state::GroupLog;
 use crate::ids::{GroupId, Slot};
 use crate::planted::{Bug, planted};
 
-/// Fills a block that the disk cannot read. Not with zeros, which would look like the clean end of the log (hazard D10).
+/// Fills a block that the disk cannot read. Not with zeros, which would look like the clean end of the log.
 pub fn fill_unreadable(block: &mut [u8]) {
     block.fill(planted!(Bug::UnreadableIsBlank => 0, else 0xff));
 }
@@ -17,7 +17,8 @@ pub fn fill_unreadable(block: &mut [u8]) {
 /// stops and never uses the device again, because after a failed sync the next one may report success without having
 /// written the data.
 ///
-/// Lost contents are no error: an unreadable block is returned as [`fill_unreadable`] leaves it, and a missing file is empty.
+/// Lost contents are no error: an unreadable block is returned as [`fill_unreadable`] leaves it, and a missing file is
+/// empty.
 pub trait Device {
     /// The reason for a failure.
     type Error;

@@ -1,8 +1,8 @@
 //! Tracks the age of a log's entries, so that the values in them are erased in time.
 //!
-//! A value leaves a group's state with an entry, and that entry stays in the log until a snapshot without the value replaces it. So a log
-//! that deletes each entry within the [`grace`] period also deletes each outdated snapshot. The entries' own dates say when that is due:
-//! restarts postpone nothing, and a log without entries causes no work.
+//! A value leaves a group's state with an entry, and that entry stays in the log until a snapshot without the value
+//! replaces it. So a log that deletes each entry within the [`grace`] period also deletes each outdated snapshot. The
+//! entries' own dates say when that is due: restarts postpone nothing, and a log without entries causes no work.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use crate::time::{Date, Span};
 use crate::wire::codec::Reader;
 
 const DAY: Span = Span::from_millis(86_400_000);
-/// A leader whose clocks have not agreed yet dates its entries in 1970. Those before this date, in 2000, age from the first step
-/// of erasure that sees them. A restart loses that age, so they are due at once after it.
+/// A leader whose clocks have not agreed yet dates its entries in 1970. Those before this date, in 2000, age from the
+/// first step of erasure that sees them. A restart loses that age, so they are due at once after it.
 const UNDATED: Date = Date(946_684_800_000_000);
 /// The rounds in a grace period. An idle log needs three, and a witness one more.
 const ROUNDS: u64 = 16;
@@ -37,8 +37,8 @@ pub fn is_due(since: Date, now: Date, period: Span) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Ages {
     oldest: BTreeMap<u32, Date>,
-    /// The last segment with [undated](UNDATED) entries. A leader's first one does not count: it has no values, and every group begins
-    /// with one.
+    /// The last segment with [undated](UNDATED) entries. A leader's first one does not count: it has no values, and
+    /// every group begins with one.
     undated: Option<u32>,
     /// They share one date, because a new segment may repeat them.
     undated_since: Option<Date>,

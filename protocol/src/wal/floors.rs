@@ -1,8 +1,14 @@
 //! Follows each group through a log that may have breaks: places where records are missing.
 //!
-//! The *floor* of a group is its newest intact base, in a segment or in the summary; its `Enter` counts as an empty one. A group's
-//! state is its floor and the unbroken records after it. A base has the whole vote: both ballots, the chosen length and the
-//! unchosen entries. So a break before the floor leaves the vote as it was, and only makes holes among the chosen entries.
+//! A *base* is a record with a replica's whole voting state: both ballots, the chosen length and the unchosen entries.
+//! The *floor* of a group is its newest intact base, in a segment or in the summary; its `Enter` record counts as an
+//! empty one. A group's state is its floor and the unbroken records after it.
+//!
+//! # Invariants
+//!
+//! - A break before the floor leaves the voting state intact, and only makes holes among the chosen entries.
+//! - After a break that follows the floor, the log is marked as possibly truncated.
+//! - An entry next to a break is only used if it is proven to be chosen.
 
 use std::collections::BTreeMap;
 
@@ -33,14 +39,14 @@ struct Group {
 
 /// Finds the chosen entries among records whose predecessors are missing.
 ///
-/// A break may hide a synchronisation that replaced the entries before it. So an entry only counts if a later record of the same
-/// unbroken run shows it to be chosen (hazard D11). Then it is right for ever, whatever else is lost.
+/// A break may hide a synchronisation that replaced the entries before it. So an entry only counts if a later record of
+/// the same unbroken run shows it to be chosen. Then it is right forever, whatever else is lost.
 #[derive(Debug, Default)]
 struct Salvage {
     /// Runs of chosen entries, in ascending order.
     chosen: Vec<Index>,
-    /// The last entries of the log that were written since the break, and are not known to be chosen. Some that the log has dropped
-    /// may follow. They do no harm: a record replaces them before any can show their slots to be chosen.
+    /// The last entries of the log that were written since the break, and are not known to be chosen. Some that the log
+    /// has dropped may follow. They do no harm: a record replaces them before any can show their slots to be chosen.
     open: Index,
 }
 
@@ -58,7 +64,8 @@ impl Salvage {
                 return self.open.release(record.chosen());
             }
             Record::Chosen(chosen) => return self.choose(*chosen),
-            // It may be another replica's snapshot, with other entries than these. So it shows none of them to be chosen.
+            // It may be another replica's snapshot, with other entries than these. So it shows none of them to be
+            // chosen.
             Record::Snapshot(slot) => return self.open.release(*slot),
             _ => return,
         };
@@ -109,10 +116,10 @@ impl Floors {
         self.groups.len()
     }
 
-    /// Notes a break after the record with a sequence number. `None` says that no record is missing, but that the next bases
-    /// replace the states.
+    /// Notes a break after the record with a sequence number. `None` says that no record is missing, but that the next
+    /// bases replace the states.
     ///
-    /// Nothing in a damaged record can be believed, not even its group. So a break concerns all groups (hazard D13); `only` is for
+    /// Nothing in a damaged record can be trusted, not even its group. So a break concerns all groups; `only` is for
     /// the planted bug.
     pub(super) fn interrupt(&mut self, after: Option<u64>, only: Option<GroupId>) {
         self.is_complete = false;
@@ -165,7 +172,7 @@ impl Floors {
         self.complete();
     }
 
-    /// Every group of the log has just had a base. Those that had none have left.
+    /// Records that every group of the log has just had a base. Those that had none have left the log.
     pub(super) fn complete(&mut self) {
         self.groups.retain(|_, group| group.salvage.is_none());
         self.is_complete = true;
@@ -178,18 +185,19 @@ impl Floors {
         }
     }
 
-    /// Judges the groups with a break after their floor, and returns them. Everything up to `synced` was provably synced.
+    /// Marks the groups with a break after their floor as truncated, and returns them. Everything up to `synced` was
+    /// provably synced.
     ///
-    /// If that includes a missing record, the replica may have acknowledged it, and any number of later ones: it has `lost_tail`
-    /// (hazard D12). Otherwise a crash may have torn the last write. A group without a floor gets an empty log that no promise
-    /// file matches, so it counts as lost.
+    /// If that includes a missing record, the replica may have acknowledged it, and any number of later ones: it has
+    /// `lost_tail`. Otherwise a crash may have torn the last write. A group without a floor gets an empty log that no
+    /// promise file matches, so it counts as lost.
     pub(super) fn judge(&mut self, synced: u64) -> Vec<GroupId> {
-        let judge = |(id, group): (&GroupId, &mut Group)| {
+        let mark = |(id, group): (&GroupId, &mut Group)| {
             let after = group.broken_after.take()?;
             group.log.get_or_insert_default().doubt(planted!(Bug::ProvenLossCut => false, else after < synced));
             Some(*id)
         };
-        self.groups.iter_mut().filter_map(judge).collect()
+        self.groups.iter_mut().filter_map(mark).collect()
     }
 
     /// The state of each group.
@@ -201,8 +209,8 @@ impl Floors {
 impl Group {
     /// Continues from a base after a break. `position` is that of its record, unless it is in the summary.
     fn take_floor(&mut self, base: &BaseRecord, position: Option<Position>) {
-        // An earlier replica of the group may have been replaced because its log had forked. The empty log of a group that was
-        // judged without a floor says nothing about that.
+        // An earlier replica of the group may have been replaced because its log had forked. The empty log of a group
+        // that was marked as broken without a floor says nothing about that.
         let is_same =
             self.log.as_ref().is_none_or(|log| [base.incarnation, Incarnation::default()].contains(&log.incarnation()));
         let mut salvage = self.salvage.take().filter(|_| is_same).unwrap_or_default();
@@ -254,7 +262,8 @@ mod tests {
         Position { segment: 1, offset: number as u32 }
     }
 
-    /// The log that is found if the records before `first` are missing, and the summary has `base` before the record `summary`.
+    /// The log that is found if the records before `first` are missing, and the summary has `base` before the record
+    /// `summary`.
     fn recover(records: &[Record], first: usize, summary: usize, base: &BaseRecord) -> GroupLog {
         let id = GroupId(0);
         let mut floors = Floors::new();
@@ -289,23 +298,23 @@ mod tests {
             for first in 0..records.len() {
                 let summary = first + rng.below((bases.len() - first) as u64) as usize;
                 let found = recover(&records, first, summary, &bases[summary]);
-                let what = format!("seed {seed}, from record {first}, summary at {summary}: {records:?}");
+                let context = format!("seed {seed}, from record {first}, summary at {summary}: {records:?}");
                 let holes = found.holes();
                 for slot in (log.start().0..log.base().chosen.0).map(Slot) {
                     let written = log.locate(slot).expect("the whole log has it");
                     let is_hole = holes.iter().any(|hole| hole.contains(&slot));
-                    assert_eq!(found.locate(slot).is_none(), is_hole, "slot {slot}, {what}");
+                    assert_eq!(found.locate(slot).is_none(), is_hole, "slot {slot}, {context}");
                     let Some(position) = found.locate(slot) else {
                         let learned = records[first..].iter().any(|record| match record {
                             Record::Learn(learn) => (learn.start..record.chosen()).contains(&slot),
                             _ => false,
                         });
-                        assert!(written < at(first) && !learned, "slot {slot}, {what}");
+                        assert!(written < at(first) && !learned, "slot {slot}, {context}");
                         continue;
                     };
-                    assert_eq!(entry(slot, position), entry(slot, written), "slot {slot}, {what}");
+                    assert_eq!(entry(slot, position), entry(slot, written), "slot {slot}, {context}");
                     let damage = found.damage_from(position);
-                    assert!(damage.holes.iter().any(|hole| hole.contains(&slot)), "slot {slot}, {what}");
+                    assert!(damage.holes.iter().any(|hole| hole.contains(&slot)), "slot {slot}, {context}");
                 }
             }
         }

@@ -23,7 +23,8 @@ impl Position {
     }
 }
 
-/// Slots per chunk. Chunks never move, so growing never stalls. In unit tests they are small, so that short logs cross their edges.
+/// Slots per chunk. Chunks never move, so growing never stalls. In unit tests they are small, so that short logs cross
+/// their edges.
 const CHUNK: usize = if cfg!(test) { 4 } else { 8192 };
 
 /// Maps each slot that is still kept to its record. A record may contain the entries of several slots.
@@ -97,7 +98,8 @@ impl Index {
         }
     }
 
-    /// The first kept slot whose record is at or after a position; the length if there is none. Positions rise with slots.
+    /// The first kept slot whose record is at or after a position; the length if there is none. Positions rise with
+    /// slots.
     pub fn first_at(&self, position: Position) -> Slot {
         let chunks = self.chunks.iter().map(|chunk| chunk.partition_point(|packed| *packed < position.pack()));
         self.origin.plus(chunks.sum()).max(self.start)

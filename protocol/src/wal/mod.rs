@@ -1,8 +1,8 @@
 //! The write-ahead log's format and recovery. Pure: the same code runs on files and on simulated disks.
 //!
-//! A node has one log for all its groups. Its groups are those that have entered the log and not left it. The log consists
-//! of segments, numbered from 1; a segment has a header, records, and then zeros. All numbers are big-endian, all
-//! checksums CRC32C.
+//! A node has one log for all its groups. Its groups are those that have entered the log and not left it. The log
+//! consists of segments, numbered from 1; a segment has a header, records, and then zeros. All numbers are big-endian,
+//! all checksums CRC32C.
 //!
 //! | bytes of a segment | field |
 //! |---|---|
@@ -12,7 +12,7 @@
 //! | 16..32, 32..34, 34..50 | cluster, node and directory that the log belongs to |
 //! | 50..54, 54..58 | the segment's number, and its size in bytes |
 //! | 58..66, 66..70 | the sequence number of the first record, and the checksum of the previous record |
-//! | 70..72 | the number of groups, which all have a summary at the beginning of the segment; 0 in the first one |
+//! | 70..72 | the number of groups, which all have a base record at the beginning of the segment; 0 in the first one |
 //! | 4096.. | records |
 //!
 //! | bytes of a record | field |
@@ -26,10 +26,21 @@
 //! | 36..38, 38, 39 | group; version of the format; [kind](segment::Kind) |
 //! | 40.. | the body, usually a [`record::Record`] of the group |
 //!
+//! # Invariants
+//!
+//! - The log is append-only: the bytes of a record never change.
+//! - A segment is synced before the next one is begun, and its header before any of its records.
+//! - A segment is deleted only when no group needs its entries, and a later one has a durable base of every group.
+//! - Recovery never silently discards bytes that may hold an acknowledged record. It tells the replica that its log may
+//!   be truncated.
+//!
+//! Telling a torn write from corruption, and repairing the latter from other replicas, follows Alagappan et al.,
+//! *Protocol-Aware Recovery for Consensus-Based Storage* (FAST 2018).
+//!
 //! # What recovery can detect
 //!
 //! Chain, sequence number and position reveal lost and misdirected writes. The bytes after the last valid record decide
-//! what happens (hazard S28):
+//! what happens:
 //!
 //! - **Zeros**: the log ends here.
 //! - **Anything else, without proof that it was ever synced**: either a crash interrupted the last write, or the last
@@ -47,10 +58,11 @@
 //!
 //! # The second format
 //!
-//! Once a node knows that its cluster has begun, segments have version 2, and the log has a [`summary`]. The checksums of records, and their field with the
-//! segment's number, then depend on the directory's id ([`segment::Seed`]). Recovery skips damage to the next intact record, also
-//! past a bad header or a missing segment. Each group takes its *floor*, which is its newest intact base in a segment or in the
-//! summary, and the unbroken records after it. Then the first matching row decides:
+//! Once a node knows that its cluster is bootstrapped, segments have version 2, and the log has a [`summary`]. The
+//! checksums of records, and their field with the segment's number, then depend on the directory's id
+//! ([`segment::Seed`]). Recovery skips damage to the next intact record, also past a bad header or a missing segment.
+//! Each group takes its *floor*, which is its newest intact base in a segment or in the summary, and the unbroken
+//! records after it. Then the first matching row decides:
 //!
 //! | found | the replica |
 //! |---|---|
@@ -60,9 +72,9 @@
 //! | a damaged or missing summary | is possibly truncated |
 //! | anything else, with or without holes among its chosen entries | votes |
 //!
-//! A loss is proven by a later record or segment, by a missing segment that the one before announces, or by a promise file that
-//! is newer than the log. After damage, the log continues in a new segment, whose number was never used before. Only writes after
-//! the last summary can still vanish without a trace.
+//! A loss is proven by a later record or segment, by a missing segment that the one before announces, or by a promise
+//! file that is newer than the log. After damage, the log continues in a new segment, whose number was never used
+//! before. Only writes after the last summary can still vanish without a trace.
 //!
 //! [`segment`] encodes headers and records, [`state`] interprets records, [`entry`] reads the head of an entry,
 //! [`index`] finds entries, [`writer`] appends, [`recover`] reads back, [`promise`] keeps the second copy of promises,

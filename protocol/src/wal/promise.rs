@@ -1,8 +1,8 @@
 //! The second copy of a group's promise: two slots, written alternately, so that one is always intact.
 //!
-//! If only the log had the promise, truncating the log's tail would lose it, and the replica could break its promise
-//! (hazard S27). A slot is written after the log is synced, so a crash damages at most one of the two copies. A damaged
-//! slot together with a possibly truncated log means that a promise may be lost.
+//! If only the log had the promise, truncating the log's tail would lose it, and the replica could break its promise. A
+//! slot is written after the log is synced, so a crash damages at most one of the two copies. A damaged slot together
+//! with a possibly truncated log means that a promise may be lost.
 //!
 //! | bytes of a slot | field |
 //! |---|---|
@@ -27,7 +27,8 @@ pub const FILE: usize = SECOND + SLOT;
 const MAGIC: [u8; 8] = *b"DRACHPRO";
 const VERSION: u16 = 1;
 
-/// The version of an intact slot that this build cannot read. It must not be taken for torn, and overwritten.
+/// The version of an intact slot that this build cannot read. Such a slot must not be mistaken for a torn one and
+/// overwritten.
 pub fn other_version(file: &[u8]) -> Option<u16> {
     [0, SECOND].into_iter().find_map(|at| {
         let (checksum, rest) = file.get(at..at + SLOT)?.split_first_chunk()?;
@@ -68,7 +69,8 @@ impl PromiseSlots {
             let own = PromiseSlots { incarnation, group, slots: [None; 2] };
             (bytes == own.encode(count, ballot)).then_some((count, ballot))
         };
-        // No two writes have the same count, so a slot that equals the other was misdirected, and has replaced a promise.
+        // No two writes have the same count, so a slot that equals the other was misdirected, and has replaced a
+        // promise.
         let first = slot(0);
         PromiseSlots { incarnation, group, slots: [first, slot(SECOND).filter(|second| Some(*second) != first)] }
     }

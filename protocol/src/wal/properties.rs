@@ -497,7 +497,7 @@ fn a_segment_that_went_away_is_missed_if_anything_of_it_is_needed() {
     assert!(missed > 40, "only {missed} were missed");
 }
 
-/// Hazard S30: removing the segments that busy groups no longer need loses nothing of an idle group; and a crash may
+/// Removing the segments that busy groups no longer need loses nothing of an idle group; and a crash may
 /// restore any of the removed segments.
 #[test]
 fn segments_that_nothing_needs_may_go_in_any_choice() {

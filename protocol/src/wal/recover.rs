@@ -1,8 +1,15 @@
 //! Reads a log back, segment by segment, and distinguishes a clean end, a possible truncation and damage; see
 //! [`super`].
 //!
-//! This file finds the breaks in the sequence of records, and the proof of what was synced. `floors.rs` follows the groups through
-//! them. A log of the first format is read in the same way, and refused if anything is damaged.
+//! This file finds the breaks in the sequence of records, and the proof of what was synced. `floors.rs` follows the
+//! groups through them. A log of the first format is read in the same way, and refused if anything is damaged.
+//!
+//! # Invariants
+//!
+//! - Invalid bytes count as a torn write only if nothing proves that they were synced. Even then the groups' logs are
+//!   marked as possibly truncated.
+//! - The log never continues in a segment that has invalid bytes.
+//! - Reading writes nothing, so it can be repeated after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +58,7 @@ pub enum Flaw {
     /// The format is of another version.
     #[error("version {0} of the format, which this build does not know")]
     Version(u16),
-    /// An entry is intact, and has a format level that the node does not know.
+    /// An entry is intact, and has a format version that the node does not know.
     #[error("written by a newer version, at format level {0}")]
     Level(u8),
     /// The log belongs to another cluster, node or directory.
@@ -115,18 +122,18 @@ pub struct Spare {
 #[derive(Debug)]
 pub struct Recovery {
     /// Continues the log, with the state of every group. It counts everything as synced; the caller must make sure of
-    /// that before any message leaves (hazard S29). If [`Appender::is_ended`], the caller must first begin a segment.
+    /// that before any message leaves. If [`Appender::is_ended`], the caller must first begin a segment.
     pub appender: Appender,
     /// The position of the possible truncation, if this recovery found one.
     pub maybe_truncated: Option<Position>,
     /// Nothing proves that the records from here to the end of the last segment were ever synced.
     pub unsynced: Position,
-    /// These records, after the header if they are the first. They must be written again, because after a failed sync the page
-    /// cache and the disk can differ permanently.
+    /// These records, after the header if they are the first. They must be written again, because after a failed sync
+    /// the page cache and the disk can differ permanently.
     pub unproven: (Position, Vec<u8>),
     /// The damage that was skipped. Empty for a log of the first format.
     pub damage: Vec<Damage>,
-    /// The groups that this recovery has found without the certain end of their records.
+    /// The groups that may have lost their last records, according to this recovery.
     pub broken: Vec<GroupId>,
     /// Whether the summary is damaged or missing.
     pub is_summary_damaged: bool,
@@ -192,7 +199,7 @@ pub struct Recoverer {
 }
 
 impl Recoverer {
-    /// A recoverer that has not read anything, and takes entries of any format level.
+    /// A recoverer that has not read anything, and takes entries of any format version.
     pub fn new(owner: Owner) -> Recoverer {
         let nowhere = Position { segment: 0, offset: 0 };
         Recoverer {
@@ -229,12 +236,12 @@ impl Recoverer {
         }
     }
 
-    /// Refuses a log that has an entry above this format level, chosen or not.
-    pub fn knowing(self, known_level: u8) -> Recoverer {
-        Recoverer { known_level, ..self }
+    /// Refuses a log that has an entry above this format version, chosen or not.
+    pub fn knowing(self, supported_format: u8) -> Recoverer {
+        Recoverer { known_level: supported_format, ..self }
     }
 
-    /// For a log whose summary exists; `None` if it is damaged.
+    /// Sets the summary of a log that has one; `None` if it is damaged.
     pub fn with_summary(self, summary: Option<Summary>) -> Recoverer {
         let has_summary = summary.is_some();
         Recoverer { is_second: true, has_summary, summary: planted!(Bug::FloorIgnored => None, else summary), ..self }
@@ -250,6 +257,7 @@ impl Recoverer {
             self.damage.push(damage(spare.segment, 0, Flaw::Missing));
         }
         self.take_summary(Position { segment: number, offset: 0 })?;
+
         let header = match Header::decode(bytes) {
             Err(HeaderError::Version(version)) => return Err(damage(number, 12, Flaw::Version(version))),
             Err(HeaderError::Bad) if self.take_spare(number, bytes) => return Ok(()),
@@ -262,11 +270,13 @@ impl Recoverer {
             Ok(header) => self.begin(header, bytes.len() as u64),
             Err(damage) => self.begin_without_header(damage.clone(), bytes),
         }
+
         self.at.segment = number;
         self.at.offset = HEADER;
         self.at_summary = None;
         self.at.unsynced = self.position();
         self.records(&bytes[..bytes.len().min(self.at.size as usize)])?;
+
         // Only a record after the first ones proves that a sync of this segment, and so of its header, succeeded.
         let from = if self.at.unsynced.offset == HEADER && header.is_ok() { 0 } else { self.at.unsynced.offset };
         let unproven = bytes.get(from as usize..self.at.offset as usize).unwrap_or_default();
@@ -287,12 +297,14 @@ impl Recoverer {
         }
         let is_next = number == self.at.segment + 1;
         let before = header.sequence.saturating_sub(1);
-        // Earlier segments were deleted, or restored by a crash after later ones were deleted. They are not needed, or else
-        // `finish` finds out (hazard S30).
+        // Earlier segments were deleted, or restored by a crash after later ones were deleted. They are not needed, or
+        // else `finish` finds out.
         self.gap = if is_next { self.gap } else { Some(number - 1) };
         self.is_second |= header.is_seeded;
+
         if header.is_seeded && header.maybe_truncated {
-            // An earlier start has judged the log here. The same judgement holds for the groups whose bases it could not write.
+            // An earlier start found the log truncated here. Repeat its conclusion for the groups whose bases it could
+            // not write.
             self.judge(is_next);
             self.floors.interrupt(None, None);
             self.proven = before;
@@ -315,13 +327,14 @@ impl Recoverer {
             // A segment is begun after the one before is synced.
             self.proven = self.proven.max(before);
         }
-        let at = &mut self.at;
-        at.sequence = before;
-        at.chain = header.chain;
-        at.synced = at.synced.min(before);
-        at.size = header.size;
-        at.seed = header.seed();
-        at.missing = Some(header.bases);
+
+        let cursor = &mut self.at;
+        cursor.sequence = before;
+        cursor.chain = header.chain;
+        cursor.synced = cursor.synced.min(before);
+        cursor.size = header.size;
+        cursor.seed = header.seed();
+        cursor.missing = Some(header.bases);
         self.count_bases(number, 0);
     }
 
@@ -380,11 +393,11 @@ impl Recoverer {
 
     /// Continues with an intact record that does not follow the previous one.
     fn resume(&mut self, offset: u32, head: &Head) {
-        let at = &mut self.at;
-        at.offset = offset;
-        at.sequence = head.sequence.saturating_sub(1);
-        at.chain = head.chain;
-        at.synced = 0;
+        let cursor = &mut self.at;
+        cursor.offset = offset;
+        cursor.sequence = head.sequence.saturating_sub(1);
+        cursor.chain = head.chain;
+        cursor.synced = 0;
         self.at.unsynced = self.position();
     }
 
@@ -392,9 +405,10 @@ impl Recoverer {
     fn take_summary(&mut self, here: Position) -> Result<(), Damage> {
         let Some(summary) = self.summary.take_if(|summary| summary.position <= here) else { return Ok(()) };
         let Summary { position, sequence, chain, is_closed, bases, .. } = summary;
-        if let Some(level) = entry::newer(bases.iter().flat_map(|(_, base)| &base.tail), self.known_level) {
-            return Err(damage(position.segment, position.offset, Flaw::Level(level)));
+        if let Some(version) = entry::newer(bases.iter().flat_map(|(_, base)| &base.tail), self.known_level) {
+            return Err(damage(position.segment, position.offset, Flaw::Level(version)));
         }
+
         let is_beyond = (position, sequence, chain) != (self.position(), self.at.sequence, self.at.chain);
         if is_beyond {
             if position.segment == self.at.segment {
@@ -403,16 +417,17 @@ impl Recoverer {
                 self.gap = Some(position.segment)
             }
             self.break_off(false);
-            let at = &mut self.at;
-            at.unsynced = position.max(Position { segment: at.segment, offset: at.offset });
-            at.segment = at.unsynced.segment;
-            at.offset = at.unsynced.offset;
-            at.end = End::Unknown;
-            at.sequence = sequence;
-            at.chain = chain;
-            at.synced = sequence;
-            at.closed = false;
+            let cursor = &mut self.at;
+            cursor.unsynced = position.max(Position { segment: cursor.segment, offset: cursor.offset });
+            cursor.segment = cursor.unsynced.segment;
+            cursor.offset = cursor.unsynced.offset;
+            cursor.end = End::Unknown;
+            cursor.sequence = sequence;
+            cursor.chain = chain;
+            cursor.synced = sequence;
+            cursor.closed = false;
         }
+
         self.floors.summarise(&bases);
         self.proven = self.proven.max(sequence);
         self.knows_groups = true;
@@ -420,6 +435,7 @@ impl Recoverer {
         Ok(())
     }
 
+    /// Reads all records of a segment, skipping damage where that is safe, and classifies its end.
     fn records(&mut self, bytes: &[u8]) -> Result<(), Damage> {
         let Cursor { segment, seed, .. } = self.at;
         self.at.end = loop {
@@ -431,7 +447,7 @@ impl Recoverer {
                 }
                 break self.end_of(bytes);
             };
-            let kind = self.record(&head, body).map_err(|flaw| damage(segment, self.at.offset, flaw))?;
+            let kind = self.record(&head, body).map_err(|corruption| damage(segment, self.at.offset, corruption))?;
             self.at.offset += head.length;
             if kind == Kind::Continued {
                 break End::Continued;
@@ -444,7 +460,7 @@ impl Recoverer {
     /// Skips invalid bytes up to the next record or the summary's position. Returns false if there is neither.
     fn skip(&mut self, bytes: &[u8]) -> Result<bool, Damage> {
         let Cursor { segment, offset, seed, sequence, .. } = self.at;
-        // An unseeded record may be part of a client's value (hazard D24).
+        // Without a seed, bytes that look like a record may be a forgery inside a client's value.
         let may_search = planted!(Bug::DamagedRecordSkipped => true, else seed != Seed::NONE);
         let next = if may_search { segment::search(bytes, seed, segment, offset).next() } else { None };
         let until = Position { segment, offset: next.map_or(u32::MAX, |(offset, _)| offset) };
@@ -465,6 +481,7 @@ impl Recoverer {
         Ok(true)
     }
 
+    /// Checks that an intact record follows the previous one, and applies it.
     fn record(&mut self, head: &Head, body: &[u8]) -> Result<Kind, Flaw> {
         if head.version != self.at.seed.version() {
             return Err(Flaw::Version(u16::from(head.version)));
@@ -478,6 +495,7 @@ impl Recoverer {
             self.break_off(true);
             self.resume(offset, head);
         }
+
         let kind = Kind::ALL.into_iter().find(|kind| *kind as u8 == head.kind);
         let kind = kind.ok_or(Flaw::Kind(head.kind))?;
         if kind != Kind::Continued && size - offset - head.length < segment::HEAD {
@@ -489,23 +507,24 @@ impl Recoverer {
             Kind::Leave => self.floors.leave(head.group)?,
             Kind::Closed | Kind::Continued => {}
         }
+
         if head.synced > self.at.synced {
             self.at.unsynced = self.position();
         }
-        let at = &mut self.at;
-        at.sequence = head.sequence;
-        at.chain = head.checksum;
-        at.synced = head.synced;
-        at.closed = kind == Kind::Closed;
+        let cursor = &mut self.at;
+        cursor.sequence = head.sequence;
+        cursor.chain = head.checksum;
+        cursor.synced = head.synced;
+        cursor.closed = kind == Kind::Closed;
         self.proven = self.proven.max(head.synced);
         self.at_summary = None;
-        self.is_second |= at.seed != Seed::NONE;
+        self.is_second |= cursor.seed != Seed::NONE;
         Ok(kind)
     }
 
     fn apply(&mut self, id: GroupId, record: &Record) -> Result<(), Flaw> {
-        if let Some(level) = entry::newer(record.entries(), self.known_level) {
-            return Err(Flaw::Level(level));
+        if let Some(version) = entry::newer(record.entries(), self.known_level) {
+            return Err(Flaw::Level(version));
         }
         let position = self.position();
         self.ages.note(position.segment, record);
@@ -530,17 +549,17 @@ impl Recoverer {
     fn is_cut(&self) -> bool {
         let Cursor { segment, offset, end, .. } = self.at;
         let is_amid = |found: u64| matches!(end, End::Bad { .. }) || found < u64::from(offset + segment::HEAD);
-        self.damage.iter().any(|it| match it.flaw {
-            Flaw::Size { expected, found } => it.segment == segment && found < expected && is_amid(found),
+        self.damage.iter().any(|damage| match damage.flaw {
+            Flaw::Size { expected, found } => damage.segment == segment && found < expected && is_amid(found),
             _ => false,
         })
     }
 
-    /// Judges the end of the records, and all breaks so far. Returns the groups that may have lost records after their floor.
-    /// `has_next` says whether the next segment exists.
+    /// Decides for the end of the records, and for all breaks so far, whether synced data is lost. Returns the groups
+    /// that may have lost records after their floor. `has_next` says whether the next segment exists.
     fn judge(&mut self, has_next: bool) -> Vec<GroupId> {
         let is_closed = self.at_summary.is_some_and(|(_, is_closed)| is_closed);
-        // Without a summary, nothing limits how many records a cut has removed (hazard D12).
+        // Without a summary, nothing limits how many records a cut has removed.
         let is_lost = !self.has_summary && self.is_cut();
         match self.at.end {
             End::Zeros => {}
@@ -561,6 +580,8 @@ impl Recoverer {
                 planted!(Bug::TruncatedTailCut => if proof { self.break_off(true) }, else self.break_off(proof));
             }
         }
+
+        // A crash can only tear what was not synced, so invalid bytes before that point are damage.
         let proven = self.proven;
         self.damage.extend(self.suspects.drain(..).filter(|(after, _)| *after < proven).map(|(_, damage)| damage));
         self.floors.judge(proven)
@@ -574,10 +595,12 @@ impl Recoverer {
         self.take_summary(Position { segment: u32::MAX, offset: u32::MAX })?;
         let broken = self.judge(self.spare.is_some());
         if self.at.end == End::Continued && self.spare.is_none() {
-            // Its number is not used again, in case that it comes back.
-            (self.at.segment, self.gap) = (self.at.segment + 1, Some(self.at.segment + 1));
+            // The announced segment is missing. Its number is not used again, in case the file comes back.
+            self.at.segment += 1;
+            self.gap = Some(self.at.segment);
         }
-        let Recoverer { at, floors, mut damage, is_second, .. } = self;
+
+        let Recoverer { at: cursor, floors, mut damage, is_second, .. } = self;
         let is_complete = floors.is_complete();
         let mut groups = floors.into_logs();
         if let Some(gap) = self.gap {
@@ -585,13 +608,14 @@ impl Recoverer {
             let lacks = |log: &GroupLog| !log.holes().is_empty() || log.recovered().lost_tail && !broken.is_empty();
             let is_cause = damage.is_empty() && (!self.knows_groups || groups.values().any(lacks));
             let is_among_needed = groups.values().filter_map(GroupLog::oldest).any(|oldest| oldest <= gap);
-            if gap == at.segment || is_cause || is_among_needed {
+            if gap == cursor.segment || is_cause || is_among_needed {
                 damage.push(self::damage(gap, 0, Flaw::Missing));
             }
         }
-        if at.sequence == 0 || !is_second && !damage.is_empty() {
-            return Err(damage.into_iter().next().unwrap_or(self::damage(at.segment, HEADER, Flaw::Empty)));
+        if cursor.sequence == 0 || !is_second && !damage.is_empty() {
+            return Err(damage.into_iter().next().unwrap_or(self::damage(cursor.segment, HEADER, Flaw::Empty)));
         }
+
         let last_damaged = damage.iter().map(|damage| damage.segment).max();
         let is_summary_damaged = is_second && !self.has_summary;
         if let Some(segment) = last_damaged {
@@ -599,28 +623,30 @@ impl Recoverer {
                 log.note_damaged(segment);
             }
         }
+
         // Bytes that were skipped may be readable again some day, so nothing is written after them.
-        let is_disturbed = is_second && (!is_complete || is_summary_damaged || last_damaged >= Some(at.segment));
-        let (room, maybe_truncated) = match at.end {
+        let is_disturbed = is_second && (!is_complete || is_summary_damaged || last_damaged >= Some(cursor.segment));
+        let (state, maybe_truncated) = match cursor.end {
             End::Bad { offset, .. } => planted!(
                 Bug::TruncatedTailCut => (if is_disturbed { Room::MaybeTruncated } else { Room::Open }, None),
-                else (Room::MaybeTruncated, Some(Position { segment: at.segment, offset }))
+                else (Room::MaybeTruncated, Some(Position { segment: cursor.segment, offset }))
             ),
             _ if is_disturbed => (Room::MaybeTruncated, None),
             End::Continued => (Room::Continued, None),
             End::Zeros | End::Unknown => (Room::Open, None),
         };
+
         let appender = Appender {
             owner: self.owner,
-            seed: at.seed,
+            seed: cursor.seed,
             is_second,
-            segment: at.segment,
-            size: at.size,
-            offset: at.offset,
-            room,
-            sequence: at.sequence,
-            chain: at.chain,
-            synced: at.sequence,
+            segment: cursor.segment,
+            size: cursor.size,
+            offset: cursor.offset,
+            room: state,
+            sequence: cursor.sequence,
+            chain: cursor.chain,
+            synced: cursor.sequence,
             groups,
             buffer: Vec::new(),
             promised: BTreeSet::new(),
@@ -631,18 +657,18 @@ impl Recoverer {
         Ok(Recovery {
             appender,
             maybe_truncated,
-            unsynced: at.unsynced,
+            unsynced: cursor.unsynced,
             unproven: self.unproven,
             damage,
             broken,
             is_summary_damaged,
             may_lack_groups: !self.knows_groups,
-            closed: at.closed,
+            closed: cursor.closed,
             spare: self.spare,
         })
     }
 }
 
-fn damage(segment: u32, offset: u32, flaw: Flaw) -> Damage {
-    Damage { segment, offset: offset.into(), flaw }
+fn damage(segment: u32, offset: u32, corruption: Flaw) -> Damage {
+    Damage { segment, offset: offset.into(), flaw: corruption }
 }

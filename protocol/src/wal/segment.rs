@@ -27,11 +27,12 @@ pub struct Owner {
 
 /// The version of a segment's format, and what its records are seeded with.
 ///
-/// Recovery searches the bytes after damage for the next record, and these bytes include clients' values. So from version 2
-/// on, a record depends on the directory's random id, which clients do not know (hazard D24). The id also masks the segment's
-/// number, so that forged heads cannot make the search compute a checksum for each.
+/// Recovery searches the bytes after damage for the next record, and these bytes include clients' values. So from
+/// version 2 on, a record depends on the directory's random id, which clients do not know. The id also masks the
+/// segment's number, so that forged heads cannot make the search compute a checksum for each.
 ///
-/// Nodes and operators know the id: the cluster map has it for nodes that joined. So the seed does not protect against them.
+/// Nodes and operators know the id: the cluster map has it for nodes that joined. So the seed does not protect against
+/// them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Seed {
     version: u8,
@@ -160,10 +161,10 @@ pub enum Kind {
     Closed = 2,
     /// The log continues in the next segment; everything before was synced before anything was written there.
     Continued = 3,
-    /// The node takes up the group, with an empty log. The body is the new replica's
+    /// The node creates a replica of the group, with an empty log. The body is the new replica's
     /// [`Incarnation`](crate::ids::Incarnation).
     Enter = 4,
-    /// The node gives up the group, with everything in its log.
+    /// The node deletes its replica of the group, with everything in its log.
     Leave = 5,
 }
 
@@ -207,25 +208,25 @@ pub(crate) struct Place {
 /// Appends a record to `out`, calling `body` to append its body. Returns its checksum and length in bytes.
 pub(crate) fn encode(
     out: &mut Vec<u8>,
-    place: Place,
+    fields: Place,
     group: GroupId,
     kind: Kind,
     body: impl FnOnce(&mut Vec<u8>),
 ) -> (u32, usize) {
     let start = out.len();
     out.extend_from_slice(&[0; 8]);
-    out.extend_from_slice(&place.chain.to_be_bytes());
-    out.extend_from_slice(&(place.segment ^ place.seed.mask).to_be_bytes());
-    out.extend_from_slice(&place.offset.to_be_bytes());
-    out.extend_from_slice(&place.sequence.to_be_bytes());
-    out.extend_from_slice(&place.synced.to_be_bytes());
+    out.extend_from_slice(&fields.chain.to_be_bytes());
+    out.extend_from_slice(&(fields.segment ^ fields.seed.mask).to_be_bytes());
+    out.extend_from_slice(&fields.offset.to_be_bytes());
+    out.extend_from_slice(&fields.sequence.to_be_bytes());
+    out.extend_from_slice(&fields.synced.to_be_bytes());
     out.extend_from_slice(&group.0.to_be_bytes());
-    out.extend_from_slice(&[place.seed.version, kind as u8]);
+    out.extend_from_slice(&[fields.seed.version, kind as u8]);
     body(out);
     let length = out.len() - start;
     assert!(length <= MAX_RECORD as usize, "a record of {length} bytes exceeds the limit");
     out[start + 4..start + 8].copy_from_slice(&(length as u32).to_be_bytes());
-    let checksum = crc32c::crc32c_append(place.seed.checksum, &out[start + 4..]);
+    let checksum = crc32c::crc32c_append(fields.seed.checksum, &out[start + 4..]);
     out[start..start + 4].copy_from_slice(&checksum.to_be_bytes());
     (checksum, length)
 }
@@ -271,11 +272,11 @@ pub fn decode(bytes: &[u8], seed: Seed, segment: u32, offset: u32) -> Option<(He
 
 /// The intact records of a whole segment from `offset` on, whatever lies between them, each with its offset.
 pub(super) fn search(bytes: &[u8], seed: Seed, segment: u32, offset: u32) -> impl Iterator<Item = (u32, Head)> {
-    let mark = (segment ^ seed.mask).to_be_bytes();
+    let masked_segment = (segment ^ seed.mask).to_be_bytes();
     let is_empty = is_blank(bytes.get(offset as usize..).unwrap_or_default());
     let end = if is_empty { 0 } else { bytes.len().saturating_sub(HEAD as usize - 1) };
     // Check the position first, because it is cheap and nearly always wrong.
-    let starts = (offset as usize..end).filter(move |start| bytes[start + 12..start + 16] == mark);
+    let starts = (offset as usize..end).filter(move |start| bytes[start + 12..start + 16] == masked_segment);
     starts.filter_map(move |start| Some((start as u32, decode(&bytes[start..], seed, segment, start as u32)?.0)))
 }
 

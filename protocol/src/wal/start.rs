@@ -1,4 +1,5 @@
-//! Draws the conclusions of a start from the log, the summary, the promise files and the names of the snapshots. Writes nothing.
+//! Decides at startup how far each replica can be trusted, by comparing the log, the summary, the promise files and the
+//! names of the snapshots. It writes nothing: the store makes its conclusions durable.
 
 use std::collections::BTreeMap;
 
@@ -51,23 +52,26 @@ pub(super) struct Start {
 }
 
 impl Start {
-    /// Reads the files of `owner`; if `end` is given, only the records before it, as for a replica that was moved aside.
+    /// Reads the files of `owner`; if `end` is given, only the records before it, as for a replica that was moved
+    /// aside.
     pub(super) fn read<D: Device>(
         device: &mut D,
         owner: Owner,
         end: Option<Position>,
-        known_level: u8,
+        supported_format: u8,
     ) -> Result<Start, StoreError<D::Error>> {
-        let mut recovery = recover(device, owner, end, known_level)?;
+        let mut recovery = recover(device, owner, end, supported_format)?;
         let files = device.snapshots().map_err(StoreError::Device)?;
         for (group, _) in files.iter().filter(|_| recovery.may_lack_groups) {
-            // It has no floor, and is lost. But its snapshot is moved aside, and not deleted as one that nothing refers to.
+            // It has no floor, and is lost. But its snapshot is moved aside, and not deleted as one that nothing refers
+            // to.
             recovery.appender.groups.entry(*group).or_insert_with(|| {
                 let mut log = GroupLog::default();
                 log.doubt(true);
                 log
             });
         }
+
         let groups = recovery.appender.groups();
         let mut promises = BTreeMap::new();
         for (group, log) in groups.iter().filter(|_| end.is_none()) {
@@ -77,16 +81,19 @@ impl Start {
             }
             promises.insert(*group, PromiseSlots::decode(log.incarnation(), *group, &content));
         }
+
         // A slot is written after the log is synced. So a newer promise proves that the log has lost synced records.
         let newer = promises.iter().filter_map(|(group, slots)| Some((*group, slots.promise()?)));
         let newer: BTreeMap<_, _> = newer.filter(|(group, promise)| *promise > groups[group].promise()).collect();
-        // For the same reason, no crash tears both. But if a slot is damaged and the log has just lost its end, both copies of a
-        // promise may be gone (hazard S27). The start that found an older doubt has written both slots.
+
+        // For the same reason, no crash tears both. But if a slot is damaged and the log has just lost its end, both
+        // copies of a promise may be gone. An older truncation is harmless, because the start that found it has
+        // rewritten both slots.
         let is_lost = |group: &GroupId, slots: &PromiseSlots| {
             let is_broken = recovery.broken.contains(group) || !newer.is_empty();
             is_broken && !slots.is_whole() || groups[group].is_maybe_truncated() && slots.promise().is_none()
         };
-        let found = Found {
+        let problems = Found {
             maybe_truncated: recovery.maybe_truncated,
             torn_promises: promises.iter().filter(|(_, slots)| !slots.is_whole()).map(|(group, _)| *group).collect(),
             damage: recovery.damage.clone(),
@@ -94,15 +101,17 @@ impl Start {
             is_older_than_promises: !newer.is_empty(),
             lost: promises.iter().filter(|(group, slots)| is_lost(group, slots)).map(|(group, _)| *group).collect(),
         };
-        if found.is_summary_damaged {
+        if problems.is_summary_damaged {
             // Without it, the end of the log may have vanished without a trace.
             for log in recovery.appender.groups.values_mut() {
                 log.doubt(false);
             }
         }
-        let adopt = |(group, log): (&GroupId, &GroupLog)| Some((*group, newest_snapshot(*group, log, &files, &found)?));
+
+        let adopt =
+            |(group, log): (&GroupId, &GroupLog)| Some((*group, newest_snapshot(*group, log, &files, &problems)?));
         let snapshots = recovery.appender.groups().iter().filter_map(adopt).collect();
-        Ok(Start { recovery, found, promises, newer, snapshots })
+        Ok(Start { recovery, found: problems, promises, newer, snapshots })
     }
 }
 
@@ -110,9 +119,9 @@ fn recover<D: Device>(
     device: &mut D,
     owner: Owner,
     end: Option<Position>,
-    known_level: u8,
+    supported_format: u8,
 ) -> Result<Recovery, StoreError<D::Error>> {
-    let mut recoverer = Recoverer::new(owner).knowing(known_level);
+    let mut recoverer = Recoverer::new(owner).knowing(supported_format);
     if let Some(bytes) = device.read_summary().map_err(StoreError::Device)? {
         recoverer = match Summary::decode(owner, &bytes) {
             Err(HeaderError::Version(version)) => return Err(StoreError::SummaryVersion(version)),
@@ -134,12 +143,13 @@ fn recover<D: Device>(
 
 /// The snapshot at which a log must begin instead of its start, if there is one.
 ///
-/// After damage, the record of the newest snapshot may be lost, and the older snapshot and its entries deleted (hazard D15). A complete
-/// snapshot has only chosen entries, so beginning there is always safe: it is what the replica would have recorded next.
-fn newest_snapshot(group: GroupId, log: &GroupLog, files: &[(GroupId, Slot)], found: &Found) -> Option<Slot> {
+/// After damage, the record of the newest snapshot may be lost, and the older snapshot and its entries deleted. A
+/// complete snapshot has only chosen entries, so beginning there is always safe: it is what the replica would have
+/// recorded next.
+fn newest_snapshot(group: GroupId, log: &GroupLog, files: &[(GroupId, Slot)], problems: &Found) -> Option<Slot> {
     let newest = files.iter().filter(|(of, _)| *of == group).map(|(_, slot)| *slot).max()?;
     let is_gone = log.start() > Slot(0) && !files.contains(&(group, log.start()));
     let is_needed =
-        planted!(Bug::NewerSnapshotDeleted => false, else is_gone || found.is_damaged() || log.is_maybe_truncated());
+        planted!(Bug::NewerSnapshotDeleted => false, else is_gone || problems.is_damaged() || log.is_maybe_truncated());
     (is_needed && newest > log.start() && !log.incarnation().is_witness()).then_some(newest)
 }

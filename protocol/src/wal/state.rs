@@ -1,4 +1,9 @@
 //! Interprets the records of a group. The writer and recovery share this code, so they agree on the result.
+//!
+//! # Invariants
+//!
+//! - The promise and the chosen length never decrease, and no record replaces a chosen entry.
+//! - Only a synchronisation changes the accepted ballot, or clears a possible truncation.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -20,8 +25,8 @@ pub struct Violation(pub &'static str);
 /// The durable state of a group: the result of its records so far.
 ///
 /// - The log has `chosen` entries known to be chosen, followed by `tail`.
-/// - The index has the record of each entry from `start` on; a snapshot has the state before. After damage, the index begins
-///   later, and the entries before it are in `earlier`, or in holes.
+/// - The index has the record of each entry from `start` on; a snapshot has the state before. After damage, the index
+///   begins later, and the entries before it are in `earlier`, or in holes.
 #[derive(Clone, Debug, Default)]
 pub struct GroupLog {
     incarnation: Incarnation,
@@ -86,6 +91,7 @@ impl GroupLog {
     fn synchronise(&mut self, record: &SynchroniseRecord, position: Position) -> Result<(), Violation> {
         let inside = record.from >= self.chosen && record.from <= self.len();
         check(inside, "a synchronisation begins outside the part of the log that may be replaced")?;
+
         self.truncate(record.from);
         for entry in record.entries.iter() {
             self.push(entry, position);
@@ -93,6 +99,7 @@ impl GroupLog {
         self.accepted = record.ballot;
         self.reached = self.len();
         self.promise = self.promise.max(record.ballot);
+        // The leader's log has every chosen entry, so whatever this log has lost no longer matters.
         self.maybe_truncated = false;
         self.lost_tail = false;
         self.choose(record.chosen)
@@ -240,7 +247,7 @@ impl GroupLog {
         self.earlier.iter().chain([&self.index])
     }
 
-    /// The positions of the entries that the records so far show to be chosen (hazard D11).
+    /// The positions of the entries that the records so far show to be chosen.
     pub(super) fn chosen_runs(&self) -> Vec<Index> {
         let mut last = self.index.clone();
         last.truncate(planted!(Bug::EntryBesideHole => self.len(), else self.chosen));
@@ -292,8 +299,8 @@ impl GroupLog {
         LogDamage { holes, until: until.filter(|until| *until > self.start).unwrap_or_default() }
     }
 
-    /// The state according to a base, which does not say where entries are. `earlier` locates chosen ones; `index` ends with
-    /// the log, and begins at the chosen length or later.
+    /// The state according to a base, which does not say where entries are. `earlier` locates chosen ones; `index` ends
+    /// with the log, and begins at the chosen length or later.
     pub(super) fn from_base(base: &BaseRecord, earlier: Vec<Index>, index: Index) -> GroupLog {
         let mut log = GroupLog {
             incarnation: base.incarnation,
@@ -363,8 +370,8 @@ impl GroupLog {
     }
 }
 
-fn check(holds: bool, what: &'static str) -> Result<(), Violation> {
-    if holds { Ok(()) } else { Err(Violation(what)) }
+fn check(holds: bool, violation: &'static str) -> Result<(), Violation> {
+    if holds { Ok(()) } else { Err(Violation(violation)) }
 }
 
 /// The entries in a record, with the position of the first; `None` if it has none.

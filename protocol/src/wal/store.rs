@@ -1,9 +1,9 @@
 //! Decides in which order the log's bytes are written and synced, and how to recover them: the same code for the files
 //! of a node and for simulated disks.
 //!
-//! - **Open**: read everything, and skip or refuse damage; make the recovered records durable before anything relies on them
-//!   (hazard S29); repair the second copies of the promises (hazard S27); after damage or a possible truncation, continue
-//!   in a new segment (hazard S28); record what `start.rs` concludes from the other files; replace the summary.
+//! - **Open**: read everything, and skip or refuse damage; make the recovered records durable before anything relies on
+//!   them; repair the second copies of the promises; after damage or a possible truncation, continue in a new segment;
+//!   record what `start.rs` concludes from the other files; replace the summary.
 //! - **Commit**: [`push`](Store::push) records, [`write`](Store::write) and [`sync`](Store::sync) the log, then call
 //!   [`keep_promises`](Store::keep_promises). A promise's second copy is written after the first is synced, so no crash
 //!   tears both.
@@ -11,10 +11,10 @@
 //!   writing to the next, and sync the next one's header before any record. The new segment begins with a summary of
 //!   all previous records, a base per group.
 //! - **Release**, as part of a sync: delete the segments that are no longer needed, oldest first, and the snapshots
-//!   replaced by newer ones (hazard S30). A crash may restore any of them; opening the log begins at the first segment
+//!   replaced by newer ones. A crash may restore any of them; opening the log begins at the first segment
 //!   after which none is missing.
-//! - **Heal**, when a read or the scrubber finds damage: write nothing more to the damaged segment, and ask the groups for
-//!   snapshots, which release it. The state in memory has everything else.
+//! - **Heal**, when a read or the scrubber finds damage: write nothing more to the damaged segment, and ask the groups
+//!   for snapshots, which release it. The state in memory has everything else.
 //! - **Erase**, when an entry is old: leave its segment, and ask the groups for snapshots, too.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +50,7 @@ pub enum StoreError<E> {
     /// Data that was on the device is missing or damaged.
     #[error("{0}")]
     Damage(Damage),
-    /// Both copies of a promise of this group may be lost (hazard S27).
+    /// Both copies of a promise of this group may be lost.
     #[error("the promises of {0} are damaged, and so is the end of the log")]
     PromisesLost(GroupId),
     /// The promise file of this group has another version of the format.
@@ -67,8 +67,8 @@ impl<E> From<Damage> for StoreError<E> {
     }
 }
 
-/// Creates a log on an empty device, with a first segment of `size` bytes, and takes up `groups`. All of it is durable
-/// afterwards.
+/// Creates a log on an empty device, with a first segment of `size` bytes, and adds `groups` to it. All of it is
+/// durable afterwards.
 ///
 /// # Errors
 /// If the device fails.
@@ -86,7 +86,8 @@ pub fn format<D: Device>(
     device.sync(header.segment)?;
     let mut store = Store::new(device, appender, size);
     store.enter(groups)?;
-    // The final record proves that the groups were there: otherwise damage to them would look like an interrupted write.
+    // The final record proves that the groups were there: otherwise damage to them would look like an interrupted
+    // write.
     store.close()?;
     Ok(store.into_device())
 }
@@ -143,17 +144,17 @@ pub struct Store<D> {
     is_closed: bool,
     /// The damaged segments that are still needed.
     damaged: BTreeSet<u32>,
-    /// The damage that the groups were not told yet.
+    /// The damage that has not been reported to the groups yet.
     untold: Vec<(GroupId, LogDamage)>,
 }
 
 impl<D: Device> Store<D> {
-    /// Opens the log of `owner`. The recovered state is durable when this returns (hazard S29). New segments have
+    /// Opens the log of `owner`. The recovered state is durable when this returns. New segments have
     /// `segment_bytes`, or more if a record needs it.
     ///
     /// # Errors
-    /// If the device fails, or nothing of the log is left. In the first format, also if the log is damaged or may have lost a
-    /// promise. If it has an entry above `known_level`, nothing has been written.
+    /// If the device fails, or nothing of the log is left. In the first format, also if the log is damaged or may have
+    /// lost a promise. If it has an entry above `supported_format`, nothing has been written.
     ///
     /// # Panics
     /// If `segment_bytes` is too small for a header and a record's head, or exceeds the maximum size of a segment.
@@ -161,53 +162,59 @@ impl<D: Device> Store<D> {
         mut device: D,
         owner: Owner,
         segment_bytes: u32,
-        known_level: u8,
+        supported_format: u8,
     ) -> Result<(Store<D>, Found), StoreError<D::Error>> {
-        let start = Start::read(&mut device, owner, None, known_level)?;
+        let start = Start::read(&mut device, owner, None, supported_format)?;
         if let Some(group) = start.found.lost.first().filter(|_| !start.recovery.appender.is_second) {
             return Err(StoreError::PromisesLost(*group));
         }
         Store::resume(device, start, segment_bytes).map_err(StoreError::Device)
     }
 
-    /// Makes the conclusions of a start durable. Each step leaves the evidence for the later ones, so after a crash the next start
-    /// concludes the same.
+    /// Makes the conclusions of a start durable. Each step leaves the evidence for the later ones, so after a crash the
+    /// next start concludes the same.
     fn resume(mut device: D, start: Start, segment_bytes: u32) -> Result<(Store<D>, Found), D::Error> {
-        let Start { recovery, found, mut promises, newer, snapshots } = start;
-        let damaged: BTreeSet<u32> = found.damage.iter().map(|damage| damage.segment).collect();
+        let Start { recovery, found: problems, mut promises, newer, snapshots } = start;
+        let damaged: BTreeSet<u32> = problems.damage.iter().map(|damage| damage.segment).collect();
+
+        // Records that were only in the page cache must reach the disk before a replica acknowledges them.
         planted!(Bug::RecoveredNotSynced => Ok(()), else harden(&mut device, &recovery, &damaged))?;
+
         for (group, slots) in &mut promises {
             let promise = recovery.appender.groups()[group].promise().max(slots.promise().unwrap_or_default());
-            if !found.lost.contains(group) {
-                // Unless the log was closed gracefully, a slot may be only in the page cache. And a truncation may have removed
-                // the copy in the log.
+            if !problems.lost.contains(group) {
+                // Unless the log was closed gracefully, a slot may be only in the page cache. And a truncation may have
+                // removed the copy in the log.
                 if !(recovery.closed && slots.is_whole() && slots.promise() == Some(promise)) {
                     rewrite_promises(&mut device, *group, slots, promise)?;
                 }
             } else if !newer.contains_key(group) {
-                // The log's doubt is about to be an old one, with which a single slot would look sufficient.
+                // The next start will take this truncation for an old one, and would then trust the one remaining slot.
                 device.remove_promise(*group)?;
             }
         }
         device.sync_names()?;
+
         let spare = take_spare(&mut device, &recovery)?;
         let first = device.segments()?.into_iter().chain(damaged.first().copied()).min().unwrap_or(1);
         let store = Store::new(device, recovery.appender, segment_bytes);
         let mut store = Store { promises, spare, first, damaged, ..store };
         store.repair_end()?;
-        store.raise_promises(&newer, &found.lost)?;
+        store.raise_promises(&newer, &problems.lost)?;
         store.keep_snapshots(&snapshots)?;
-        for group in &found.lost {
+        for group in &problems.lost {
             store.device.set_aside(*group, &store.appender.groups()[group], store.appender.position())?;
             store.leave(*group)?;
         }
-        // The old summary may say that nothing follows it (hazard D27).
+
+        // The old summary may say that the node stopped gracefully, which would vouch for a tail that is lost later.
         planted!(Bug::SummaryKept => Ok(()), else store.write_summary())?;
-        Ok((store, found))
+        Ok((store, problems))
     }
 
-    /// Records the promises that only their second copies have. They prove that the log has lost its end, with the records of any
-    /// group. So every group is in doubt before the first promise is raised, which destroys that proof (hazard D23).
+    /// Records the promises that only their second copies have. They prove that the log has lost its end, with the
+    /// records of any group. So every group is durably marked as truncated before the first promise is raised, which
+    /// destroys that proof.
     fn raise_promises(&mut self, newer: &BTreeMap<GroupId, Ballot>, lost: &[GroupId]) -> Result<(), D::Error> {
         if newer.is_empty() {
             return Ok(());
@@ -224,7 +231,7 @@ impl<D: Device> Store<D> {
         self.keep_promises(true)
     }
 
-    /// Begins logs at the snapshots that a start has `adopted`. Only then deletes those to which no log refers (hazard D15).
+    /// Begins logs at the snapshots that a start has `adopted`. Only then deletes those to which no log refers.
     /// Loading finds missing ones.
     fn keep_snapshots(&mut self, adopted: &BTreeMap<GroupId, Slot>) -> Result<(), D::Error> {
         for (group, slot) in adopted {
@@ -283,12 +290,12 @@ impl<D: Device> Store<D> {
 
     /// Whether [`take_summary`](Self::take_summary) has one.
     pub fn is_summary_due(&self) -> bool {
-        // If it described an unsynced record, each power failure would look like damage (hazard D14).
+        // If it described an unsynced record, each power failure would look like damage.
         self.appender.is_second && self.is_synced() && self.summarised != Some(self.appender.sequence())
     }
 
-    /// The next summary, if the log has the second format, is synced, and has changed since the last one. Summaries must be
-    /// written in order. Skipping one is safe.
+    /// The next summary, if the log has the second format, is synced, and has changed since the last one. Summaries
+    /// must be written in order. Skipping one is safe.
     pub fn take_summary(&mut self) -> Option<Summary> {
         self.is_summary_due().then(|| {
             self.summarised = Some(self.appender.sequence());
@@ -310,7 +317,8 @@ impl<D: Device> Store<D> {
         Outline { promises, ..Outline::of(&self.appender, |segment| self.damaged.contains(&segment)) }
     }
 
-    /// Heals damage, or begins to; see [`take_damage`](Self::take_damage). Returns false if it is known, or the file is no longer needed.
+    /// Heals damage, or begins to; see [`take_damage`](Self::take_damage). Returns false if it is known, or the file is
+    /// no longer needed.
     ///
     /// # Errors
     /// If the device fails.
@@ -325,7 +333,7 @@ impl<D: Device> Store<D> {
                 self.note_damage(at)?;
             }
             DamagedFile::Promises(group) if self.promises.contains_key(&group) => {
-                // The first copy must be durable while a slot is written (hazard S27).
+                // The first copy must be durable while a slot is written.
                 self.flush()?;
                 let log = &self.appender.groups()[&group];
                 let mut slots = PromiseSlots::decode(log.incarnation(), group, &self.device.read_promise(group)?);
@@ -356,7 +364,8 @@ impl<D: Device> Store<D> {
         Ok(())
     }
 
-    /// The damage that reads and reports have found since the last call. The replicas must get it before the result of that read.
+    /// The damage that reads and reports have found since the last call. The replicas must get it before the result of
+    /// that read.
     pub fn take_damage(&mut self) -> Vec<(GroupId, LogDamage)> {
         std::mem::take(&mut self.untold)
     }
@@ -377,7 +386,7 @@ impl<D: Device> Store<D> {
         self.sync()
     }
 
-    /// Takes up groups, each with an empty log. This is durable when it returns.
+    /// Adds groups, each with an empty log. This is durable when it returns.
     ///
     /// # Errors
     /// If the device fails.
@@ -385,7 +394,7 @@ impl<D: Device> Store<D> {
     /// # Panics
     /// If one of them is there already.
     pub fn enter(&mut self, groups: &[(GroupId, Incarnation)]) -> Result<(), D::Error> {
-        // First the slots, because a group without them may have lost a promise (hazard S27).
+        // First the slots, because a group without them may have lost a promise.
         for (group, incarnation) in groups {
             let (slots, content) = PromiseSlots::new(*incarnation, *group);
             assert!(self.promises.insert(*group, slots).is_none(), "{group} is there already");
@@ -394,14 +403,14 @@ impl<D: Device> Store<D> {
         }
         self.device.sync_names()?;
         for (group, incarnation) in groups {
-            while let Err(no_room) = self.appender.push_enter(*group, *incarnation) {
-                self.roll(no_room.size)?;
+            while let Err(full) = self.appender.push_enter(*group, *incarnation) {
+                self.roll(full.size)?;
             }
         }
         self.flush()
     }
 
-    /// Gives up a group, and deletes what only it needs. This is durable when it returns.
+    /// Removes a group, and deletes the files that only it needs. This is durable when it returns.
     ///
     /// # Errors
     /// If the device fails.
@@ -409,8 +418,8 @@ impl<D: Device> Store<D> {
     /// # Panics
     /// If the group is not there.
     pub fn leave(&mut self, group: GroupId) -> Result<(), D::Error> {
-        while let Err(no_room) = self.appender.push_leave(group) {
-            self.roll(no_room.size)?;
+        while let Err(full) = self.appender.push_leave(group) {
+            self.roll(full.size)?;
         }
         self.flush()?;
         self.promises.remove(&group);
@@ -422,7 +431,7 @@ impl<D: Device> Store<D> {
     fn repair_end(&mut self) -> Result<(), D::Error> {
         let least = self.appender.least_segment();
         if self.appender.is_ended() {
-            // Record the possible truncation before anything else (hazard S28).
+            // Record the possible truncation before anything else.
             let size = self.next_segment(least)?;
             self.begin_segment(size)?;
         } else if !self.appender.is_based() {
@@ -440,8 +449,8 @@ impl<D: Device> Store<D> {
     /// # Panics
     /// If the group is unknown, or the record cannot follow the previous ones: a role's invariant is broken.
     pub fn push(&mut self, group: GroupId, record: &Record) -> Result<(), D::Error> {
-        while let Err(no_room) = self.appender.push(group, record) {
-            self.roll(no_room.size)?;
+        while let Err(full) = self.appender.push(group, record) {
+            self.roll(full.size)?;
         }
         if let Record::Snapshot(slot) = record {
             self.snapshots.insert((group, *slot));
@@ -476,6 +485,7 @@ impl<D: Device> Store<D> {
         );
         self.device.sync(self.appender.position().segment)?;
         self.appender.synced();
+        // Only now are the records durable that make older segments and snapshots unnecessary.
         self.release()
     }
 
@@ -508,7 +518,7 @@ impl<D: Device> Store<D> {
     }
 
     /// Writes the second copy of promises that have risen, and syncs it if `sync`. Must be called after the log with
-    /// the first copy is synced, so that a crash never tears both (hazard S27).
+    /// the first copy is synced, so that a crash never tears both.
     ///
     /// # Errors
     /// If the device fails.
@@ -533,7 +543,8 @@ impl<D: Device> Store<D> {
     }
 
     /// Starts preparing the next segment early, because this takes a while on a busy disk. The first segment is an
-    /// exception, so that a mostly idle node uses little disk space. So is the one that a new log begins for the second format.
+    /// exception, so that a mostly idle node uses little disk space. So is the one that a new log begins for the second
+    /// format.
     pub fn prepare(&mut self) {
         let position = self.appender.position();
         let is_first = position.segment <= 1 + u32::from(self.appender.is_second);
@@ -550,8 +561,8 @@ impl<D: Device> Store<D> {
         // The final record says that everything before it is durable.
         self.sync_promises()?;
         self.is_closed = true;
-        while let Err(no_room) = self.appender.push_closed() {
-            self.roll(no_room.size)?;
+        while let Err(full) = self.appender.push_closed() {
+            self.roll(full.size)?;
         }
         self.flush()
     }
@@ -598,8 +609,8 @@ impl<D: Device> Store<D> {
     /// reported once per segment. A group takes a snapshot after `every` bytes of log, or after as many as its last
     /// snapshot had (`size`), if that is more.
     ///
-    /// The `placement` group has a small state and writes little. It is reported as soon as it alone needs a segment, so it never
-    /// makes the log longer.
+    /// The `placement` group has a small state and writes little. It is reported as soon as it alone needs a segment,
+    /// so it never makes the log longer.
     pub fn overdue(
         &mut self,
         every: u64,
@@ -627,25 +638,27 @@ impl<D: Device> Store<D> {
         self.appender.ages.oldest()
     }
 
-    /// Takes the next step towards deleting old entries, for a `period` of `key_change_seconds`. Call it every second or so, between two
-    /// commits. Returns the groups that should take a snapshot. With `hurries`, they are asked even if no entry is old.
+    /// Takes the next step towards deleting old entries, for a `period` of `key_change_seconds`. Call it every second
+    /// or so, between two commits. Returns the groups that should take a snapshot. With `force`, they are asked even if
+    /// no entry is old.
     ///
     /// # Errors
     /// If the device fails.
-    pub fn erase(&mut self, now: Date, period: Span, hurries: bool) -> Result<Vec<GroupId>, D::Error> {
+    pub fn erase(&mut self, now: Date, period: Span, force: bool) -> Result<Vec<GroupId>, D::Error> {
         self.appender.ages.date(now, period);
         let is_old = |store: &Self| store.oldest_entry().is_some_and(|oldest| is_due(oldest, now, period));
-        if !(hurries || is_old(self)) || !self.appender.ages.begin_round(now, period) {
+        if !(force || is_old(self)) || !self.appender.ages.begin_round(now, period) {
             return Ok(Vec::new());
         }
-        // Only a sync deletes what the last round's snapshots have released, and a node may be configured to sync rarely.
+        // Only a sync deletes what the last round's snapshots have released, and a node may be configured to sync
+        // rarely.
         self.flush()?;
-        // While a group keeps an earlier segment, another one in each round would only fill the disk. The new segment repeats the entries
-        // that are not known to be chosen, so a later round leaves it, too.
+        // While a group keeps an earlier segment, another one in each round would only fill the disk. The new segment
+        // repeats the entries that are not known to be chosen, so a later round leaves it, too.
         if is_old(self) && self.segments() == 1 {
             planted!(Bug::IdleLogKeepsValues => Ok(()), else self.leave_segment())?;
         }
-        let is_wanted = hurries || is_old(self);
+        let is_wanted = force || is_old(self);
         Ok(self
             .groups()
             .iter()
@@ -707,8 +720,8 @@ pub struct ReadOnly<D> {
 }
 
 impl<D: Device> ReadOnly<D> {
-    /// Reads the log of `owner`, with the conclusions of a start; if `end` is given, as it was when that was the position of the next
-    /// record.
+    /// Reads the log of `owner`, with the conclusions of a start; if `end` is given, as it was when that was the
+    /// position of the next record.
     ///
     /// # Errors
     /// As [`Store::open`], except for lost promises.
@@ -716,21 +729,22 @@ impl<D: Device> ReadOnly<D> {
         mut device: D,
         owner: Owner,
         end: Option<Position>,
-        known_level: u8,
+        supported_format: u8,
     ) -> Result<ReadOnly<D>, StoreError<D::Error>> {
-        let Start { recovery, found, snapshots, .. } = Start::read(&mut device, owner, end, known_level)?;
+        let Start { recovery, found: problems, snapshots, .. } =
+            Start::read(&mut device, owner, end, supported_format)?;
         let mut appender = recovery.appender;
         let next = appender.position();
         let lost_tail = appender.is_second;
         for (group, log) in &mut appender.groups {
-            if found.is_older_than_promises {
+            if problems.is_older_than_promises {
                 log.doubt(lost_tail);
             }
             if let Some(slot) = snapshots.get(group) {
                 log.apply(&Record::Snapshot(*slot), next).expect("a start only adopts newer snapshots");
             }
         }
-        Ok(ReadOnly { device, appender, reader: Reader::new(), found })
+        Ok(ReadOnly { device, appender, reader: Reader::new(), found: problems })
     }
 
     /// The state of each group.
@@ -768,10 +782,12 @@ impl<D: Device> ReadOnly<D> {
     }
 }
 
-/// Makes the recovered records durable, because they may have been only in the page cache (hazard S29). Rewrites all
-/// records without proof of a sync: after a failed sync the page cache reports itself clean although the disk differs.
+/// Makes the recovered records durable, because they may have been only in the page cache. Rewrites all
+/// records without proof of a sync: after a failed sync the page cache reports itself clean although the disk differs
+/// (Rebello et al., *Can Applications Recover from fsync Failures?*, 2020).
 ///
-/// A damaged segment is left alone, because writing to it may fail. New bases replace what the replicas' votes need of it.
+/// A damaged segment is left alone, because writing to it may fail. New bases replace what the replicas' votes need of
+/// it.
 fn harden<D: Device>(device: &mut D, recovery: &Recovery, damaged: &BTreeSet<u32>) -> Result<(), D::Error> {
     let (at, bytes) = &recovery.unproven;
     if !bytes.is_empty() && !damaged.contains(&at.segment) {

@@ -1,8 +1,8 @@
 //! The summary: a small file with the state of every group at one position of the log.
 //!
-//! The log cannot vouch for itself: records that are lost without a trace look like records that were never written, and a
-//! damaged record hides what it said. The summary is a second copy of every replica's whole vote, in another file. So damage
-//! before its position only costs chosen entries, which other replicas have.
+//! The log cannot vouch for itself: records that are lost without a trace look like records that were never written,
+//! and a damaged record hides what it said. The summary is a second copy of every replica's whole vote, in another
+//! file. So damage before its position only costs chosen entries, which other replicas have.
 //!
 //! | bytes | field |
 //! |---|---|
@@ -20,7 +20,7 @@ use crate::wire::codec::{self, Encode, wire_struct};
 const MAGIC: [u8; 8] = *b"DRACHSUM";
 const VERSION: u16 = 1;
 
-/// The state of a log after some records, all of which are synced (hazard D14).
+/// The state of a log after some records, all of which are synced.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Summary {
     /// The directory of the log.
@@ -31,7 +31,7 @@ pub struct Summary {
     pub sequence: u64,
     /// Its checksum.
     pub chain: u32,
-    /// Whether the node has stopped gracefully, so that no record follows (hazard D27).
+    /// Whether the node has stopped gracefully, so that no record follows.
     pub is_closed: bool,
     /// The state of each group.
     pub bases: Vec<(GroupId, BaseRecord)>,
@@ -61,6 +61,9 @@ impl Summary {
         if u16::from_be_bytes(*version) != VERSION {
             return Err(HeaderError::Version(u16::from_be_bytes(*version)));
         }
-        codec::from_slice::<Summary>(body).ok().filter(|it| it.directory == owner.directory).ok_or(HeaderError::Bad)
+        codec::from_slice::<Summary>(body)
+            .ok()
+            .filter(|summary| summary.directory == owner.directory)
+            .ok_or(HeaderError::Bad)
     }
 }

@@ -12,10 +12,10 @@ use crate::ids::{Ballot, GroupId, Incarnation, Slot};
 use crate::planted::{Bug, planted};
 use crate::wire::codec::Encode;
 
-/// The current segment has no room for a record. Call [`Appender::end_segment`], then [`Appender::begin_segment`].
+/// The current segment has no space for a record. Call [`Appender::end_segment`], then [`Appender::begin_segment`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct NoRoom {
-    /// The minimum size in bytes of a segment with room for the record.
+    /// The minimum size in bytes of a segment with space for the record.
     pub size: u32,
 }
 
@@ -31,7 +31,7 @@ pub struct Pending<'a> {
 /// Whether the current segment accepts more records.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Room {
-    /// Yes, as long as there is room.
+    /// Yes, as long as there is space.
     Open,
     /// No: it has its end record.
     Continued,
@@ -70,8 +70,8 @@ pub struct Appender {
 }
 
 impl Appender {
-    /// A new log without groups, whose first segment has `size` bytes. Returns that segment's header, too, to be written
-    /// with [`Header::encode`].
+    /// A new log without groups, whose first segment has `size` bytes. Returns that segment's header, too, to be
+    /// written with [`Header::encode`].
     pub fn new(owner: Owner, size: u32) -> (Appender, Header) {
         let appender = Appender {
             owner,
@@ -104,10 +104,10 @@ impl Appender {
         (appender, header)
     }
 
-    /// Takes up a group, with an empty log.
+    /// Adds a group, with an empty log.
     ///
     /// # Errors
-    /// If the segment has no room for the record. Nothing was added.
+    /// If the segment has no space for the record. Nothing was added.
     ///
     /// # Panics
     /// If the group is there already.
@@ -118,10 +118,10 @@ impl Appender {
         Ok(())
     }
 
-    /// Gives up a group, with everything in its log.
+    /// Removes a group, with everything in its log.
     ///
     /// # Errors
-    /// If the segment has no room for the record. Nothing was added.
+    /// If the segment has no space for the record. Nothing was added.
     ///
     /// # Panics
     /// If the group is not there.
@@ -135,7 +135,7 @@ impl Appender {
     /// Adds a record of a group to the pending bytes.
     ///
     /// # Errors
-    /// If the segment has no room for it. Nothing was added.
+    /// If the segment has no space for it. Nothing was added.
     ///
     /// # Panics
     /// If the group is unknown, or the record cannot follow the previous ones: a role's invariant is broken.
@@ -157,12 +157,12 @@ impl Appender {
     /// Adds the final record of a log that is closed gracefully.
     ///
     /// # Errors
-    /// If the segment has no room for it.
+    /// If the segment has no space for it.
     pub fn push_closed(&mut self) -> Result<(), NoRoom> {
         self.append(GroupId::NONE, Kind::Closed, 0, |_| {})
     }
 
-    /// Adds the end record of a segment, unless it gets none. There is always room for it.
+    /// Adds the end record of a segment, unless it gets none. There is always space for it.
     pub fn end_segment(&mut self) {
         if self.room == Room::Open {
             self.append(GroupId::NONE, Kind::Continued, HEAD, |_| {}).expect("there is always room for the end record");
@@ -203,7 +203,7 @@ impl Appender {
     /// Adds a base of each group, so that earlier segments can be deleted.
     ///
     /// # Panics
-    /// If there is no room. A new segment of [`least_segment`](Self::least_segment) bytes has enough.
+    /// If there is no space. A new segment of [`least_segment`](Self::least_segment) bytes has enough.
     pub(crate) fn push_bases(&mut self) {
         let bases: Vec<(GroupId, Record)> =
             self.groups.iter().map(|(group, state)| (*group, Record::Base(state.base()))).collect();
@@ -213,7 +213,7 @@ impl Appender {
         self.based.insert(self.segment);
     }
 
-    /// The minimum size of a segment in bytes, with room for the bases.
+    /// The minimum size of a segment in bytes, with space for the bases.
     pub(crate) fn least_segment(&self) -> u32 {
         let mut bytes = Vec::new();
         let base = |state: &GroupLog| {
@@ -224,11 +224,12 @@ impl Appender {
         HEADER + HEAD + self.groups.values().map(base).sum::<u32>()
     }
 
-    /// The oldest segment that any group needs (hazard S30). Earlier ones can be deleted once everything is synced.
+    /// The oldest segment that any group needs. Earlier ones can be deleted once everything is synced.
     pub(crate) fn release(&mut self) -> u32 {
         let oldest = self.groups.values().filter_map(GroupLog::oldest);
         let needed = planted!(Bug::SegmentsGoEarly => oldest.max(), else oldest.min());
         let needed = needed.unwrap_or(self.segment);
+        // Go back to a segment that begins with the bases, or an idle group would lose its promise.
         let oldest = self.based.range(..=needed).next_back().copied().unwrap_or(1);
         self.based.retain(|segment| *segment >= oldest);
         self.ends.retain(|segment, _| *segment >= oldest);
@@ -258,7 +259,7 @@ impl Appender {
         reserve: u32,
         body: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), NoRoom> {
-        let place = Place {
+        let fields = Place {
             seed: self.seed,
             segment: self.segment,
             offset: self.offset,
@@ -267,10 +268,12 @@ impl Appender {
             synced: self.synced,
         };
         let start = self.buffer.len();
-        let (checksum, length) = segment::encode(&mut self.buffer, place, group, kind, body);
+        let (checksum, length) = segment::encode(&mut self.buffer, fields, group, kind, body);
         let length = u32::try_from(length).expect("a record is at most 1 GiB");
-        let room = if self.room == Room::Open { self.size - self.offset + reserve } else { 0 };
-        if length + HEAD > room {
+
+        // Every record leaves space for the segment's end record, which uses that space as its `reserve`.
+        let space = if self.room == Room::Open { self.size - self.offset + reserve } else { 0 };
+        if length + HEAD > space {
             self.buffer.truncate(start);
             return Err(NoRoom { size: self.least_segment() + length });
         }
@@ -309,7 +312,7 @@ impl Appender {
     }
 
     /// The groups whose promise has risen since the last call, with the new promise. Its second copy must be written
-    /// once the records are on disk (hazard S27).
+    /// once the records are on disk.
     pub fn take_promised(&mut self) -> Vec<(GroupId, Ballot)> {
         let promised = std::mem::take(&mut self.promised);
         promised.into_iter().filter_map(|group| Some((group, self.groups.get(&group)?.promise()))).collect()

@@ -119,7 +119,7 @@ fn malformed() -> Vec<Bytes> {
 
 #[test]
 fn an_entry_of_a_newer_version_is_refused_and_not_called_malformed() {
-    // Nothing after its level can be relied on.
+    // Nothing after its format version can be relied on.
     for newer in [entry(FORMAT + 1), Bytes::from_static(&[0x97, FORMAT + 2, 0xc1])] {
         let mut replica = replica();
         assert_eq!(say(&mut replica, synchronise(vec![entry(FORMAT), newer])), ["ignore_newer"]);
@@ -196,11 +196,11 @@ const LEADER: Address = Address { node: NodeId(1), group: GROUP, role: RoleKind:
 
 /// Passes this message from node 2 after the leader is lost, then a pre-vote reply that confirms the loss. Returns the
 /// ballot of the election.
-fn stands_with(leader: &mut Leader, said: Option<PaxosMessage>, effects: &mut Effects) -> Option<Ballot> {
+fn stands_with(leader: &mut Leader, incoming: Option<PaxosMessage>, effects: &mut Effects) -> Option<Ballot> {
     leader.step(leader.deadline().unwrap(), Input::Timer, effects);
     let now = leader.deadline().unwrap();
     let lost = PaxosMessage::PreVoteReply(PreVoteReply { round: 1, lost: true, ballot: BALLOT });
-    for message in said.into_iter().chain([lost]) {
+    for message in incoming.into_iter().chain([lost]) {
         let from = Address { node: NodeId(2), ..LEADER };
         leader.step(now, Input::Message { from, message: Message::Paxos(message) }, effects);
     }
@@ -213,13 +213,13 @@ const LAST: Ballot = Ballot { round: u64::MAX, replica: ReplicaId(2) };
 fn after_the_last_ballot_no_node_starts_an_election() {
     let mut effects = Effects::new(LEADER);
     assert_eq!(stands_with(&mut leader(LAST), None, &mut effects), None);
-    let mut told = false;
+    let mut was_notified = false;
     while let Some(effect) = effects.pop() {
-        told |= matches!(&effect, Effect::Trace(trace) if trace.name() == "no_ballot_left");
+        was_notified |= matches!(&effect, Effect::Trace(trace) if trace.name() == "no_ballot_left");
         let prepare = matches!(effect, Effect::Send { message: Message::Paxos(PaxosMessage::Prepare(_)), .. });
         assert!(!prepare, "a ballot of a round that was used before");
     }
-    assert!(told, "an operator can see why");
+    assert!(was_notified, "an operator can see why");
 }
 
 #[test]

@@ -40,7 +40,8 @@ outside! {
     Entry, TxnMessage, PaxosMessage, Record, Vec<Transfer>, Vec<NewAccount>,
 }
 
-/// Decodes `bytes` as a `T`, which must either fail, or return a value with exactly this encoding, unless it is tolerant.
+/// Decodes `bytes` as a `T`, which must either fail, or return a value with exactly this encoding, unless it is
+/// tolerant.
 fn reads_soundly<T: Outside>(bytes: &[u8]) -> Result<bool, TestCaseError> {
     let Ok(value) = from_slice::<T>(bytes) else { return Ok(false) };
     let form = to_vec(&value);
@@ -227,7 +228,10 @@ proptest! {
     }
 
     #[test]
-    fn a_frame_in_pieces_is_told_once_its_length_and_the_guard_are_there(value in values::request(), correlation in any::<u64>()) {
+    fn a_frame_in_pieces_is_told_once_its_length_and_the_guard_are_there(
+        value in values::request(),
+        correlation in any::<u64>(),
+    ) {
         let mut bytes = Vec::new();
         frame::encode(&mut bytes, frame::NEWEST, Kind::Request, correlation, &value);
         for cut in 0..bytes.len() {
@@ -275,7 +279,7 @@ fn the_longest_batch_fits_a_clients_frame_and_a_clients_frame_fits_an_accept() {
     frame::encode(&mut bytes, frame::NEWEST, Kind::Request, u64::MAX, &batch);
     assert!(bytes.len() <= LIMIT_CLIENT, "{} bytes", bytes.len());
 
-    // Hazard L9: the largest request, wrapped in an entry and an accept, must fit a peer's frame.
+    // The largest request, wrapped in an entry and an accept, must fit a peer's frame.
     let spare = request(Vec::new());
     let mut overhead = Vec::new();
     frame::encode(&mut overhead, frame::NEWEST, Kind::Request, u64::MAX, &spare);

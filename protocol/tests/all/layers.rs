@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of each layer of `drachma-types`, lowest first. Modules in one row may not use each other, except in the first two rows.
+/// The modules of each layer of `drachma-types`, lowest first. Modules in one row may not use each other, except in the
+/// first two rows.
 const TYPES: &[&[&str]] = &[
     &["wire", "table", "rng", "share", "planted"],
     &["ids", "time", "quorum", "durable", "format"],

@@ -1,4 +1,7 @@
-//! Checks that every definition and table of messages in `docs/reference/wire-protocol.md` matches the code.
+//! Compares the written definitions of messages with the code, so that no tag or field changes by accident.
+//!
+//! `docs/reference/wire-protocol.md` defines what a client needs for payments, and `protocol/tests/layouts.txt` has the
+//! other definitions in the same notation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -98,12 +101,13 @@ fn page() -> String {
     std::fs::read_to_string(path).unwrap()
 }
 
-/// The definitions on the page: the text before and after `=`, which may extend over several lines.
+/// The definitions on the page and in `layouts.txt`: the text before and after `=`, which may span several lines.
 fn definitions(page: &str) -> BTreeMap<String, String> {
     let mut definitions = BTreeMap::new();
-    for block in page.split("```wire\n").skip(1) {
+    let blocks = page.split("```wire\n").skip(1).map(|rest| rest.split("```").next().unwrap());
+    for block in blocks.chain([include_str!("../layouts.txt")]) {
         let mut name = String::new();
-        for line in block.split("```").next().unwrap().lines().filter(|line| !line.is_empty()) {
+        for line in block.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             if let Some((left, right)) = line.split_once(" = ") {
                 name = left.to_owned();
                 let before = definitions.insert(name.clone(), right.to_owned());
@@ -215,32 +219,45 @@ macro_rules! choices {
 }
 
 #[test]
-fn every_definition_is_the_codes() {
+fn every_definition_matches_the_code() {
     let page = page();
     let definitions = definitions(&page);
     let mut checked = BTreeSet::new();
     records!(definitions, checked:
-        Request, ClientCommand, Session, Transfer, TransfersDone, ItemResult, NewAccount, CreatedDone, ReadCall,
-        ReadDone, Account, CancelCall, TxnId, OutcomeDone, ShardMap, AccountRange, HashLayout, Refused, Nothing, Ballot, Posted,
-        Attempt, Transaction, KeyIs, BalanceIs, Balance, Put, Add, Swap, Scan, TransactionDone, TransactionsDone,
-        TransactionItem, Rows, Swapped, QueryCall, QueryDone, Found, WriteCall, WriteDone, PositionCall, PositionDone,
-        ReplicaReadCall, ReplicaReadDone, Pend, PostPending, VoidPending, List, Filter, Listed, PendingTransfer, BalancesAt,
-        Recorded, Capacity, PingCall, PingDone, LeaderCall, LeaderDone, MoveOrder, Destination, Members, Member, MemberChange, ClusterMap, NodeFact, GroupFact, Ownership,
-        GuestTally, Location, GuestList, AccountOrder, AccountMove,
+        Request, ClientCommand, Session, Transfer, TransfersDone, ItemResult, NewAccount,
+        CreatedDone, ReadCall, ReadDone, Account, CancelCall, TxnId, OutcomeDone, ShardMap,
+        AccountRange, HashLayout, Refused, Nothing, Ballot, Posted, Attempt, Transaction, KeyIs,
+        BalanceIs, Balance, Put, Add, Swap, Scan, TransactionDone, TransactionsDone,
+        TransactionItem, Rows, Swapped, QueryCall, QueryDone, Found, WriteCall, WriteDone,
+        PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, Pend, PostPending,
+        VoidPending, List, Filter, Listed, PendingTransfer, BalancesAt, Recorded, Capacity,
+        PingCall, PingDone, LeaderCall, LeaderDone, MoveOrder, Destination, Members, Member,
+        MemberChange, ClusterMap, NodeFact, GroupFact, Ownership, GuestTally, Location, GuestList,
+        AccountOrder, AccountMove,
     );
     tolerant_records!(definitions, checked:
-        NoArguments, Hello, Welcome, Goodbye, MapCall, MapDone, GroupNodes, NodeAddress, AccountsCall, PageCall, OutcomesCall,
-        LeaderStatus, ReplicaStatus, NodeStatus, ActorStatus, Counter, AccountsPage, PostedPage, PostedDigest,
-        LogPage, InDoubtPage, InDoubtRow, Totals, LedgerTotals, OutcomesPage, Performance, KindPerformance, KeysCall,
-        KeysPage, LeaderTransferCall, LeaderTransferDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody, GroupSlot,
-        FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus, Founding, ShardsPage, ShardStatus, MoveCall, MoveDone,
-        MovesPage, MoveStatus,
-        MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, GuestsCall, GuestsPage,
-        WhereaboutsCall, WhereaboutsPage, Whereabouts, HistoryStatus, FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
-        ErasureStatus, RetentionStatus, HoldsStatus, MemoryStatus, ProblemsPage, Problem, DamageStatus, Hole, ClaimsCall, RestoreCall, RestoreDone, RaiseCall, RaiseDone,
+        NoArguments, Hello, Welcome, Goodbye, MapCall, MapDone, GroupNodes, NodeAddress,
+        AccountsCall, PageCall, OutcomesCall, LeaderStatus, ReplicaStatus, NodeStatus, ActorStatus,
+        Counter, AccountsPage, PostedPage, PostedDigest, LogPage, InDoubtPage, InDoubtRow, Totals,
+        LedgerTotals, OutcomesPage, Performance, KindPerformance, KeysCall, KeysPage,
+        LeaderTransferCall, LeaderTransferDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody,
+        GroupSlot, FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus,
+        Founding, ShardsPage, ShardStatus, MoveCall, MoveDone, MovesPage, MoveStatus,
+        MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus,
+        GuestsCall, GuestsPage, WhereaboutsCall, WhereaboutsPage, Whereabouts, HistoryStatus,
+        FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
+        ErasureStatus, RetentionStatus, HoldsStatus, MemoryStatus, ProblemsPage, Problem,
+        DamageStatus, Hole, ClaimsCall, RestoreCall, RestoreDone, RaiseCall, RaiseDone,
     );
-    choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult);
-    choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, Skip, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact);
+    choices!(definitions, checked, owned, KINDS:
+        Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply,
+        WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult
+    );
+    choices!(definitions, checked, named, ALL:
+        Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides,
+        LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, Skip, OrderResult,
+        MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact
+    );
     records!(definitions, checked: Claims, Claim, Dismissal, Lineage, Leadership, LogMark);
     choices!(definitions, checked, owned, KINDS: ClaimSource);
     records!(definitions, checked: HeldIs, Naming, LedgerDefinition, Decision, Record);
@@ -251,19 +268,28 @@ fn every_definition_is_the_codes() {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());
     }
-    records!(definitions, checked: EventRequest, Pace, MoveGoal, MembersGoal, Event, Step, Order, Figures, StepSkip, AccountsGoal, Policy, Configuration);
-    tolerant_records!(definitions, checked:
-        CatalogCall, CatalogDone, EventsCall, EventsPage, EventSummary, EventCall, EventPage, StepWait, PlacementCall, PlacementPage,
+    records!(definitions, checked:
+        EventRequest, Pace, MoveGoal, MembersGoal, Event, Step, Order, Figures, StepSkip,
+        AccountsGoal, Policy, Configuration
     );
     tolerant_records!(definitions, checked:
-        NodeReport, DiskUse, GroupReport, GroupLoad, ShardSize, Measurement, Outlook, GroupFigures, Advice, DeadNode, Crowding,
-        ActivityCall, ActivityPage, Period,
+        CatalogCall, CatalogDone, EventsCall, EventsPage, EventSummary, EventCall, EventPage,
+        StepWait, PlacementCall, PlacementPage,
+    );
+    tolerant_records!(definitions, checked:
+        NodeReport, DiskUse, GroupReport, GroupLoad, ShardSize, Measurement, Outlook, GroupFigures,
+        Advice, DeadNode, Crowding, ActivityCall, ActivityPage, Period,
     );
     records!(definitions, checked: AccessVersion, AccessList);
     tolerant_records!(definitions, checked: AccessCall, AccessPage, SetAccessCall, DenyCall, AccessRefusal);
     records!(definitions, checked: CutCall, SumsQuestion, CompleteQuestion, GroupNow, TrialBalance, CodeTotals, Fence);
-    choices!(definitions, checked, owned, KINDS: CutQuestion, CutAnswer, ChangesCall, ChangesAnswer, Changed, Transition);
-    records!(definitions, checked: CheckQuestion, Check, Checksums, KeysCheck, StreamOrigin, ReplicaMark, RowsQuestion, RowsPage);
+    choices!(definitions, checked, owned, KINDS:
+        CutQuestion, CutAnswer, ChangesCall, ChangesAnswer, Changed, Transition
+    );
+    records!(definitions, checked:
+        CheckQuestion, Check, Checksums, KeysCheck, StreamOrigin, ReplicaMark, RowsQuestion,
+        RowsPage
+    );
     records!(definitions, checked: KeysQuestion, ShardKeys, Change, ChangeFilter, Posting, Decided, Switch);
     records!(definitions, checked: RecordsQuestion, RecordFilter, RecordsPage, ListedRecord);
     choices!(definitions, checked, named, ALL: PostingKind, RaiseResult, Unfenced);
@@ -280,15 +306,18 @@ fn every_definition_is_the_codes() {
         checked.insert(pair.to_owned());
     }
     choices!(definitions, checked, owned, KINDS: ReportCall, ReportPass, ReportAnswer);
-    records!(definitions, checked: ReportQuestion, BeyondPass, PostingsPass, SortedPass, LinesPage, PageLine, SortedPage);
+    records!(definitions, checked:
+        ReportQuestion, BeyondPass, PostingsPass, SortedPass, LinesPage, PageLine, SortedPage
+    );
     records!(definitions, checked: Selector, Turnover, Total);
-    for pair in ["Grouping", "GroupingLines", "GroupingChart", "By", "Reading", "NamedAccount"] {
+    for pair in ["Grouping", "GroupingLines", "GroupingChart", "GroupBy", "Reading", "NamedAccount"] {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());
     }
     assert_eq!(cases(&definitions["LineKey"]), owned(&[("Chart", 1), ("Code", 2), ("Name", 3), ("Unassigned", 4)]));
     checked.insert("LineKey".to_owned());
     choices!(definitions, checked, owned, KINDS: Action);
+    choices!(definitions, checked, owned, KINDS: PaxosMessage, TxnMessage);
     records!(definitions, checked: Expire);
     assert_eq!(definitions["BucketCount"], "[bucket: u8, count: u64]");
     checked.insert("BucketCount".to_owned());
@@ -312,13 +341,16 @@ fn every_definition_is_the_codes() {
     assert_eq!(definitions["KeyPlace"], "[shard: ShardId, key: Key]");
     assert_eq!(definitions["SeenShard"], "[shard: ShardId, group: GroupId]");
     assert_eq!(definitions["NewNode"], "[node: NodeId, address: text, directory: DirectoryId]");
-    assert_eq!(definitions["Skipped"], "[account: AccountId, why: Skip]");
+    assert_eq!(definitions["Skipped"], "[account: AccountId, reason: AccountSkipReason]");
     checked.extend(["Skipped", "Row", "KeyPlace", "SeenShard", "NewNode"].map(str::to_owned));
 
     let numbers = ["u8", "u16", "u32", "u64", "u128", "bytes", "text"];
     let plain = |definition: &String| numbers.contains(&definition.as_str());
-    let unchecked: Vec<&String> =
-        definitions.iter().filter(|(name, it)| !plain(it) && !checked.contains(*name)).map(|(name, _)| name).collect();
+    let unchecked: Vec<&String> = definitions
+        .iter()
+        .filter(|(name, definition)| !plain(definition) && !checked.contains(*name))
+        .map(|(name, _)| name)
+        .collect();
     assert!(unchecked.is_empty(), "these definitions are not compared: {unchecked:?}");
 }
 
@@ -347,36 +379,7 @@ fn every_type_that_is_used_is_defined() {
 }
 
 #[test]
-fn every_message_stands_in_the_table() {
-    let page = page();
-    let tables: [(&str, &[(&str, u64)]); 4] = [
-        ("### Calls: client to node", Call::KINDS),
-        ("### Responses: node to client", Response::KINDS),
-        ("### Paxos messages: within a group", PaxosMessage::KINDS),
-        ("### Transaction messages: between groups", TxnMessage::KINDS),
-    ];
-    for (heading, kinds) in tables {
-        let rows = rows(&page, heading);
-        let names: Vec<(String, u64)> = rows.iter().map(|(name, tag, _)| (name.clone(), *tag)).collect();
-        assert_eq!(names, owned(kinds), "{heading}");
-        for (name, _, rest) in rows {
-            assert_eq!(rest.len(), 3, "{name}: from whom to whom, after, sent again");
-            assert!(rest[0].contains(" → "), "{name}: from whom to whom");
-        }
-    }
-}
-
-#[test]
-fn what_promises_durability_by_type_says_so() {
-    let page = page();
-    let rows = rows(&page, "### Paxos messages: within a group");
-    let gated: Vec<&str> =
-        rows.iter().filter(|(_, _, rest)| rest[1].contains("(by type)")).map(|(name, ..)| name.as_str()).collect();
-    assert_eq!(gated, ["Promise", "Accepted"]);
-}
-
-#[test]
-fn every_kind_of_frame_stands_in_the_table_with_its_limit() {
+fn every_kind_of_frame_is_listed_with_its_limit() {
     let page = page();
     let rows = rows(&page, "| 20.. | body |\n");
     let limit = |kind| match kind {
@@ -394,7 +397,7 @@ fn every_kind_of_frame_stands_in_the_table_with_its_limit() {
 }
 
 #[test]
-fn the_limits_are_the_codes() {
+fn the_limits_match_the_code() {
     let page = page();
     let section = page.split("## Limits\n").nth(1).unwrap().split("\n## ").next().unwrap();
     assert!(section.contains("| transfers, transactions or accounts in a command | 8,190 |") && BATCH_LIMIT == 8190);

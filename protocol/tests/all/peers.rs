@@ -1,8 +1,8 @@
-//! Checks that today's code still reads and writes the log entries and the frames between nodes of every release. A node that is
-//! being upgraded must, until its groups are raised (hazard G47).
+//! Checks that today's code still reads and writes the log entries and the frames between nodes of every release. A
+//! node that is being upgraded must, until the upgrade is finalized.
 //!
-//! `protocol/tests/peer-vectors.txt` has samples of each kind at the newest level, and each release has a copy of it. `UPDATE_GOLDEN=1`
-//! rewrites the file, and never the copies.
+//! `protocol/tests/peer-vectors.txt` has samples of each kind at the newest format version, and each release has a copy
+//! of it. `UPDATE_GOLDEN=1` rewrites the file, and never the copies.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -183,16 +183,20 @@ fn the_peer_vectors_have_every_kind_of_message_and_command() {
     if std::env::var_os("UPDATE_GOLDEN").is_some_and(|value| value == "1") {
         fs::write(&path, &text).unwrap();
     }
-    assert!(fs::read_to_string(&path).is_ok_and(|it| it == text), "UPDATE_GOLDEN=1 writes {} anew", path.display());
+    assert!(
+        fs::read_to_string(&path).is_ok_and(|stored| stored == text),
+        "UPDATE_GOLDEN=1 writes {} anew",
+        path.display()
+    );
 }
 
 #[test]
 fn the_peer_vectors_of_every_release_keep_their_bytes() {
     let entries = fs::read_dir(Path::new(ROOT).join("../tests/releases")).unwrap();
-    for release in entries.map(|it| it.unwrap().path()).filter(|path| path.is_dir()) {
+    for release in entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()) {
         let text = fs::read_to_string(release.join(FILE)).unwrap();
         let mut names = changed(&text);
-        // Only a group that left format level 1 has logged this command.
+        // Only a group that left format version 1 has logged this command.
         names.retain(|name| *name != "Entry/Commands/Capacity");
         assert_eq!(names, Vec::<&str>::new(), "nodes of {} would not understand these", release.display());
     }

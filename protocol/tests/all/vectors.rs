@@ -1,4 +1,5 @@
-//! Compares `docs/reference/test-vectors.json` with the code: values and their encodings. `UPDATE_GOLDEN=1` rewrites the file.
+//! Compares `docs/reference/test-vectors.json` with the code: values and their encodings. `UPDATE_GOLDEN=1` rewrites
+//! the file.
 
 mod derived;
 mod names;

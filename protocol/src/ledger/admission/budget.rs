@@ -1,9 +1,10 @@
 //! Limits the work of an entry, because all replicas do it, and every later entry waits for it.
 //!
 //! A few bytes of a request can cause much work: a scan, an append to a long value, a credit to an account at which
-//! thousands of operations wait. So work is counted, whether the operation commits, is rejected, or only reads. The unit is a
-//! *step*, about a microsecond. The counts depend on the log alone, so all replicas refuse the same operations. They begin at
-//! zero in each entry, so a user's first transaction there always runs, and snapshots need not contain them.
+//! thousands of operations wait. So work is counted, whether the operation commits, is rejected, or only reads. The
+//! unit is a *step*, about a microsecond. The counts depend on the log alone, so all replicas refuse the same
+//! operations. They begin at zero in each entry, so a user's first transaction there always runs, and snapshots need
+//! not contain them.
 
 use crate::collections::small_map::SmallMap;
 use crate::ledger::users::UserNumber;
@@ -12,7 +13,8 @@ use crate::planted::{Bug, planted};
 
 /// The steps of one user in one entry, after which its costly transactions have to be retried.
 pub(crate) const STEPS_PER_USER: usize = 4096;
-/// The steps in one entry for reconsidering operations that go on waiting, after which such operations have to be retried.
+/// The steps that one entry may spend on rechecking operations that remain blocked. Beyond it, such operations have to
+/// be retried.
 const STEPS_IN_VAIN: usize = 16_384;
 /// Bytes that are read, copied or hashed in a step.
 const BYTES_PER_STEP: usize = 512;
@@ -23,7 +25,7 @@ pub(crate) struct Budget {
     users: SmallMap<UserNumber, usize>,
     in_vain: usize,
     total: usize,
-    /// Steps that are done, and not yet counted against a slice of the entry.
+    /// Completed steps that have not yet been counted against a slice, which is one call of `Ledger::apply`.
     debt: usize,
 }
 
@@ -57,8 +59,8 @@ impl Budget {
         self.charge(user, bytes / BYTES_PER_STEP);
     }
 
-    /// Counts an operation that was reconsidered and still cannot proceed, with its `steps` beyond the first. Returns whether
-    /// it may go on waiting.
+    /// Charges the recheck of an operation that remains blocked, at one step plus `steps`. Returns whether it may keep
+    /// waiting.
     pub(crate) fn tolerates(&mut self, steps: usize) -> bool {
         self.in_vain += 1 + steps;
         self.total += 1 + steps;
@@ -78,7 +80,7 @@ impl Budget {
         owes
     }
 
-    /// The steps of all users, and those in vain.
+    /// The steps of all users, plus those wasted on rechecks.
     pub(crate) fn total(&self) -> usize {
         self.total
     }

@@ -1,4 +1,5 @@
-//! Keeps transfers out of closed periods. `docs/internals/periods.md` explains how a period is closed.
+//! Keeps transfers out of closed periods. `docs/internals/payments.md#closing-a-period` explains how a period is
+//! closed.
 
 use std::collections::BTreeMap;
 
@@ -17,17 +18,20 @@ impl Fences {
         self.0.get(&ledger).copied().unwrap_or_default()
     }
 
-    /// Rejects a transfer that would count in a closed period. One without an effective date counts at the group's date, which has
-    /// passed the fence. Call it only for an id without an outcome, and again after each wait (hazard R11).
+    /// Rejects a transfer whose effective date is in a closed period. A transfer without one takes the group's date,
+    /// which is past the fence.
+    ///
+    /// Call this only for an id without an outcome, so that the retry of a committed transfer still succeeds. Call it
+    /// again after each wait, because the fence may have risen.
     #[inline]
     pub(crate) fn check(&self, transfer: &Transfer) -> Result<(), Reason> {
         let is_late = transfer.effective_at != Date(0) && transfer.effective_at < self.of(transfer.ledger);
         if is_late { Err(Reason::PeriodClosed) } else { Ok(()) }
     }
 
-    /// Whether the group may have these fences, too.
+    /// Whether these fences can be added without exceeding the limit on ledgers.
     pub(crate) fn has_room_for(&self, fences: &[Fence]) -> bool {
-        let new = fences.iter().filter(|it| !self.0.contains_key(&it.ledger)).count();
+        let new = fences.iter().filter(|fence| !self.0.contains_key(&fence.ledger)).count();
         new == 0 || self.0.len() + new <= LEDGERS_LIMIT
     }
 

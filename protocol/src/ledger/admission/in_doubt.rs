@@ -1,14 +1,23 @@
 //! Tracks each account's in-doubt and waiting operations, and the headroom they leave.
 //!
-//! A prepared transaction may still commit or abort, so an account has not one balance but a range. `low` assumes that
-//! all in-doubt debits happen and no in-doubt credits; `high` the reverse. An operation that `low` allows succeeds at
-//! once, whatever happens to the transactions in doubt. One that `high` does not allow is rejected at once. Anything in
-//! between waits (hazard S3). Totals that might overflow are treated the same way, so whatever is granted can always be
-//! applied (hazard S4). In both bounds, amounts reserved by two-phase transfers count as spent and never as received.
-//! If posting or releasing such an amount is itself in doubt, only `high` counts what it may free.
+//! This is the escrow method (O'Neil, "The Escrow Transactional Method", 1986), which lets many transactions be
+//! prepared on one account at once. Each may still commit or abort, so the balance is a range. Its `low` bound assumes
+//! that all in-doubt debits happen and no in-doubt credits do; its `high` bound assumes the reverse.
 //!
-//! A transaction that reads an account locks it: it reads only when nothing there is in doubt, and no effect is granted
-//! there until the transaction ends (hazard S2). Other transactions may read the account meanwhile.
+//! - An operation that `low` allows is granted at once.
+//! - An operation that even `high` does not allow is rejected at once.
+//! - Any other operation waits.
+//!
+//! Totals that might overflow are treated in the same way. In both bounds, the amounts of holds count as spent and
+//! never as received. If a capture or release is itself in doubt, only `high` counts the amount that it may free.
+//!
+//! # Invariants
+//!
+//! - A grant or rejection is correct however the in-doubt transactions end. So a commit can always be applied without
+//!   another check.
+//! - A transaction that reads an account takes a shared lock. It reads only when no write is in doubt there, and no
+//!   write is granted until it ends. So the value is still current when it commits.
+//! - An account's `busy` flag is set exactly if the account has an entry here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hint::black_box;
@@ -25,22 +34,22 @@ use crate::ledger::shards::{AccountRef, Shards, terms};
 use crate::model::{Flags, Reason, Terms};
 use crate::planted::{Bug, planted};
 
-const HELD: &str = "what is let go was held";
-const FITS: &str = "a granted effect fits with all in doubt";
+const HELD: &str = "a released effect was held";
+const FITS: &str = "a granted effect cannot overflow the in-doubt sums";
 
 /// What a waiting operation needs from an account.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim {
     /// Its age.
     pub(crate) txn_age: TxnAge,
-    /// The amount of debits it needs room for.
+    /// The headroom that it needs for debits.
     pub(crate) debit: u128,
-    /// The amount of credits it needs room for.
+    /// The headroom that it needs for credits.
     pub(crate) credit: u128,
 }
 
-/// Sums of in-doubt amounts: gross, and net of each operation's own opposite amounts. Totals must have room for the gross
-/// amounts, balance limits only for the net ones.
+/// Sums of in-doubt amounts: gross, and net of each operation's own opposite amounts. Overflow checks use the gross
+/// amounts, and balance limits the net ones.
 #[derive(Clone, Copy, Default, PartialEq)]
 struct Sums {
     debits: u128,
@@ -74,8 +83,8 @@ impl Sums {
     }
 }
 
-/// An account with in-doubt or waiting operations. Most only have transfers in bundles, and then it fills one cache line together
-/// with its key.
+/// An account with in-doubt or waiting operations. Most have only bundled transfers, so everything else is boxed, and
+/// an entry fits in one cache line with its key.
 #[derive(Clone, Default)]
 pub(crate) struct AccountInDoubt {
     // The transfers in bundles: their amounts on each side, and their number.
@@ -93,11 +102,13 @@ struct Others {
     sums: Sums,
     /// The transactions prepared here, oldest first.
     prepared: SmallMap<TxnAge, ()>,
-    /// How many of them change, read, and close, open or update the account.
+    /// The number of prepared transactions that change the account.
     writers: usize,
+    /// The number that read it.
     readers: usize,
+    /// The number that close, open or update it.
     switches: usize,
-    /// How many of the last update it.
+    /// The number that update it.
     updates: usize,
     /// The operations waiting here, in queue order.
     claims: BTreeMap<QueuePosition, Claim>,
@@ -111,9 +122,9 @@ impl AccountInDoubt {
         self.bundled > 0 || self.has(|others| others.writers > 0)
     }
 
-    /// Whether there are other operations, and they satisfy `is`.
-    fn has(&self, is: impl FnOnce(&Others) -> bool) -> bool {
-        self.others.as_deref().is_some_and(is)
+    /// Whether there are operations outside bundles, and they satisfy `predicate`.
+    fn has(&self, predicate: impl FnOnce(&Others) -> bool) -> bool {
+        self.others.as_deref().is_some_and(predicate)
     }
 
     /// All amounts in doubt.
@@ -139,7 +150,8 @@ impl AccountInDoubt {
 }
 
 impl Others {
-    /// Whether an older read, closing or opening waits here. Prepares may not overtake it (hazard L4).
+    /// Whether an older read, closing or opening waits here. Prepares may not overtake it, or it would starve on a busy
+    /// account.
     fn older_read(&self, txn_age: TxnAge) -> bool {
         self.waiting_quiet.first().is_some_and(|oldest| *oldest < txn_age)
     }
@@ -178,7 +190,7 @@ impl Others {
     }
 }
 
-/// Whether the totals have room for an effect. `Later` if only in-doubt amounts might make them overflow.
+/// Checks that an effect cannot overflow the totals. Returns `Later` if that depends on in-doubt amounts.
 fn room(account: &AccountRow, busy: Option<&AccountInDoubt>, effect: &AccountEffect) -> Fit {
     let sums = busy.map(AccountInDoubt::sums).map_or((0, 0), |sums| (sums.debits, sums.credits));
     let sides = [
@@ -197,8 +209,11 @@ fn room(account: &AccountRow, busy: Option<&AccountInDoubt>, effect: &AccountEff
     fit
 }
 
-/// Whether one balance limit has room for `amount` more on the limited side, whose total is `used`, given the other
-/// side's total, `granted`. `doubt` is what in-doubt transactions may take from that room or add to it.
+/// The headroom that remains under a balance limit after taking `amount`, in the worst case.
+///
+/// `used` is the total of the limited side, `granted` is its limit, and `doubt` is the possible change by in-doubt
+/// transactions. Returns `Err` if the amount does not fit even in the best case, and `Ok(None)` if that depends on
+/// their outcomes.
 fn margin(used: u128, granted: u128, doubt: NetChange, amount: u128) -> Result<Option<u128>, ()> {
     let (granted, coming, taken) = planted!(
         Bug::RejectedAtLow => (granted, 0, doubt.takes),
@@ -206,45 +221,54 @@ fn margin(used: u128, granted: u128, doubt: NetChange, amount: u128) -> Result<O
         Bug::DebitInDoubtFree => (granted, doubt.gives(), 0),
         else (granted, doubt.gives(), doubt.takes)
     );
+
+    // Best case: only the in-doubt transactions that add headroom commit.
     let high = granted.saturating_add(coming).saturating_sub(used);
     if amount > high {
         return Err(());
     }
-    // The room left if all in-doubt transactions end unfavourably.
-    Ok(granted.checked_sub(used).and_then(|rest| rest.checked_sub(taken)).and_then(|low| low.checked_sub(amount)))
+
+    // Worst case: only those that take headroom commit.
+    let low = granted.checked_sub(used).and_then(|rest| rest.checked_sub(taken));
+    Ok(low.and_then(|low| low.checked_sub(amount)))
 }
 
-/// The refusal by an account's terms. `Later` if an update is in doubt: its client may already know of the commit (hazard R15).
+/// Rejects an effect because of the account's controls, unless an update of them is in doubt. That update may already
+/// be acknowledged to its client, and a rejection is permanent, so the effect waits instead.
 #[cold]
 fn against_terms(busy: Option<&AccountInDoubt>, reason: Reason) -> Fit {
-    let may_change = busy.is_some_and(|busy| busy.has(|it| it.updates > 0));
+    let may_change = busy.is_some_and(|busy| busy.has(|others| others.updates > 0));
     if planted!(Bug::RejectedByOldTerms => false, else may_change) { Fit::Later } else { Fit::Never(reason) }
 }
 
-/// Whether the account's balance rules have room for an effect.
+/// Checks an effect against the account's balance rules. It must leave enough headroom for the operations `ahead`, so
+/// that small debits cannot starve a large one.
 fn limit(
     account: &AccountRow,
-    terms: &Terms,
+    controls: &Terms,
     busy: Option<&AccountInDoubt>,
     effect: &AccountEffect,
     ahead: Ahead,
 ) -> Fit {
     let mut fit = Fit::Now;
+
+    // Only an effect that takes headroom is checked, so that an overdrawn account can still be topped up.
     let takes = || planted!(Bug::FloorBindsCredits => effect.writes(), else effect.debit_net().takes > 0);
     if account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) && takes() && !effect.forced {
         let used = account.balances.debits_posted.saturating_add(account.balances.debits_pending);
         let doubt = busy.map_or_else(NetChange::default, |busy| busy.sums().debit_nets);
-        let granted = account.balances.credits_posted.saturating_add(terms.overdraft_limit);
+        let granted = account.balances.credits_posted.saturating_add(controls.overdraft_limit);
         match margin(used, granted, doubt, effect.debit_net().takes) {
             Err(()) => return against_terms(busy, Reason::ExceedsCredits),
             Ok(None) => fit = Fit::Later,
             Ok(Some(spare)) => {
-                if busy.is_some_and(|busy| busy.has(|it| it.ahead_exceeds(ahead, spare, |claim| claim.debit))) {
+                if busy.is_some_and(|busy| busy.has(|others| others.ahead_exceeds(ahead, spare, |claim| claim.debit))) {
                     fit = Fit::Later;
                 }
             }
         }
     }
+
     if account.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS) && effect.credit_net().takes > 0 {
         let used = account.balances.credits_posted.saturating_add(account.balances.credits_pending);
         let doubt = busy.map_or_else(NetChange::default, |busy| busy.sums().credit_nets);
@@ -252,7 +276,8 @@ fn limit(
             Err(()) => return Fit::Never(Reason::ExceedsDebits),
             Ok(None) => fit = Fit::Later,
             Ok(Some(spare)) => {
-                if busy.is_some_and(|busy| busy.has(|it| it.ahead_exceeds(ahead, spare, |claim| claim.credit))) {
+                if busy.is_some_and(|busy| busy.has(|others| others.ahead_exceeds(ahead, spare, |claim| claim.credit)))
+                {
                     fit = Fit::Later;
                 }
             }
@@ -271,23 +296,24 @@ fn is_limited(account: &AccountRow, effect: &AccountEffect) -> bool {
 /// being read, closed, opened or updated.
 fn is_locked(busy: Option<&AccountInDoubt>, effect: &AccountEffect) -> bool {
     busy.is_some_and(|busy| {
-        (effect.is_quiet() && busy.in_doubt()) || busy.has(|it| (it.readers > 0 || it.switches > 0) && effect.writes())
+        (effect.is_quiet() && busy.in_doubt())
+            || busy.has(|others| (others.readers > 0 || others.switches > 0) && effect.writes())
     })
 }
 
 /// Whether the account is closed or frozen to an effect. `Later` if something in doubt may change that.
-fn closed(account: &AccountRow, terms: &Terms, busy: Option<&AccountInDoubt>, effect: &AccountEffect) -> Fit {
+fn closed(account: &AccountRow, controls: &Terms, busy: Option<&AccountInDoubt>, effect: &AccountEffect) -> Fit {
     if !effect.needs_open() || !account.flags.has(Flags::CLOSED) {
         // If it is being closed or frozen, the lock blocks the effect.
-        if effect.is_stopped_by(terms.frozen) { against_terms(busy, Reason::Frozen) } else { Fit::Now }
-    } else if busy.is_some_and(|busy| busy.has(|it| it.switches > 0)) {
+        if effect.is_stopped_by(controls.frozen) { against_terms(busy, Reason::Frozen) } else { Fit::Now }
+    } else if busy.is_some_and(|busy| busy.has(|others| others.switches > 0)) {
         Fit::Later
     } else {
         Fit::Never(Reason::Closed)
     }
 }
 
-/// What each check says about an effect on the account with this row, in the order of their precedence.
+/// Runs all checks of an effect on an account, and returns their results in order of precedence.
 #[inline]
 fn fits(
     shards: &Shards,
@@ -296,14 +322,15 @@ fn fits(
     effect: &AccountEffect,
     ahead: Ahead,
 ) -> [Fit; 3] {
-    let terms = terms::of(shards, effect.place, row);
-    [closed(row, &terms, busy, effect), room(row, busy, effect), limit(row, &terms, busy, effect, ahead)]
+    let controls = terms::of(shards, effect.place, row);
+    [closed(row, &controls, busy, effect), room(row, busy, effect), limit(row, &controls, busy, effect, ahead)]
 }
 
 /// The reason why a new account does not allow an effect.
 pub(crate) fn refusal(new: &AccountRow, effect: &AccountEffect) -> Option<Reason> {
-    let terms = &Terms::default();
-    let fits = [closed(new, terms, None, effect), room(new, None, effect), limit(new, terms, None, effect, Ahead::All)];
+    let controls = &Terms::default();
+    let fits =
+        [closed(new, controls, None, effect), room(new, None, effect), limit(new, controls, None, effect, Ahead::All)];
     fits.into_iter().find_map(|fit| match fit {
         Fit::Never(reason) => Some(reason),
         Fit::Now | Fit::Later => None,
@@ -341,7 +368,8 @@ impl InDoubtEffects {
         self.busy.or_default(place)
     }
 
-    /// Changes the operations at an account that are not in bundles. Removes the account if it has no operations afterwards.
+    /// Changes the operations at an account that are not in bundles. Removes the account if it has no operations
+    /// afterwards.
     fn change(&mut self, shards: &mut Shards, place: AccountRef, change: impl FnOnce(&mut Others)) {
         let busy = self.at_mut(shards, place);
         let others = busy.others.get_or_insert_default();
@@ -362,8 +390,8 @@ impl InDoubtEffects {
         shards.row_mut(place).busy = false;
     }
 
-    /// Whether an operation can proceed. If several accounts refuse it, a closed or frozen account takes precedence over a total
-    /// without room, and that over a balance rule; then the first account's reason counts.
+    /// Decides whether an operation can proceed. Among several reasons to reject it, a closed or frozen account comes
+    /// first, then an overflow, then a balance rule. Ties go to the first account.
     pub(crate) fn judge(&self, shards: &Shards, effects: &AccountEffects, ahead: Ahead) -> Fit {
         let mut all = Fit::Now;
         // One reason per check. Checks take precedence in order, whichever account they fail on.
@@ -386,8 +414,8 @@ impl InDoubtEffects {
     }
 
     /// The accounts at which a waiting operation must be reconsidered after a change: those where a rule limits it, or
-    /// where only in-doubt amounts leave no room. Accounts that merely receive are excluded, so that their traffic does
-    /// not wake it.
+    /// where only in-doubt amounts could cause an overflow. Accounts that merely receive are excluded, so that their
+    /// traffic does not wake it.
     pub(crate) fn obstacles(&self, shards: &Shards, effects: &AccountEffects) -> AccountEffects {
         let mut found = AccountEffects::default();
         for effect in effects.as_slice() {
@@ -407,7 +435,7 @@ impl InDoubtEffects {
         writes.any(|effect| self.others(shards, effect.place).is_some_and(|busy| busy.older_read(txn_age)))
     }
 
-    /// Whether a prepare is older than everything that blocks it, so that it may wait (hazards L1, L2).
+    /// The wait-die rule: a prepare may wait only if it is older than everything that blocks it.
     pub(crate) fn may_wait(&self, shards: &Shards, effects: &AccountEffects, txn_age: TxnAge) -> bool {
         effects.as_slice().iter().filter_map(|e| self.others(shards, e.place)).all(|busy| busy.all_younger(txn_age))
     }
@@ -448,12 +476,12 @@ impl InDoubtEffects {
         }
     }
 
-    /// Judges one side of a plain transfer that may not wait, and adds it if it can proceed now. It does not overtake operations that
-    /// wait for an account with nothing in doubt.
+    /// Checks one side of a bundled transfer, and reserves its amount if it can proceed now. It does not overtake
+    /// operations that wait for an account with nothing in doubt.
     pub(crate) fn hold_alone(&mut self, shards: &mut Shards, effect: &AccountEffect) -> Fit {
         let row = shards.row(effect.place);
         let known = self.of(row, effect.place);
-        if is_locked(known, effect) || known.is_some_and(|busy| busy.has(|it| !it.waiting_quiet.is_empty())) {
+        if is_locked(known, effect) || known.is_some_and(|busy| busy.has(|others| !others.waiting_quiet.is_empty())) {
             return Fit::Later;
         }
         let fits = fits(shards, row, known, effect, Ahead::All);
@@ -465,13 +493,15 @@ impl InDoubtEffects {
         Fit::Now
     }
 
-    /// Makes memory fetch several accounts with what is in doubt there, side by side.
+    /// Prefetches several accounts and their in-doubt entries into the CPU cache, so that the misses overlap.
     pub(crate) fn fetch(&self, shards: &Shards, places: &[AccountRef]) {
         // One field in each cache line of a row.
         let ends = |row: &AccountRow| row.balances.debits_pending as usize | usize::from(row.busy);
         black_box(places.iter().fold(0, |all, place| all | ends(shards.row(*place))));
         let entries = places.iter().filter_map(|place| self.busy.get(place));
-        black_box(entries.fold(0, |all, busy| all | busy.bundled | busy.others.as_ref().map_or(0, |it| it.writers)));
+        black_box(
+            entries.fold(0, |all, busy| all | busy.bundled | busy.others.as_ref().map_or(0, |others| others.writers)),
+        );
     }
 
     /// Removes an effect added by [`InDoubtEffects::hold_alone`]. Returns whether operations wait at the account.
@@ -480,7 +510,7 @@ impl InDoubtEffects {
         busy.debits = busy.debits.checked_sub(effect.debit.grows).expect(HELD);
         busy.credits = busy.credits.checked_sub(effect.credit.grows).expect(HELD);
         busy.bundled = busy.bundled.checked_sub(1).expect(HELD);
-        let is_awaited = busy.has(|it| !it.claims.is_empty());
+        let is_awaited = busy.has(|others| !others.claims.is_empty());
         if busy.bundled == 0 && busy.others.is_none() {
             self.remove(shards, effect.place);
         }
@@ -491,7 +521,7 @@ impl InDoubtEffects {
     pub(crate) fn claim(
         &mut self,
         shards: &mut Shards,
-        turn: QueuePosition,
+        position: QueuePosition,
         txn_age: TxnAge,
         effects: &AccountEffects,
     ) {
@@ -499,7 +529,7 @@ impl InDoubtEffects {
             self.change(shards, effect.place, |others| {
                 let debit = effect.debit_net().takes;
                 let credit = effect.credit_net().takes;
-                let before = others.claims.insert(turn, Claim { txn_age, debit, credit });
+                let before = others.claims.insert(position, Claim { txn_age, debit, credit });
                 assert!(before.is_none(), "an operation waits only once at an account");
                 if effect.is_quiet() {
                     others.waiting_quiet.insert(txn_age);
@@ -512,13 +542,13 @@ impl InDoubtEffects {
     pub(crate) fn unclaim(
         &mut self,
         shards: &mut Shards,
-        turn: QueuePosition,
+        position: QueuePosition,
         txn_age: TxnAge,
         effects: &AccountEffects,
     ) {
         for effect in effects.as_slice() {
             self.change(shards, effect.place, |others| {
-                assert!(others.claims.remove(&turn).is_some(), "an operation waits where it was put");
+                assert!(others.claims.remove(&position).is_some(), "an operation waits where it was put");
                 if effect.is_quiet() {
                     assert!(others.waiting_quiet.remove(&txn_age), "an operation waits where it was put");
                 }
@@ -540,7 +570,7 @@ impl InDoubtEffects {
         self.check(shards, effects)?;
         let fits = |effect: &AccountEffect| {
             let Some(busy) = self.at(shards, effect.place) else { return true };
-            busy.sums().and(Sums::of(effect)).is_some() && !busy.has(|it| it.prepared.get(&txn_age).is_some())
+            busy.sums().and(Sums::of(effect)).is_some() && !busy.has(|others| others.prepared.get(&txn_age).is_some())
         };
         if !effects.as_slice().iter().all(fits) {
             return Err("more in doubt at an account than fits, or a transaction twice");
@@ -561,12 +591,12 @@ impl InDoubtEffects {
     pub(crate) fn load_claim(
         &mut self,
         shards: &mut Shards,
-        turn: QueuePosition,
+        position: QueuePosition,
         txn_age: TxnAge,
         effects: &AccountEffects,
     ) -> Result<(), Fault> {
         self.check(shards, effects)?;
-        self.claim(shards, turn, txn_age, effects);
+        self.claim(shards, position, txn_age, effects);
         Ok(())
     }
 

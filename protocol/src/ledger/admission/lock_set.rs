@@ -11,14 +11,14 @@ use crate::planted::{Bug, planted};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
 /// The net effect of an operation under one balance limit, after offsetting its own opposite amounts. Sums over all
-/// in-doubt operations fit 128 bits, because the totals have room for them; `frees` and `grants` together need not.
+/// in-doubt operations fit 128 bits, because they were checked for overflow; `frees` and `grants` together need not.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct NetChange {
-    /// The room that it takes.
+    /// The headroom that it takes.
     pub(super) takes: u128,
-    /// The room that it gives by releasing amounts on the limited side.
+    /// The headroom that it adds by releasing amounts on the limited side.
     pub(super) frees: u128,
-    /// The room that it gives by posting on the other side.
+    /// The headroom that it adds by posting on the other side.
     pub(super) grants: u128,
 }
 
@@ -100,7 +100,8 @@ impl AccountEffect {
         adds(&self.debit) || planted!(Bug::ClosedForDebitsOnly => false, else adds(&self.credit))
     }
 
-    /// Whether a freeze refuses it. Gross amounts count: a release must not hide a payment (hazard R25).
+    /// Whether a freeze refuses it. Gross amounts count: otherwise releasing a hold of 100 and paying out 100 would net
+    /// to zero and pass.
     pub(super) fn is_stopped_by(&self, freeze: Freeze) -> bool {
         let adds = |side: &SideChange| side.grows > 0 || side.posts > 0;
         match freeze {

@@ -1,10 +1,16 @@
-//! Locks on keys and pending transfers, held by prepared transactions, and the operations that wait for them.
+//! The lock table: locks on keys, holds and new account ids, and the operations that wait for them.
 //!
-//! Reading a key locks it shared, writing it locks it exclusively, and a scan locks its range, including absent keys
-//! (hazard S6). Locks are only held from prepare to resolve. An operation within one group runs at once or waits, and
-//! holds nothing. An operation that waits for a key waits at the key's part, and is reconsidered when any lock in that
-//! part is released. A pending transfer is a part of its own: beginning or ending it locks it, so that it ends only
-//! once, and with the same result in both groups. The same applies to the id of an account that is being created.
+//! Cross-group transactions use strict two-phase locking (Eswaran et al., 1976), from their prepare until their
+//! decision is applied. A single-group operation takes no locks: it waits until they are free, and then runs in one
+//! step.
+//!
+//! - A read locks its key shared, and a write locks it exclusively.
+//! - A scan locks its whole range, including absent keys, which prevents phantoms.
+//! - Creating or ending a hold locks it, so that it ends only once, and with the same result in both groups.
+//! - Creating an account locks its id.
+//!
+//! Locks are grouped by the *part* of their key, which no scan crosses. Each hold and account id is a part of its own.
+//! An operation waits at the part, and is reconsidered when any lock there is released.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,8 +65,8 @@ impl Lock {
         }
     }
 
-    /// What a lock on a pending transfer or an account is about. No pending transfer has the id 0, so an attempt to end such a
-    /// one at worst waits for the creation of its debit account.
+    /// The id under which a lock on a hold or an account is indexed. Accounts use the transfer id 0, which no hold has.
+    /// At worst, an invalid attempt to end hold 0 waits for the creation of its debit account.
     fn single(&self) -> TxnId {
         match *self {
             Lock::Pending(txn) => txn,
@@ -250,7 +256,7 @@ impl Locks {
         locks.iter().all(|lock| self.part(lock).is_none_or(|part| part.claims() + locks.len() <= WAITING_LIMIT))
     }
 
-    /// Whether a prepare is older than everything that blocks it, so that it may wait (hazards L1, L2).
+    /// The wait-die rule: a prepare may wait only if it is older than everything that blocks it.
     pub(crate) fn may_wait(&self, locks: &[Lock], txn_age: TxnAge) -> bool {
         let older = |lock: &Lock| {
             self.part(lock).is_none_or(|part| part.claims_in_way_of(lock).all(|(_, other)| txn_age < other))
@@ -282,23 +288,23 @@ impl Locks {
     }
 
     /// Adds an operation that waits for its locks.
-    pub(crate) fn claim(&mut self, turn: QueuePosition, txn_age: TxnAge, locks: &[Lock]) {
+    pub(crate) fn claim(&mut self, position: QueuePosition, txn_age: TxnAge, locks: &[Lock]) {
         for lock in locks {
             self.change(lock, |part| {
                 let waiting = part.waiting.get_or_insert_default();
-                waiting.claims.insert((turn, txn_age), lock);
-                waiting.turns.insert(turn);
+                waiting.claims.insert((position, txn_age), lock);
+                waiting.turns.insert(position);
             });
         }
     }
 
     /// Removes a waiting operation.
-    pub(crate) fn unclaim(&mut self, turn: QueuePosition, txn_age: TxnAge, locks: &[Lock]) {
+    pub(crate) fn unclaim(&mut self, position: QueuePosition, txn_age: TxnAge, locks: &[Lock]) {
         for lock in locks {
             self.change(lock, |part| {
                 let waiting = part.waiting.as_mut().expect("only waiting operations are removed");
-                waiting.claims.remove((turn, txn_age), lock);
-                waiting.turns.remove(&turn);
+                waiting.claims.remove((position, txn_age), lock);
+                waiting.turns.remove(&position);
                 if waiting.claims.len == 0 {
                     part.waiting = None;
                 }
@@ -334,10 +340,10 @@ impl Locks {
 }
 
 /// Whether a waiting operation has precedence.
-fn is_ahead((turn, txn_age): (QueuePosition, TxnAge), ahead: Ahead) -> bool {
+fn is_ahead((position, txn_age): (QueuePosition, TxnAge), ahead: Ahead) -> bool {
     match ahead {
         Ahead::All => true,
-        Ahead::Older(own) => turn.lane != PriorityClass::Local || txn_age < own,
-        Ahead::Before(own) => turn < own,
+        Ahead::Older(own) => position.lane != PriorityClass::Local || txn_age < own,
+        Ahead::Before(own) => position < own,
     }
 }

@@ -1,7 +1,19 @@
-//! Decides which operations may proceed and which wait: in-doubt effects on accounts, locks, and the queue.
+//! Concurrency control: decides whether an operation proceeds, waits or is rejected.
 //!
-//! An operation proceeds when its accounts have room for it whatever happens to the transactions in doubt, its locks
-//! are free, and it overtakes no operation with precedence. Otherwise it waits for whatever blocks it, or is rejected.
+//! An operation proceeds if its accounts have headroom for it however the in-doubt transactions end ([`in_doubt`]), its
+//! [`locks`] are free, and it overtakes no operation that has precedence in the [`queue`].
+//!
+//! Deadlocks are prevented by wait-die (Rosenkrantz, Stearns and Lewis, "System Level Concurrency Control for
+//! Distributed Database Systems", 1978). A prepare that is blocked by an older transaction votes `Die`, and is retried
+//! with its original age, so that it eventually becomes the oldest.
+//!
+//! # Invariants
+//!
+//! - A prepare waits only for younger transactions, or for bundles, which never wait. So no cycle can form, even across
+//!   groups.
+//! - A waiting operation holds nothing in this group. It acquires everything that it needs at once.
+//! - A change at an account or lock wakes the operations that wait there, and all of them are reconsidered before the
+//!   entry ends.
 
 pub(crate) mod budget;
 pub(crate) mod fences;
@@ -69,7 +81,7 @@ impl Admission {
         }
     }
 
-    /// Whether the accounts have room for an operation, and its locks are free.
+    /// Decides whether an operation can proceed, given the headroom of its accounts and its locks.
     pub(crate) fn judge(&self, shards: &Shards, needs: &LockSet, ahead: Ahead) -> Fit {
         match self.judge_effects(shards, &needs.effects, ahead) {
             Fit::Now if !self.locks.are_free(needs.locks(), ahead) => Fit::Later,
@@ -82,7 +94,7 @@ impl Admission {
         self.in_doubt.judge(shards, effects, ahead)
     }
 
-    /// The rejection of an operation that was judged [`Fit::Never`], with the first account that refuses it for this reason.
+    /// Turns a [`Fit::Never`] into a rejection that blames the first account that refuses for this reason.
     #[cold]
     pub(crate) fn rejection(&self, shards: &Shards, effects: &AccountEffects, reason: Reason) -> Rejection {
         let refuses = |effect: &&AccountEffect| {
@@ -94,7 +106,8 @@ impl Admission {
         Rejection { reason, blame }
     }
 
-    /// Whether a user can afford to have these locks compared with those that are held or awaited. Charges that if so.
+    /// Charges a user for comparing these locks with those that are held or awaited. Returns false, and charges
+    /// nothing, if the user's budget does not allow it.
     pub(crate) fn affords(&mut self, user: UserNumber, needs: &LockSet) -> bool {
         let steps = needs.locks().iter().map(|lock| self.locks.comparisons(lock)).sum::<usize>() / COMPARISONS_PER_STEP;
         let is_affordable = steps == 0 || (steps <= STEPS_PER_USER && self.budget.is_open_to(user));
@@ -104,8 +117,8 @@ impl Admission {
         is_affordable
     }
 
-    /// As [`Admission::is_locked`], for the locks of one query. `compared` counts their comparisons; once these are too many,
-    /// everything counts as locked.
+    /// As [`Admission::is_locked`], for the locks of one query. `compared` counts their comparisons; once these are too
+    /// many, everything counts as locked.
     pub(crate) fn seems_locked(&self, lock: &Lock, compared: &mut usize) -> bool {
         *compared += self.locks.comparisons(lock);
         *compared > STEPS_PER_USER * COMPARISONS_PER_STEP || self.is_locked(lock)
@@ -116,7 +129,7 @@ impl Admission {
         self.locks.may_queue(needs.locks())
     }
 
-    /// Whether a prepare is older than everything that blocks it, so that it may wait (hazards L1, L2).
+    /// The wait-die rule: a prepare may wait only if it is older than everything that blocks it.
     pub(crate) fn may_wait(&self, shards: &Shards, needs: &LockSet, txn_age: TxnAge) -> bool {
         self.in_doubt.may_wait(shards, &needs.effects, txn_age) && self.locks.may_wait(needs.locks(), txn_age)
     }
@@ -151,7 +164,8 @@ impl Admission {
         self.in_doubt.hold(shards, &needs.effects, txn_age);
         self.locks.hold(needs.locks(), txn_age);
         touch(shards, needs, slot);
-        // Waiting prepares may have become younger than a prepared transaction; they must not wait for an older one.
+        // A waiting prepare may now be blocked by this older transaction. Wake it, so that it dies instead of risking a
+        // deadlock.
         self.stir_all(shards, needs, None);
     }
 
@@ -163,8 +177,8 @@ impl Admission {
         self.stir_all(shards, needs, None);
     }
 
-    /// Judges an effect of a transfer that may not wait, and reserves what it needs if it can proceed, in the entry at
-    /// `slot`. It has no age, because anybody may wait for it.
+    /// Checks one side of a bundled transfer in the entry at `slot`, and reserves its amount if it can proceed. It
+    /// needs no age: it never waits, so any operation may wait for it.
     pub(crate) fn hold_alone(&mut self, shards: &mut Shards, effect: &AccountEffect, slot: Slot) -> Fit {
         let fit = self.in_doubt.hold_alone(shards, effect);
         if fit == Fit::Now {
@@ -173,7 +187,7 @@ impl Admission {
         fit
     }
 
-    /// Makes memory fetch what releasing and posting need at several accounts.
+    /// Prefetches into the CPU cache the data needed to release and post at several accounts.
     pub(crate) fn fetch(&self, shards: &Shards, places: &[AccountRef]) {
         self.in_doubt.fetch(shards, places);
     }
@@ -209,30 +223,30 @@ impl Admission {
     pub(crate) fn enqueue(
         &mut self,
         shards: &mut Shards,
-        lane: PriorityClass,
-        (what, txn_age, requesters): (QueuedKind, TxnAge, Vec<Requester>),
+        class: PriorityClass,
+        (kind, txn_age, requesters): (QueuedKind, TxnAge, Vec<Requester>),
         deadline: LogTime,
         needs: &LockSet,
     ) -> QueuePosition {
-        let at = match lane {
+        let blockers = match class {
             PriorityClass::Read => needs.clone(),
             PriorityClass::Prepare | PriorityClass::Local => self.obstacles(shards, needs),
         };
-        let turn = self.queue.next_turn(lane);
-        self.claim(shards, turn, txn_age, &at);
-        self.queue.insert(turn, QueuedOperation { what, txn_age, deadline, at, requesters });
-        turn
+        let position = self.queue.next_turn(class);
+        self.claim(shards, position, txn_age, &blockers);
+        self.queue.insert(position, QueuedOperation { what: kind, txn_age, deadline, at: blockers, requesters });
+        position
     }
 
     /// Removes an operation from the queue, and wakes those behind it.
     ///
     /// # Panics
     /// If it is not in the queue.
-    pub(crate) fn dequeue(&mut self, shards: &mut Shards, turn: QueuePosition) -> QueuedOperation {
-        let waiter = self.queue.remove(turn).expect("the operation is in the queue");
-        self.in_doubt.unclaim(shards, turn, waiter.txn_age, &waiter.at.effects);
-        self.locks.unclaim(turn, waiter.txn_age, waiter.at.locks());
-        self.stir_all(shards, &waiter.at, Some(turn));
+    pub(crate) fn dequeue(&mut self, shards: &mut Shards, position: QueuePosition) -> QueuedOperation {
+        let waiter = self.queue.remove(position).expect("the operation is in the queue");
+        self.in_doubt.unclaim(shards, position, waiter.txn_age, &waiter.at.effects);
+        self.locks.unclaim(position, waiter.txn_age, waiter.at.locks());
+        self.stir_all(shards, &waiter.at, Some(position));
         waiter
     }
 
@@ -240,42 +254,44 @@ impl Admission {
     ///
     /// # Panics
     /// If it is not in the queue.
-    pub(crate) fn keep_waiting(&mut self, shards: &mut Shards, turn: QueuePosition, needs: &LockSet) {
-        let waiter = self.queue.get(turn).expect("the operation is in the queue");
+    pub(crate) fn keep_waiting(&mut self, shards: &mut Shards, position: QueuePosition, needs: &LockSet) {
+        let waiter = self.queue.get(position).expect("the operation is in the queue");
         let txn_age = waiter.txn_age;
         let before = waiter.at.clone();
-        let at = self.obstacles(shards, needs);
-        if at == before {
+        let blockers = self.obstacles(shards, needs);
+        if blockers == before {
             return;
         }
+
         // Add new accounts before removing old ones, so that no account is dropped in between.
-        let new = at.effects.without(&before.effects);
-        let old = before.effects.without(&at.effects);
+        let new = blockers.effects.without(&before.effects);
+        let old = before.effects.without(&blockers.effects);
         // Where only the amount differs, the old claim goes first, because there is one claim per account.
         let (same, gone) = old.clone().partition(|old| new.as_slice().iter().any(|new| new.place == old.place));
-        self.in_doubt.unclaim(shards, turn, txn_age, &same);
-        self.in_doubt.claim(shards, turn, txn_age, &new);
-        self.in_doubt.unclaim(shards, turn, txn_age, &gone);
-        self.queue.move_to(turn, at);
+        self.in_doubt.unclaim(shards, position, txn_age, &same);
+        self.in_doubt.claim(shards, position, txn_age, &new);
+        self.in_doubt.unclaim(shards, position, txn_age, &gone);
+
+        self.queue.move_to(position, blockers);
         for effect in old.as_slice() {
-            self.wake(shards, WaitPoint::Account(effect.place), Some(turn));
+            self.wake(shards, WaitPoint::Account(effect.place), Some(position));
         }
     }
 
-    /// Adds a requester who gets the result of a waiting operation (hazard S16). Returns false if there is no room.
-    pub(crate) fn attach(&mut self, turn: QueuePosition, requester: Requester) -> bool {
-        self.queue.attach(turn, requester)
+    /// Adds a retry to a waiting operation, to share its result. Returns false if the queue is full.
+    pub(crate) fn attach(&mut self, position: QueuePosition, requester: Requester) -> bool {
+        self.queue.attach(position, requester)
     }
 
     /// Another client reads the same account: extends the deadline of the waiting read if necessary.
-    pub(crate) fn extend(&mut self, turn: QueuePosition, deadline: LogTime) {
-        self.queue.extend(turn, deadline);
+    pub(crate) fn extend(&mut self, position: QueuePosition, deadline: LogTime) {
+        self.queue.extend(position, deadline);
     }
 
     /// Registers a waiting operation at the accounts and locks of `at`.
-    fn claim(&mut self, shards: &mut Shards, turn: QueuePosition, txn_age: TxnAge, at: &LockSet) {
-        self.in_doubt.claim(shards, turn, txn_age, &at.effects);
-        self.locks.claim(turn, txn_age, at.locks());
+    fn claim(&mut self, shards: &mut Shards, position: QueuePosition, txn_age: TxnAge, at: &LockSet) {
+        self.in_doubt.claim(shards, position, txn_age, &at.effects);
+        self.locks.claim(position, txn_age, at.locks());
     }
 
     /// What an operation that cannot proceed waits for: its locks, and the accounts that block it.
@@ -291,7 +307,7 @@ impl Admission {
         shards: &mut Shards,
         row: (QueuePosition, QueuedOperation),
     ) -> Result<(), Fault> {
-        let (turn, waiter) = row;
+        let (position, waiter) = row;
         let txn_age = waiter.txn_age;
         let at = waiter.at.clone();
         match &waiter.what {
@@ -301,9 +317,9 @@ impl Admission {
             QueuedKind::Transfer(waiting) => self.in_doubt.check(shards, &waiting.effects)?,
             _ => {}
         }
-        self.queue.load(turn, waiter)?;
-        self.in_doubt.load_claim(shards, turn, txn_age, &at.effects)?;
-        self.locks.claim(turn, txn_age, at.locks());
+        self.queue.load(position, waiter)?;
+        self.in_doubt.load_claim(shards, position, txn_age, &at.effects)?;
+        self.locks.claim(position, txn_age, at.locks());
         Ok(())
     }
 
@@ -317,7 +333,8 @@ impl Admission {
     /// # Panics
     /// If any of them still has to be reconsidered, which never happens between two entries.
     pub(crate) fn snapshot(&self) -> Vec<(QueuePosition, Arc<QueuedOperation>)> {
-        // In-doubt effects and locks are derived from the prepared and waiting operations. Fences have their own section.
+        // In-doubt effects and locks are derived from the prepared and waiting operations. Fences have their own
+        // section.
         let Admission { in_doubt: _, locks: _, queue, woken, budget: _, fences: _ } = self;
         assert!(woken.is_empty(), "no operation has to be reconsidered between two entries");
         queue.snapshot()
@@ -332,8 +349,8 @@ impl Admission {
     }
 
     /// Puts back what [`next_woken`](Self::next_woken) has returned.
-    pub(crate) fn wake_again(&mut self, turn: QueuePosition, wait_point: WaitPoint) {
-        self.woken.mark(wait_point, turn);
+    pub(crate) fn wake_again(&mut self, position: QueuePosition, wait_point: WaitPoint) {
+        self.woken.mark(wait_point, position);
     }
 
     /// Schedules all operations that wait at `wait_point` for reconsideration, starting after `after`.
@@ -342,8 +359,8 @@ impl Admission {
             WaitPoint::Account(place) => self.in_doubt.at(shards, place).and_then(|busy| busy.next_claim(after)),
             WaitPoint::Part(part) => self.locks.next_waiting(part, after),
         };
-        if let Some(turn) = next {
-            self.woken.mark(wait_point, turn);
+        if let Some(position) = next {
+            self.woken.mark(wait_point, position);
         }
     }
 

@@ -47,13 +47,14 @@ impl Decode for PriorityClass {
 pub(crate) struct QueuePosition {
     /// The priority.
     pub(crate) lane: PriorityClass,
-    /// The number of operations that waited before it, ever.
+    /// A sequence number, in the order of arrival.
     pub(crate) arrival: u64,
 }
 
 wire_struct!(QueuePosition { lane, arrival });
 
-/// The waiting operations that an operation may not overtake (hazard L3).
+/// The waiting operations that an operation may not overtake. Without this rule, a stream of small debits could starve
+/// a large one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Ahead {
     /// All: for a new operation within this group.

@@ -1,10 +1,11 @@
 //! The queue of waiting operations: one per group, bounded and deterministic, with deadlines in log time.
 //!
-//! A waiting operation holds nothing; it gets everything that it needs at once. The queue has three priority classes.
-//! Reads come first: they are reconsidered before anything is granted, and hold nothing afterwards (hazard L4). Then
-//! prepares: a prepare waits only if it is older than every prepare that blocks it. So prepares wait only for younger
-//! ones, and never for operations within one group (hazards L1, L2). Operations within this group come last. Within a
-//! class the order is that of arrival.
+//! There are three priority classes, each in order of arrival:
+//!
+//! 1. Reads. They are reconsidered before anything is granted, so they catch the moment at which nothing is in doubt.
+//! 2. Prepares. One waits only if it is older than everything that blocks it.
+//! 3. Single-group operations. They may wait for anything, so a prepare that queued behind them could deadlock through
+//!    them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -124,18 +125,18 @@ wire_struct!(QueuedOperation { what, txn_age, deadline, at, requesters });
 
 impl QueuedOperation {
     /// Adds the operation to a digest.
-    pub(crate) fn digest(&self, turn: QueuePosition, sum: &mut DigestSum) {
+    pub(crate) fn digest(&self, position: QueuePosition, sum: &mut DigestSum) {
         // What it waits for is derived from the rest of the state.
         let QueuedOperation { what, txn_age, deadline, at: _, requesters } = self;
-        let lane = turn.lane as u8;
-        let arrival = turn.arrival;
+        let class = position.lane as u8;
+        let arrival = position.arrival;
         let (kind, account, content, by) = match what {
             QueuedKind::Transfer(waiting) => (1u8, AccountId(0), waiting.transfer.checksum(), waiting.by),
             QueuedKind::Prepare(_) => (2, AccountId(0), 0, UserNumber::NONE),
             QueuedKind::Read(account, _) => (3, *account, 0, UserNumber::NONE),
             QueuedKind::Transaction(waiting) => (4, AccountId(0), waiting.digest.checksum(), waiting.by),
         };
-        let head: [&dyn Encode; 4] = [&lane, &arrival, &txn_age.age, &txn_age.txn];
+        let head: [&dyn Encode; 4] = [&class, &arrival, &txn_age.age, &txn_age.txn];
         let rest: [&dyn Encode; 4] = [deadline, &kind, &account, &(content, by)];
         sum.row(b'w', &[head, rest].concat());
         for (number, requester) in requesters.iter().enumerate() {
@@ -163,11 +164,12 @@ pub(crate) struct Queue {
     reads: Table<AccountId, QueuePosition>,
     expiry: BTreeSet<(LogTime, QueuePosition)>,
     arrivals: u64,
+    /// The number of requesters beyond the first of each operation.
     attached: usize,
     /// The memory of the waiting transactions in bytes, in total and by user.
     bytes: usize,
     bytes_of: BTreeMap<UserNumber, usize>,
-    /// The requesters of each user's operations.
+    /// The number of requesters of each user's operations.
     places: Tally<UserNumber>,
 }
 
@@ -192,13 +194,13 @@ impl Queue {
         self.waiters.len() + self.attached >= self.limit
     }
 
-    /// The places, as a user sees them.
+    /// The queue's capacity, and a user's share of it.
     pub(crate) fn places_for(&self, user: UserNumber) -> Pool {
         let own = (user != UserNumber::NONE).then(|| self.places.of(Some(&user)));
         Pool { limit: self.limit, used: self.waiters.len() + self.attached, own }
     }
 
-    /// Whether a user's transaction gets a place and memory.
+    /// Whether a transaction fits into its user's share of the queue's length and memory.
     pub(crate) fn has_room_for(&self, queued: &QueuedTransaction, by: &Grant) -> bool {
         let own = self.bytes_of.get(&queued.by).copied().unwrap_or(0);
         let memory = Pool { limit: BYTES_LIMIT, used: self.bytes, own: Some(own) };
@@ -228,36 +230,36 @@ impl Queue {
     }
 
     /// The position of the next operation with this priority.
-    pub(crate) fn next_turn(&mut self, lane: PriorityClass) -> QueuePosition {
+    pub(crate) fn next_turn(&mut self, class: PriorityClass) -> QueuePosition {
         self.arrivals += 1;
-        QueuePosition { lane, arrival: self.arrivals }
+        QueuePosition { lane: class, arrival: self.arrivals }
     }
 
     /// Adds an operation at its position.
-    pub(crate) fn insert(&mut self, turn: QueuePosition, waiter: QueuedOperation) {
+    pub(crate) fn insert(&mut self, position: QueuePosition, waiter: QueuedOperation) {
         assert!(!self.is_exhausted(), "the queue is not full");
         let before = match &waiter.what {
-            QueuedKind::Transfer(waiting) => self.named.insert(TxnId::from(&waiting.transfer), turn),
+            QueuedKind::Transfer(waiting) => self.named.insert(TxnId::from(&waiting.transfer), position),
             QueuedKind::Transaction(waiting) => {
                 let bytes = waiting.transaction.memory();
                 self.bytes += bytes;
                 *self.bytes_of.entry(waiting.by).or_default() += bytes;
-                self.named.insert(waiting.txn, turn)
+                self.named.insert(waiting.txn, position)
             }
-            QueuedKind::Read(account, _) => self.reads.insert(*account, turn),
+            QueuedKind::Read(account, _) => self.reads.insert(*account, position),
             QueuedKind::Prepare(_) => None,
         };
         assert!(before.is_none(), "only one operation waits under an id");
-        self.expiry.insert((waiter.deadline, turn));
+        self.expiry.insert((waiter.deadline, position));
         self.places.add(waiter.what.user(), waiter.requesters.len());
-        let before = self.waiters.insert(turn, Arc::new(waiter));
+        let before = self.waiters.insert(position, Arc::new(waiter));
         assert!(before.is_none(), "each waiting operation has its own position");
     }
 
     /// Removes the operation at a position.
-    pub(crate) fn remove(&mut self, turn: QueuePosition) -> Option<QueuedOperation> {
-        let waiter = Arc::unwrap_or_clone(self.waiters.remove(&turn)?);
-        assert!(self.expiry.remove(&(waiter.deadline, turn)), "every waiting operation expires");
+    pub(crate) fn remove(&mut self, position: QueuePosition) -> Option<QueuedOperation> {
+        let waiter = Arc::unwrap_or_clone(self.waiters.remove(&position)?);
+        assert!(self.expiry.remove(&(waiter.deadline, position)), "every waiting operation expires");
         self.places.remove(waiter.what.user(), waiter.requesters.len());
         match &waiter.what {
             QueuedKind::Transfer(waiting) => {
@@ -280,17 +282,17 @@ impl Queue {
     }
 
     /// The operation at a position.
-    pub(crate) fn get(&self, turn: QueuePosition) -> Option<&QueuedOperation> {
-        self.waiters.get(&turn).map(|waiter| &**waiter)
+    pub(crate) fn get(&self, position: QueuePosition) -> Option<&QueuedOperation> {
+        self.waiters.get(&position).map(|waiter| &**waiter)
     }
 
     /// Updates what an operation waits for.
-    pub(crate) fn move_to(&mut self, turn: QueuePosition, at: LockSet) {
-        self.waiter(turn).at = at;
+    pub(crate) fn move_to(&mut self, position: QueuePosition, at: LockSet) {
+        self.waiter(position).at = at;
     }
 
-    fn waiter(&mut self, turn: QueuePosition) -> &mut QueuedOperation {
-        Arc::make_mut(self.waiters.get_mut(&turn).expect("the operation is in the queue"))
+    fn waiter(&mut self, position: QueuePosition) -> &mut QueuedOperation {
+        Arc::make_mut(self.waiters.get_mut(&position).expect("the operation is in the queue"))
     }
 
     /// The operation of this group that waits under an id, if any.
@@ -303,28 +305,28 @@ impl Queue {
         self.reads.get(&account).copied()
     }
 
-    /// Adds a requester who gets the result of a waiting operation (hazard S16). Returns false if there is no room.
-    pub(crate) fn attach(&mut self, turn: QueuePosition, requester: Requester) -> bool {
+    /// Adds a retry to a waiting operation, to share its result. Returns false if the queue is full.
+    pub(crate) fn attach(&mut self, position: QueuePosition, requester: Requester) -> bool {
         let is_crowded = |waiter: &QueuedOperation| {
             matches!(waiter.what, QueuedKind::Transaction(_)) && waiter.requesters.len() >= REQUESTERS_LIMIT
         };
-        let user = self.get(turn).and_then(|waiter| waiter.what.user()).copied();
-        if !self.places_for(user.unwrap_or(UserNumber::NONE)).admits(1) || self.get(turn).is_some_and(is_crowded) {
+        let user = self.get(position).and_then(|waiter| waiter.what.user()).copied();
+        if !self.places_for(user.unwrap_or(UserNumber::NONE)).admits(1) || self.get(position).is_some_and(is_crowded) {
             return false;
         }
         self.places.add(user.as_ref(), 1);
         self.attached += 1;
-        self.waiter(turn).requesters.push(requester);
+        self.waiter(position).requesters.push(requester);
         true
     }
 
     /// Extends the deadline of a waiting read if necessary.
-    pub(crate) fn extend(&mut self, turn: QueuePosition, deadline: LogTime) {
-        let waiter = Arc::make_mut(self.waiters.get_mut(&turn).expect("the operation is in the queue"));
+    pub(crate) fn extend(&mut self, position: QueuePosition, deadline: LogTime) {
+        let waiter = Arc::make_mut(self.waiters.get_mut(&position).expect("the operation is in the queue"));
         if deadline > waiter.deadline {
-            assert!(self.expiry.remove(&(waiter.deadline, turn)), "every waiting operation expires");
+            assert!(self.expiry.remove(&(waiter.deadline, position)), "every waiting operation expires");
             waiter.deadline = deadline;
-            self.expiry.insert((deadline, turn));
+            self.expiry.insert((deadline, position));
         }
     }
 
@@ -335,12 +337,12 @@ impl Queue {
 
     /// The first operation whose deadline has passed.
     pub(crate) fn expired(&self, now: LogTime) -> Option<QueuePosition> {
-        self.expiry.first().filter(|(deadline, _)| *deadline <= now).map(|(_, turn)| *turn)
+        self.expiry.first().filter(|(deadline, _)| *deadline <= now).map(|(_, position)| *position)
     }
 
     /// All operations, in queue order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&QueuePosition, &QueuedOperation)> {
-        self.waiters.iter().map(|(turn, waiter)| (turn, &**waiter))
+        self.waiters.iter().map(|(position, waiter)| (position, &**waiter))
     }
 
     /// All operations, in queue order, sharing their content with the queue.
@@ -358,13 +360,13 @@ impl Queue {
             bytes_of: _,
             places: _,
         } = self;
-        waiters.iter().map(|(turn, waiter)| (*turn, Arc::clone(waiter))).collect()
+        waiters.iter().map(|(position, waiter)| (*position, Arc::clone(waiter))).collect()
     }
 
     /// All waiting prepares.
     pub(crate) fn prepares(&self) -> impl Iterator<Item = (QueuePosition, TxnId)> {
-        self.waiters.iter().filter_map(|(turn, waiter)| match &waiter.what {
-            QueuedKind::Prepare(txn) => Some((*turn, *txn)),
+        self.waiters.iter().filter_map(|(position, waiter)| match &waiter.what {
+            QueuedKind::Prepare(txn) => Some((*position, *txn)),
             _ => None,
         })
     }
@@ -375,7 +377,7 @@ impl Queue {
     }
 
     /// Loads the next operation of a snapshot.
-    pub(crate) fn load(&mut self, turn: QueuePosition, waiter: QueuedOperation) -> Result<(), Fault> {
+    pub(crate) fn load(&mut self, position: QueuePosition, waiter: QueuedOperation) -> Result<(), Fault> {
         let attached = match &waiter.what {
             QueuedKind::Transfer(_) | QueuedKind::Transaction(_) => waiter.requesters.len().checked_sub(1),
             QueuedKind::Prepare(_) | QueuedKind::Read(..) => waiter.requesters.is_empty().then_some(0),
@@ -388,14 +390,14 @@ impl Queue {
             QueuedKind::Prepare(_) => None,
         };
         let last = self.waiters.last_key_value().map(|(last, _)| *last);
-        if known.is_some() || last.is_some_and(|last| last >= turn) || turn.arrival > self.arrivals {
+        if known.is_some() || last.is_some_and(|last| last >= position) || position.arrival > self.arrivals {
             return Err("a waiter twice, or out of order");
         }
         if self.waiters.len() + self.attached + attached >= Pool::ceiling(self.limit) {
             return Err("more waiters than the limit");
         }
         self.attached += attached;
-        self.insert(turn, waiter);
+        self.insert(position, waiter);
         Ok(())
     }
 

@@ -14,24 +14,24 @@ pub(crate) struct WakeList {
 }
 
 impl WakeList {
-    /// Schedules the operations that wait at `wait_point`, from `turn` on.
-    pub(crate) fn mark(&mut self, wait_point: WaitPoint, turn: QueuePosition) {
+    /// Schedules the operations that wait at `wait_point`, from `position` on.
+    pub(crate) fn mark(&mut self, wait_point: WaitPoint, position: QueuePosition) {
         match self.cursors.get(&wait_point) {
-            Some(earlier) if *earlier <= turn => return,
+            Some(earlier) if *earlier <= position => return,
             Some(later) => {
                 self.next.remove(&(*later, wait_point));
             }
             None => {}
         }
-        self.cursors.insert(wait_point, turn);
-        self.next.insert((turn, wait_point));
+        self.cursors.insert(wait_point, position);
+        self.next.insert((position, wait_point));
     }
 
     /// Removes and returns the next operation, with the account or part that changed.
     pub(crate) fn pop(&mut self) -> Option<(QueuePosition, WaitPoint)> {
-        let (turn, wait_point) = self.next.pop_first()?;
+        let (position, wait_point) = self.next.pop_first()?;
         self.cursors.remove(&wait_point);
-        Some((turn, wait_point))
+        Some((position, wait_point))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

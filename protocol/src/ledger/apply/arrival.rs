@@ -1,4 +1,13 @@
-//! Applies move commands at the target: starts the copy, imports its pieces, and executes the decision.
+//! Applies move commands at the target: starts the copy, imports its pieces, and executes the source's decision.
+//!
+//! A move is a two-phase commit that the source coordinates. Reporting a copy as `Complete` is the target's yes vote.
+//!
+//! # Invariants
+//!
+//! - Each piece is imported once, in order, and only from the current stream.
+//! - A copy is complete only if it matches its *seal*, the source's summary of the frozen data.
+//! - A copy serves no request until the source's commit is applied here.
+//! - A delayed message never restarts a move that has ended.
 
 use std::collections::BTreeMap;
 
@@ -27,15 +36,17 @@ use crate::planted::{Bug, planted};
 use crate::time::{Moment, Span};
 use crate::wire::codec::{Decode, Reader};
 
-/// How far the source's date may be ahead of this group's. The target takes it over, so that the dates of a shard never go
-/// back (hazard G23); if it were further ahead, pending transfers of other shards would expire early.
+/// How far the source's date may be ahead of this group's. The target adopts that date, so that a shard's dates never
+/// go backwards. A larger jump would expire the holds of other shards early.
 const DATES_WITHIN: Span = Span::from_millis(1_000);
 
-/// Begins a copy, continues one with another stream, or repeats its progress.
+/// Handles an offer: begins a copy, continues it with a new stream, or reports its progress again.
 pub(super) fn expect(state: &mut LedgerState, Offer { stream, size }: Offer, outputs: &mut Vec<Output>) {
     if state.moves.is_closed {
         return; // The source cancels the move once it knows.
     }
+
+    // Ignore delayed offers: those of a move that has ended, and those of a superseded stream.
     let id = stream.id;
     let Moves { arrivals, cancelled, ended, .. } = &state.moves;
     let is_cancelled = cancelled.get(&id.shard).is_some_and(|cancelled| id <= *cancelled);
@@ -43,7 +54,8 @@ pub(super) fn expect(state: &mut LedgerState, Offer { stream, size }: Offer, out
     let before = arrivals.get(&lane(id)).map(|arrival| (arrival.progress, arrival.copy.stay()));
     // Only a faulty source exceeds this number of account moves.
     let is_flood = before.is_none()
-        && arrivals.keys().filter(|it| it.is_of_accounts() && it.source == id.source).count() > 2 * MOVES_LIMIT;
+        && arrivals.keys().filter(|other| other.is_of_accounts() && other.source == id.source).count()
+            > 2 * MOVES_LIMIT;
     if !may_arrive(&state.shards, id)
         || is_cancelled
         || has_ended
@@ -52,35 +64,39 @@ pub(super) fn expect(state: &mut LedgerState, Offer { stream, size }: Offer, out
     {
         return;
     }
+
     let target = state.shards.group();
     let history = HistoryCursor::default();
     let fresh = CopyProgress { stream, target, pieces: 0, history, state: CopyState::Partial, refusal: None };
     if !takes(state, stream) {
         return outputs.push(output(MoveOutput::Progress(CopyProgress { state: CopyState::LevelsDiffer, ..fresh })));
     }
-    let (progress, stay) = match before {
+
+    let (progress, period) = match before {
         Some((before, _))
             if before.stream == stream || (before.stream.id == id && before.state == CopyState::Differs) =>
         {
             return outputs.push(output(MoveOutput::Progress(CopyProgress { stream, ..before })));
         }
         // The new leader has no image of what was sent, so the tables are copied again. The history is the same.
-        Some((before, stay)) if before.stream.id == id => (CopyProgress { history: before.history, ..fresh }, stay),
+        Some((before, period)) if before.stream.id == id => (CopyProgress { history: before.history, ..fresh }, period),
         // A later move shows that the one before was cancelled.
         _ => (fresh, Stay { number: state.moves.stays + 1, since: state.history.end() }),
     };
+
     let is_new = before.is_none_or(|(before, _)| before.stream.id != id);
     state.moves.drop_copy(id);
     if is_new && !has_room(state, size) {
         return outputs.push(output(MoveOutput::Progress(CopyProgress { state: CopyState::NoRoom, ..fresh })));
     }
-    state.moves.stays = state.moves.stays.max(stay.number);
-    let copy = ShardCopy::new(&state.shards, id.shard, stay);
+    state.moves.stays = state.moves.stays.max(period.number);
+    let copy = ShardCopy::new(&state.shards, id.shard, period);
     state.moves.arrivals.insert(lane(id), Arrival { progress, size, copy, begun: state.clock.date });
     outputs.push(output(MoveOutput::Progress(progress)));
 }
 
-/// Whether a stream has this group's level. Otherwise the group might not read its rows, or compute another seal.
+/// Whether a stream has this group's format version. Otherwise the group might be unable to read its rows, or compute a
+/// different seal.
 fn takes(state: &LedgerState, stream: StreamId) -> bool {
     let is_equal = stream.level == state.clock.level();
     planted!(Bug::MoveAcrossLevels => true, else is_equal)
@@ -96,31 +112,33 @@ fn has_room(state: &LedgerState, size: Capacity) -> bool {
             || all().map(|size| size.holds).fold(0, u64::saturating_add) <= state.capacity.holds)
 }
 
-/// The room that a copy needs. A restore ignores the limit of holds, because their money is reserved whatever the limit is.
+/// The capacity that a copy needs. A restore ignores the limit on holds, because their money is reserved whatever the
+/// limit is.
 fn needed(id: MoveId, copy: &ShardCopy) -> Capacity {
     let size = copy.size();
     Capacity { holds: if id.source == GroupId::NONE { 0 } else { size.holds }, ..size }
 }
 
-/// The first host that cannot take the accounts of a copy, which is not among the arrivals.
+/// The first host shard that cannot take its accounts from `copy`. The copy must not be in `arrivals`, or it would
+/// count twice.
 fn refusal(state: &LedgerState, copy: &ShardCopy) -> Option<HostRefusal> {
     let map = state.shards.map();
-    let mut guests = BTreeMap::<ShardId, usize>::new();
+    let mut incoming = BTreeMap::<ShardId, usize>::new();
     for (account, host) in copy.hosts() {
-        *guests.entry(*host).or_default() += usize::from(map.shard_of(*account) != Some(*host));
+        *incoming.entry(*host).or_default() += usize::from(map.shard_of(*account) != Some(*host));
     }
-    // A yes cannot be taken back, so its accounts have their places.
+    // A yes vote cannot be withdrawn, so the accounts of complete copies count as present.
     let complete = || state.moves.arrivals.values().filter(|arrival| arrival.progress.state == CopyState::Complete);
-    guests.into_iter().find_map(|(host, new)| {
+    incoming.into_iter().find_map(|(host, new)| {
         let Some(list) = tenants::guests(&state.shards, host) else {
             return Some(HostRefusal { host, why: Skip::NoHost, room: 0 });
         };
         let promised = complete().flat_map(|arrival| arrival.copy.hosts()).filter(|(_, other)| *other == host);
-        let room = GUESTS_LIMIT.saturating_sub(list.accounts.len() + promised.count());
+        let space = GUESTS_LIMIT.saturating_sub(list.accounts.len() + promised.count());
         if state.moves.is_leaving(host) {
             Some(HostRefusal { host, why: Skip::HostMoving, room: 0 })
         } else {
-            (new > room).then_some(HostRefusal { host, why: Skip::HostFull, room: room as u32 })
+            (new > space).then_some(HostRefusal { host, why: Skip::HostFull, room: space as u32 })
         }
     })
 }
@@ -131,7 +149,7 @@ pub(super) struct Importing {
     piece: Piece,
     /// The offset of the first row that is not decoded.
     at: usize,
-    /// This group's number for each of the source's.
+    /// Maps the source's user numbers to this group's.
     users: BTreeMap<UserNumber, UserNumber>,
 }
 
@@ -139,7 +157,10 @@ impl Importing {
     /// Begins to import a piece if it is the next one; otherwise repeats the progress.
     pub(super) fn open(state: &LedgerState, piece: Piece, outputs: &mut Vec<Output>) -> Option<Box<Importing>> {
         let progress = state.moves.arrivals.get(&lane(piece.stream.id))?.progress;
-        let is_next = planted!(Bug::ImportWithoutCursor => true, else (piece.stream, piece.number) == (progress.stream, progress.pieces));
+        let is_next = planted!(
+            Bug::ImportWithoutCursor => true,
+            else (piece.stream, piece.number) == (progress.stream, progress.pieces)
+        );
         if !is_next || progress.state == CopyState::Differs {
             outputs.push(output(MoveOutput::Progress(progress)));
             return None;
@@ -170,44 +191,45 @@ impl Importing {
         }
     }
 
-    /// Appends a row. Nothing is looked up, because an id may have several rows (hazard G30).
+    /// Appends a row without checking for an existing one, which would cost a page read per row. An id may therefore
+    /// have several rows.
     fn import(&mut self, state: &mut LedgerState, row: ShardRow) -> Result<(), Fault> {
         let id = self.piece.stream.id;
         // Rows of an account may have been read before it was skipped.
         let foreign = if id.is_of_accounts() { Ok(()) } else { Err("a row of another shard") };
         let copy = &mut state.moves.arrivals.get_mut(&lane(id)).expect("a piece is imported into a copy").copy;
-        let stay = copy.stay().number;
+        let period = copy.stay().number;
         let is_in = |account| copy.covers(state.shards.map(), account);
         let user = |number| self.users.get(&number).copied().unwrap_or(UserNumber::NONE);
         match row {
             ShardRow::User((number, name)) => drop(self.users.insert(number, state.users.number(Some(&name)))),
             ShardRow::Posted(row) => {
                 let Some(posted) = with_sides(row.posted, is_in) else { return foreign };
-                posted::import(&mut state.history, PostedRow { posted, by: user(row.by), stay, ..row });
+                posted::import(&mut state.history, PostedRow { posted, by: user(row.by), stay: period, ..row });
             }
             ShardRow::Outcome((txn, mut row, record))
                 if is_in(txn.first) && row.outcome != Outcome::Rejected(Reason::IdConflict) =>
             {
                 planted!(Bug::AccountOutcomesStay => if id.is_of_accounts() { return Ok(()) }, else {});
                 row.by = user(row.by);
-                row.stay = stay;
+                row.stay = period;
                 outcomes::import(&mut state.history, txn, row);
-                for record in record {
+                if let Some(record) = record {
                     records::import(&mut state.history, txn, record);
                 }
             }
             ShardRow::Transition(row) => {
                 let Some(transition) = row.transition.among(is_in) else { return foreign };
                 let stamp = Stamp { by: user(row.stamp.by), ..row.stamp };
-                transitions::import(&mut state.history, &TransitionRow { transition, stamp, stay });
+                transitions::import(&mut state.history, &TransitionRow { transition, stamp, stay: period });
             }
             ShardRow::Balances(row) if is_in(row.after.account) => {
-                balances::import(&mut state.history, BalanceRow { stay, ..row })
+                balances::import(&mut state.history, BalanceRow { stay: period, ..row })
             }
             ShardRow::Replies(row) if is_in(row.txn.first) => state.replies.import(&row),
             ShardRow::Outcome(_) | ShardRow::Balances(_) | ShardRow::Replies(_) => return foreign,
             ShardRow::Table(mut row) => {
-                for by in row.user_mut() {
+                if let Some(by) = row.user_mut() {
                     *by = user(*by);
                 }
                 copy.import(&mut state.shards, row, state.clock.applied)?;
@@ -217,7 +239,12 @@ impl Importing {
     }
 
     /// Counts the piece, and compares the copy with its seal, if it has one.
-    fn finish(&self, state: &mut LedgerState, is_sound: bool, outputs: &mut Vec<Output>) -> Option<Box<Importing>> {
+    fn finish(
+        &self,
+        state: &mut LedgerState,
+        rows_are_valid: bool,
+        outputs: &mut Vec<Output>,
+    ) -> Option<Box<Importing>> {
         let Piece { stream, history, seal, .. } = &self.piece;
         let id = stream.id;
         let is_of_accounts = stream.id.is_of_accounts();
@@ -230,11 +257,12 @@ impl Importing {
             if is_of_accounts {
                 tenants::may_admit(&state.shards, copy)
             } else {
-                copy.hosts().iter().all(|(guest, _)| state.shards.locate(*guest).is_none())
+                copy.hosts().iter().all(|(moved_account, _)| state.shards.locate(*moved_account).is_none())
             }
         };
+
         progress.state = match seal {
-            _ if !is_sound => CopyState::Differs,
+            _ if !rows_are_valid => CopyState::Differs,
             None => CopyState::Partial,
             Some(seal) if differs(seal) => CopyState::Differs,
             Some(_) if progress.refusal.is_some() || !is_possible(copy) => CopyState::Partial,
@@ -249,51 +277,62 @@ impl Importing {
             Some(seal) if seal.date > state.clock.date + DATES_WITHIN => CopyState::DatesDiffer,
             Some(_) => CopyState::Complete,
         };
+
+        // A yes vote cannot be withdrawn, so reserve everything that the commit will need.
         if progress.state == CopyState::Complete {
             for ledger in copy.ledgers() {
                 state.shards.add_ledger(ledger);
-            } // The yes cannot be taken back.
-            for seal in seal.iter() {
+            }
+            if let Some(seal) = seal {
                 take_fences(state, seal);
             }
         }
-        progress.pieces = progress.pieces + 1;
+
+        progress.pieces += 1;
         progress.history = *history;
         let progress = *progress;
         state.moves.arrivals.insert(lane(id), arrival);
         outputs.push(output(MoveOutput::Progress(progress)));
         planted!(
-            Bug::ServesUndecided => if progress.state == CopyState::Complete { arrive(state, id, Moment::default(), Term(0)) },
+            Bug::ServesUndecided => if progress.state == CopyState::Complete {
+                arrive(state, id, Moment::default(), Term(0))
+            },
             else {}
         );
         None
     }
 }
 
-/// Takes over the source's fences, because this group may have had no shard when they were set (hazard R10). They stay if the move
-/// is cancelled: a manager has asked for them.
+/// Adopts the source's fences. This group may have had no shard when they were set, and would otherwise admit transfers
+/// into a closed period. They remain if the move is cancelled, which is harmless because a manager has requested them.
 fn take_fences(state: &mut LedgerState, seal: &Seal) {
     if planted!(Bug::FencesStay => false, else true) {
-        let fences = seal.fences.iter().map(|it| Fence { before: it.before.min(seal.date), ..*it });
+        let fences = seal.fences.iter().map(|fence| Fence { before: fence.before.min(seal.date), ..*fence });
         for fence in fences {
             state.admission.fences.raise(fence);
         }
     }
 }
 
-/// Carries out the source's decision, and acknowledges it. A commit without a complete copy is never acknowledged (hazard
-/// S11).
-pub(super) fn end(state: &mut LedgerState, MoveEnd { id, committed, term }: MoveEnd, outputs: &mut Vec<Output>) {
+/// Executes the source's decision, and acknowledges it. A commit without a complete copy is never acknowledged, or the
+/// source would forget a move whose data is missing.
+pub(super) fn end(
+    state: &mut LedgerState,
+    MoveEnd { id, committed, term: generation }: MoveEnd,
+    outputs: &mut Vec<Output>,
+) {
     let known = state.shards.map().ownership(id.shard);
     if known.is_none() && !id.is_of_accounts() {
         return;
     }
     let arrival = state.moves.arrivals.get(&lane(id));
     let copy = arrival.map(|arrival| (arrival.progress.stream.id, arrival.progress.state));
-    let is_possible = || !id.is_of_accounts() || arrival.is_some_and(|it| tenants::may_admit(&state.shards, &it.copy));
+    let is_possible =
+        || !id.is_of_accounts() || arrival.is_some_and(|incoming| tenants::may_admit(&state.shards, &incoming.copy));
     match committed {
-        Some(at) if copy == Some((id, CopyState::Complete)) && is_possible() => arrive(state, id, at, term),
-        // Only this group's own moves raise a term in its map, so it has had the shard since.
+        Some(at) if copy == Some((id, CopyState::Complete)) && is_possible() => arrive(state, id, at, generation),
+        // A repeated commit. Only this group's own moves advance a generation in its map, so the shard has arrived
+        // before.
         Some(_) if known.is_some_and(|known| known.term > id.term) || state.moves.ended.contains(&id) => {}
         Some(_) => return,
         None if id.is_of_accounts() => {
@@ -311,23 +350,26 @@ pub(super) fn end(state: &mut LedgerState, MoveEnd { id, committed, term }: Move
     outputs.push(output(MoveOutput::Ended(id)));
 }
 
-/// `left` is the greatest term of the shards that its accounts have left.
-fn arrive(state: &mut LedgerState, id: MoveId, at: Moment, left: Term) {
+/// Makes a complete copy serve. For a move of accounts, `source_generation` is the greatest generation of the shards
+/// that they have left.
+fn arrive(state: &mut LedgerState, id: MoveId, at: Moment, source_generation: Term) {
     let arrival = state.moves.arrivals.remove(&lane(id)).expect("only a copy becomes a shard");
     assert_eq!(arrival.progress.state, CopyState::Complete, "only a complete copy becomes a shard");
     if id.is_of_accounts() {
-        tenants::admit(&mut state.shards, id, &arrival.copy, left, state.clock.applied);
+        tenants::admit(&mut state.shards, id, &arrival.copy, source_generation, state.clock.applied);
         state.moves.ended.insert(id);
     } else {
         moves::put(&mut state.shards, arrival.copy, Term(id.term.0 + 1));
         state.moves.cancelled.remove(&id.shard);
     }
+
     state.clock.date = state.clock.date.max(at.date);
     let timestamp = planted!(
         Bug::ArrivalNotRaised => state.clock.last,
         Bug::RaisedToFreeze => super::planted::newest_posting(state),
         else at.timestamp
     );
-    state.clock.raise(timestamp); // Changes after the arrival must sort after the move (rule C5).
+    // Changes after the arrival must sort after the move, and so after all changes at the source.
+    state.clock.raise(timestamp);
     state.clock.moved = state.clock.last;
 }

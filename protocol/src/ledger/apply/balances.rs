@@ -30,7 +30,7 @@ struct Leg {
 }
 
 impl Legs {
-    /// No changes yet of a transaction.
+    /// An empty list for the changes of a transaction.
     pub(super) fn within(transaction: TxnId) -> Legs {
         Legs { legs: Vec::new(), transaction: Some(transaction) }
     }
@@ -77,7 +77,8 @@ impl Legs {
     pub(super) fn write(mut self, state: &mut LedgerState, stamp: Stamp) {
         let at = stamp.date;
         let lead = stamp.moment().lead();
-        // The limited side first falls, then rises to its final amount, while the other side has its own already.
+        // Order each account's legs so that no row breaks its rule: first the unlimited side, then the releases on the
+        // limited side, then its increases.
         self.legs.sort_by_key(|leg| (leg.place, leg.is_limited, leg.change.released == 0));
         for legs in self.legs.chunk_by(|one, other| one.place == other.place) {
             let Account { id: account, debits_pending, debits_posted, credits_pending, credits_posted, .. } =
@@ -85,6 +86,8 @@ impl Legs {
             let transfer = TransferId(0);
             let last =
                 BalancesAt { account, transfer, at, debits_pending, debits_posted, credits_pending, credits_posted };
+
+            // Undo all legs to get the totals from before, then redo them one row at a time.
             let mut totals = legs.iter().rfold(AccountTotals::of(&last), |totals, leg| totals.without(&leg.change));
             for Leg { transfer, change, cause, .. } in legs {
                 totals = totals.with(change);

@@ -42,7 +42,7 @@ pub(crate) struct TransferBatch {
     session: Option<Session>,
     sequence: u64,
     deadline: LogTime,
-    /// Whether the client gets results as soon as they exist, and so has to know which transfers wait.
+    /// Whether results are streamed to the client, which then has to know which transfers are waiting.
     at_once: bool,
     body: Body<(Transfer, u128)>,
     next: usize,
@@ -83,8 +83,8 @@ impl TransferBatch {
     }
 }
 
-/// Maximum size of the replies of a batch, after which the remaining transactions must be retried. There is still room
-/// for one more transaction's replies of any size.
+/// The size of a batch's replies beyond which its remaining transactions must be retried. It leaves space in the
+/// response for one more transaction's replies of any size.
 const YIELDS: usize = 512 * 1024;
 
 /// The transactions of one command.
@@ -131,7 +131,7 @@ impl TransactionBatch {
         }))
     }
 
-    /// Adds the result of the next transaction.
+    /// Records the result of the next transaction. A plain commit is the default, and is left out of the response.
     fn ended(&mut self, result: TransactionDone) {
         let plain = |reply: &Reply| matches!(reply, Reply::Done(_));
         let replies = result.replies.as_deref().unwrap_or_default();
@@ -238,6 +238,7 @@ impl LedgerState {
         buffers: &mut Buffers,
         outputs: &mut Vec<Output>,
     ) -> Option<Box<TransferBatch>> {
+        // Decode the whole body first, so that a malformed batch has no effect.
         if batch.body.is_open() {
             match batch.body.step(transfer_item) {
                 Err(_) => {
@@ -250,6 +251,8 @@ impl LedgerState {
                 Ok(true) => {}
             }
         }
+
+        // Look up the next few transfers together, and pause if that needs pages from disk.
         if batch.next == batch.looked_up {
             self.history.forget_pages();
             let ahead = &batch.body.items[batch.next..];
@@ -260,6 +263,8 @@ impl LedgerState {
                 return Some(batch);
             }
         }
+
+        // Apply one transfer. A commit is the default result, and is left out of the response.
         if let Some((transfer, checksum)) = batch.body.items.get(batch.next) {
             let index = batch.next as u32;
             let places = batch.places[batch.next % AHEAD];
@@ -279,6 +284,7 @@ impl LedgerState {
         if batch.next < batch.body.items.len() {
             return Some(batch);
         }
+
         if let Some(session) = batch.session {
             self.sessions.touch(session, batch.sequence, self.clock.time);
         }
@@ -294,7 +300,7 @@ impl LedgerState {
         mut batch: Box<TransactionBatch>,
         outputs: &mut Vec<Output>,
     ) -> Option<Box<TransactionBatch>> {
-        // What could not run in this entry anyway is not even decoded.
+        // Decode first, but stop at the user's budget: the rest could not run in this entry anyway.
         if batch.body.is_open() && (batch.steps < STEPS_PER_USER || batch.body.left == 0) {
             let decoded = batch.body.items.len();
             let end = &batch.end;
@@ -302,33 +308,37 @@ impl LedgerState {
                 outputs.push(client(batch.command, CommandResult::Refused(Why::Malformed)));
                 return None;
             }
-            let steps = batch.body.items[decoded..].iter().map(|it| it.transaction.steps()).sum();
+            let steps = batch.body.items[decoded..].iter().map(|item| item.transaction.steps()).sum();
             batch.steps += steps;
             self.admission.budget.owe(steps);
             return Some(batch);
         }
+
+        // Prefetch for the next few transactions, and pause if that needs pages from disk.
         if batch.next == batch.foreseen {
             self.history.forget_pages();
             let mut operations = 0;
-            while let Some(it) = batch.body.items.get(batch.foreseen).filter(|_| operations < AHEAD) {
-                operations += it.transaction.operations.len().max(1);
+            while let Some(upcoming) = batch.body.items.get(batch.foreseen).filter(|_| operations < AHEAD) {
+                operations += upcoming.transaction.operations.len().max(1);
                 batch.foreseen += 1;
             }
             let next = batch.body.items.get(batch.next..batch.foreseen).unwrap_or_default();
             if next.len() > 2 {
                 let mut ahead = prefetch::Ahead::default();
-                for it in next.iter() {
-                    ahead.add(it.transaction.txn(self.shards.map()), Some(&it.transaction));
+                for upcoming in next.iter() {
+                    ahead.add(upcoming.transaction.txn(self.shards.map()), Some(&upcoming.transaction));
                 }
                 ahead.fetch(self);
             }
-            for it in next.iter() {
-                prefetch::transaction(&mut self.history, &self.shards, &it.transaction);
+            for upcoming in next.iter() {
+                prefetch::transaction(&mut self.history, &self.shards, &upcoming.transaction);
             }
             if self.history.lacks_pages() {
                 return Some(batch);
             }
         }
+
+        // Apply one transaction. Those that were not decoded must be retried.
         if let Some(decoded) = batch.body.items.get(batch.next) {
             let requester =
                 Requester { command: batch.command, index: batch.next as u32, alone: false, session: batch.session };
@@ -343,6 +353,7 @@ impl LedgerState {
         if batch.next < batch.body.items.len() + batch.body.left {
             return Some(batch);
         }
+
         if let Some(session) = batch.session {
             self.sessions.touch(session, batch.sequence, self.clock.time);
         }
@@ -365,6 +376,7 @@ impl LedgerState {
                 Ok(_) => Some(batch),
             };
         }
+
         let must_wait = |new: &NewAccount| {
             self.is_being_created(new.id) || self.shards.closing_at([new.id]) == Some(Closing::Frozen)
         };
@@ -374,6 +386,7 @@ impl LedgerState {
             outputs.push(client(batch.command, CommandResult::Refused(Why::Overloaded)));
             return None;
         }
+
         if let Some(new) = batch.body.items.get(batch.next).copied() {
             batch.results.push(self.create(new, &batch.by));
             batch.next += 1;
@@ -381,6 +394,8 @@ impl LedgerState {
         if batch.next < batch.body.items.len() {
             return Some(batch);
         }
+
+        // Keep the results, so that a retry gets `Created` again instead of `Exists`.
         self.sessions.touch(batch.session, batch.sequence, self.clock.time);
         self.sessions.answer(batch.session, batch.sequence, batch.results.clone());
         outputs.push(client(batch.command, CommandResult::Created(batch.results)));

@@ -1,4 +1,8 @@
 //! Applies bundles, whose transfers are prepared and resolved together.
+//!
+//! A `Bundle` command votes on each transfer, and reserves the amount for each yes. A `BundleEnd` releases the
+//! reservations and posts the transfers that commit. Both run in small steps. `commit/bundles.rs` has the protocol and
+//! its invariants.
 
 use smallvec::SmallVec;
 
@@ -39,9 +43,10 @@ pub(super) struct Preparing {
     next: usize,
     looked_up: usize,
     refused: Refusals,
-    /// The number of transfers that may still be held (hazard L14).
+    /// How many more transfers may be prepared between these two groups.
     room: usize,
-    /// Whether it may have ended here before (hazard S37).
+    /// Whether the bundle may already have ended here. It then gets no new votes, which could differ from the first
+    /// ones.
     is_late: bool,
 }
 
@@ -66,10 +71,12 @@ impl Preparing {
     /// Begins to prepare a bundle, or repeats the votes.
     pub(super) fn open(state: &mut LedgerState, bundle: Bundle, outputs: &mut Vec<Output>) -> Option<Box<Preparing>> {
         let id = bundle.id;
-        // A closed group could not keep its votes. The home answers in its place once it knows.
+        // A closed group is about to be deleted, so it could not keep its votes. The home answers for it once it learns
+        // of the closing.
         if state.moves.is_closed || id.home == id.target || ![id.home, id.target].contains(&state.shards.group()) {
             return None;
         }
+
         let is_home = is_home(state, id);
         let bundles = &state.commits.bundles;
         let stale = is_home && id.ballot != state.clock.leader;
@@ -84,15 +91,17 @@ impl Preparing {
             }
             BundleRow::Fresh => {}
         }
+
         let (at, left) = head(&bundle)?;
         if !is_home && state.commits.bundles.is_full_for(id.home) {
-            // Without a vote: nothing would be kept of it, so a copy might get another one. The home will send it again.
+            // Do not vote: the vote would not be stored, so a duplicate might get a different one. The home will send
+            // the bundle again.
             return None;
         }
         let transfers = Vec::with_capacity(left);
         let accounts = Vec::new();
         let refused = Refusals::new();
-        let room = state.limits.in_doubt_per_group.saturating_sub(state.commits.bundles.held(id.home, id.target));
+        let space = state.limits.in_doubt_per_group.saturating_sub(state.commits.bundles.held(id.home, id.target));
         let is_late = planted!(Bug::VotedAfterEnd => false, else state.commits.bundles.is_late(id));
         Some(Box::new(Preparing {
             bundle,
@@ -103,7 +112,7 @@ impl Preparing {
             next: 0,
             looked_up: 0,
             refused,
-            room,
+            room: space,
             is_late,
         }))
     }
@@ -116,7 +125,7 @@ impl Preparing {
     ) -> Option<Box<Preparing>> {
         if self.left > 0 {
             let count = self.left.min(STEP);
-            // Another group may send anything. Its bundle is not prepared then.
+            // Decode everything before voting, so that a malformed bundle can be dropped without any effect.
             decode_some(&self.bundle.body, &mut self.at, count, &mut self.transfers).ok()?;
             self.left -= count;
             if self.left > 0 || self.transfers.len() > STEP {
@@ -126,6 +135,8 @@ impl Preparing {
         if self.next == 0 && self.at != self.bundle.body.len() {
             return None;
         }
+
+        // Look up the next few transfers together, and pause if that needs pages from disk.
         let is_home = is_home(state, self.bundle.id);
         if self.next == self.looked_up {
             state.history.forget_pages();
@@ -137,20 +148,21 @@ impl Preparing {
                 return Some(self);
             }
         }
+
         for _ in 0..STEP.min(self.transfers.len() - self.next) {
-            let it = &mut self.transfers[self.next];
+            let bundled = &mut self.transfers[self.next];
             let at = self.next % AHEAD;
             let by = self.bundle.by.of(self.next as u32);
             let account = self.accounts[at / 2][at % 2];
-            let vote = Preparing::vote(state, self.bundle.id, it, by, account, self.room > 0, self.is_late);
-            it.in_progress = is_home && vote.map_or_else(is_recorded, |_| true);
-            if it.in_progress {
-                state.commits.bundles.begin(TxnId::from(&it.transfer));
+            let vote = Preparing::vote(state, self.bundle.id, bundled, by, account, self.room > 0, self.is_late);
+            bundled.in_progress = is_home && vote.map_or_else(is_recorded, |_| true);
+            if bundled.in_progress {
+                state.commits.bundles.begin(TxnId::from(&bundled.transfer));
             }
             match vote {
                 Ok(held) => {
-                    it.place = Some(held);
-                    self.room = self.room - 1;
+                    bundled.place = Some(held);
+                    self.room -= 1;
                 }
                 Err(refusal) => self.refused.push((self.next as u32, refusal)),
             }
@@ -159,7 +171,14 @@ impl Preparing {
         if self.next < self.transfers.len() {
             return Some(self);
         }
+
+        // Store the votes even if all are refusals, so that a duplicate of the bundle gets the same ones.
         let Preparing { bundle, transfers, refused, .. } = *self;
+        debug_assert_eq!(
+            transfers.iter().filter(|bundled| bundled.place.is_none()).count(),
+            refused.len(),
+            "each transfer is either reserved or refused"
+        );
         let vote = BundleVote { id: bundle.id, at: state.clock.fresh(), refused };
         outputs.push(Output::Txn(TxnOutput::BundleVoted(vote.clone())));
         planted!(Bug::VotesForgotten => if !is_home && vote.refused.len() == transfers.len() { return None }, else {});
@@ -167,11 +186,11 @@ impl Preparing {
         None
     }
 
-    /// Looks up this group's accounts of several transfers, in pairs. Also makes memory fetch what is known of the ids.
+    /// Looks up this group's accounts of several transfers, in pairs, and prefetches the outcomes of their ids.
     fn look_up(state: &mut LedgerState, transfers: &[BundledTransfer], is_home: bool, found: &mut Vec<[Lookup; 2]>) {
-        let txns: SmallVec<[TxnId; AHEAD]> = transfers.iter().map(|it| TxnId::from(&it.transfer)).collect();
+        let txns: SmallVec<[TxnId; AHEAD]> = transfers.iter().map(|bundled| TxnId::from(&bundled.transfer)).collect();
         state.history.fetch(&txns);
-        let own = |it: &BundledTransfer| if is_home { it.transfer.debit } else { it.transfer.credit };
+        let own = |bundled: &BundledTransfer| if is_home { bundled.transfer.debit } else { bundled.transfer.credit };
         let pair = |pair: &[BundledTransfer]| [own(&pair[0]), own(&pair[pair.len() - 1])];
         let accounts: SmallVec<[[AccountId; 2]; AHEAD]> = transfers.chunks(2).map(pair).collect();
         state.shards.lookup_all(&accounts, found);
@@ -184,12 +203,13 @@ impl Preparing {
         BundledTransfer { transfer, .. }: &BundledTransfer,
         by: &Grant,
         account: Lookup,
-        has_room: bool,
-        is_late: bool,
+        has_capacity: bool,
+        may_have_ended: bool,
     ) -> Result<AccountRef, Refusal> {
         let txn = TxnId::from(transfer);
         let is_home = is_home(state, id);
-        // An id of another group is in progress once, says that group. But an attempt may not have heard of its end yet.
+        // The home guarantees that only one operation is in progress per id. But the target may still hold an earlier
+        // attempt whose decision has not arrived.
         let rival = if is_home { state.is_under_way(txn) } else { state.commits.held(txn).is_some() };
         let known = state.history.known_transfer(transfer);
         let mut place = None;
@@ -198,14 +218,16 @@ impl Preparing {
         let row = match Access::part(state, by).transfer(transfer, accounts) {
             Err(Barred::Denied) => TransferRow::Denied,
             Err(Barred::Undecided | Barred::Elsewhere) => TransferRow::Later,
-            Ok(()) if is_late => table::transfer(known, rival, || TransferRow::Later),
-            Ok(()) => table::transfer(known, rival, || match Preparing::hold(state, id, transfer, account, has_room) {
-                Ok(held) => {
-                    place = Some(held);
-                    TransferRow::Yes
-                }
-                Err(row) => row,
-            }),
+            Ok(()) if may_have_ended => table::transfer(known, rival, || TransferRow::Later),
+            Ok(()) => {
+                table::transfer(known, rival, || match Preparing::hold(state, id, transfer, account, has_capacity) {
+                    Ok(held) => {
+                        place = Some(held);
+                        TransferRow::Yes
+                    }
+                    Err(row) => row,
+                })
+            }
         };
         state.commits.count(row.row());
         if let Some(refusal) = row.refusal() {
@@ -214,22 +236,25 @@ impl Preparing {
         Ok(place.expect("a yes vote holds something"))
     }
 
+    /// Checks this group's side of a transfer, and reserves the amount. Fails with the vote if that is not yes.
     fn hold(
         state: &mut LedgerState,
         id: BundleId,
         transfer: &Transfer,
         account: Lookup,
-        has_room: bool,
+        has_capacity: bool,
     ) -> Result<AccountRef, TransferRow> {
-        // Before all rejections, which only the group of the id may record.
         let is_home = is_home(state, id);
         let own = if is_home { transfer.debit } else { transfer.credit };
+
+        // Check ownership first, because only the group that owns an id may record its rejection.
         if account == Lookup::Remote {
             return Err(TransferRow::Moved);
         }
         if state.shards.closing_at([own]).is_some() {
             return Err(TransferRow::Later);
         }
+
         if transfer.id == TransferId(0) {
             return Err(TransferRow::No(Reason::ZeroId));
         }
@@ -245,7 +270,8 @@ impl Preparing {
         if state.shards.row(place).ledger != transfer.ledger {
             return Err(TransferRow::No(Reason::LedgerMismatch));
         }
-        if !has_room {
+
+        if !has_capacity {
             return Err(TransferRow::Later);
         }
         let effect = effect(id, is_home, transfer, place);
@@ -263,7 +289,7 @@ impl Ending {
         let id = end.id;
         let is_home = is_home(state, id);
         let open = state.commits.bundles.open(id);
-        // Without a moment nothing commits, because the home does not know the bundle: it never tells itself that.
+        // An end without a moment aborts a bundle that its home does not know. Only a target can receive such an end.
         let fits = |open: &OpenBundle| open.fits(&end) && (!is_home || end.at.is_some());
         let row = table::bundle_end(is_home, open.map(fits), || Ending::is_posted(state, &end));
         state.commits.count(row.row());
@@ -281,7 +307,8 @@ impl Ending {
         }
     }
 
-    /// Whether everything that a bundle commits is posted here. If the end does not say what that is, it must be nothing.
+    /// Whether every transfer that an end commits is posted here. An end without the bundle's body passes only if it
+    /// commits nothing.
     fn is_posted(state: &LedgerState, end: &BundleEnd) -> bool {
         if end.at.is_none() || end.refused.len() == end.count as usize {
             return true;
@@ -290,7 +317,7 @@ impl Ending {
         let Some(transfers) = transfers_of(&bundle) else { return false };
         let is_refused = |index: u32| end.refused.iter().any(|(refused, _)| *refused == index);
         let mut commits = (0..).zip(&transfers).filter(|(index, _)| !is_refused(*index));
-        commits.all(|(_, it)| state.history.known_transfer(&it.transfer) == Known::Committed)
+        commits.all(|(_, bundled)| state.history.known_transfer(&bundled.transfer) == Known::Committed)
     }
 
     /// Performs the next step of ending a bundle; returns `None` after the last.
@@ -299,10 +326,11 @@ impl Ending {
         state: &mut LedgerState,
         outputs: &mut Vec<Output>,
     ) -> Option<Box<Ending>> {
+        // Prefetch for the next few transfers, and pause if that needs pages from disk.
         if self.next == self.looked_up {
             let ahead = &self.open.transfers[self.next..self.open.transfers.len().min(self.next + AHEAD)];
-            let txns: SmallVec<[TxnId; AHEAD]> = ahead.iter().map(|it| TxnId::from(&it.transfer)).collect();
-            let places: SmallVec<[AccountRef; AHEAD]> = ahead.iter().filter_map(|it| it.place).collect();
+            let txns: SmallVec<[TxnId; AHEAD]> = ahead.iter().map(|bundled| TxnId::from(&bundled.transfer)).collect();
+            let places: SmallVec<[AccountRef; AHEAD]> = ahead.iter().filter_map(|bundled| bundled.place).collect();
             state.admission.fetch(&state.shards, &places);
             state.history.posted().fetch_room(&txns);
             self.looked_up += ahead.len();
@@ -316,6 +344,7 @@ impl Ending {
                 return Some(self);
             }
         }
+
         for _ in 0..STEP.min(self.open.transfers.len() - self.next) {
             let refused = self.end.refused.get(self.refused).filter(|(index, _)| *index as usize == self.next);
             let verdict = refused.map_or(Verdict::Commit, |(_, verdict)| *verdict);
@@ -327,6 +356,10 @@ impl Ending {
         if self.next < self.open.transfers.len() {
             return Some(self);
         }
+        assert_eq!(self.refused, self.end.refused.len(), "every refusal was applied to its transfer");
+
+        // The home keeps the end until the target acknowledges it. The target keeps only the id, to recognise late
+        // duplicates.
         let Ending { end, open, .. } = *self;
         let end = BundleEnd { body: open.bundle.body, ..end };
         if is_home(state, end.id) {
@@ -338,34 +371,39 @@ impl Ending {
         None
     }
 
-    fn end_one(state: &mut LedgerState, end: &BundleEnd, it: &BundledTransfer, verdict: Verdict, by: UserNumber) {
+    /// Releases the reservation of one transfer, and applies its verdict.
+    fn end_one(state: &mut LedgerState, end: &BundleEnd, bundled: &BundledTransfer, verdict: Verdict, by: UserNumber) {
         let is_home = is_home(state, end.id);
-        let transfer = &it.transfer;
-        let txn = TxnId::from(&it.transfer);
+        let transfer = &bundled.transfer;
+        let txn = TxnId::from(&bundled.transfer);
         let verdict = if end.at.is_none() { Verdict::Abort } else { verdict };
-        if let Some(place) = it.place {
+        if let Some(place) = bundled.place {
             let effect = effect(end.id, is_home, transfer, place);
             state.admission.release_alone(&mut state.shards, &effect, state.clock.applied);
         }
-        if it.in_progress {
+        if bundled.in_progress {
             state.commits.bundles.end(txn);
         }
+
         // A conflict is no outcome: the id may have committed with other content, whose decision is still to come.
         if !verdict.is_final() {
             return;
         }
-        // An outcome ends what is held under its id: an attempt whose home has ended it, which is not known here yet.
+        // The target may still hold an earlier attempt under this id. Its home must have ended it, or it would not have
+        // bundled the id. Release it before the id gets its outcome.
         if planted!(Bug::OutcomeLeavesHeld => false, else !is_home && state.commits.held(txn).is_some()) {
             state.let_go(txn);
         }
+
         let stamp = state.clock.stamp_decided(end.at.unwrap_or_default(), by, txn);
         match verdict {
             Verdict::Commit => {
-                // Without a place, it had committed here before: this was a late copy of the bundle.
-                let Some(place) = it.place else { return };
+                // Without a reservation, the transfer had committed here before, and this bundle was a duplicate.
+                let Some(place) = bundled.place else { return };
                 let places = if is_home { (Some(place), None) } else { (None, Some(place)) };
-                let posting = Posting::new(*transfer, it.checksum, places).expect("one account is here");
-                // Even if the outcome has come first, with the debit account, which may leave again (hazards G3, G7).
+                let posting = Posting::new(*transfer, bundled.checksum, places).expect("one account is here");
+                // Post even if the id has an outcome by now. That can have arrived with the debit account, and does not
+                // mean that this side was posted.
                 state.post_all(&[posting.named()], stamp, None);
             }
             Verdict::Reject(rejection) if !is_home => {

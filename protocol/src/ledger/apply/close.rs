@@ -1,7 +1,8 @@
-//! Applies `Close`, which ends a group (hazard G31). `txn/closed.rs` explains what other groups conclude from it.
+//! Applies `Close`, which permanently ends a group once no other group needs it. `txn/closed.rs` explains what other
+//! groups conclude from it.
 //!
-//! A closed group refuses offers and bundles. Everything else needs a shard: without one, a `Begin` is void, a `Prepare` gets no
-//! yes, and nothing waits.
+//! A closed group refuses offers and bundles. Everything else needs a shard: without one, a `Begin` is void, a
+//! `Prepare` gets no yes, and nothing waits.
 
 use crate::ledger::state::LedgerState;
 use crate::message::members::CloseResult;

@@ -1,4 +1,22 @@
-//! Applies two-phase commit records, as defined by [`table`].
+//! Applies the commands of two-phase commit. [`table`] decides what each command means in the current state, and this
+//! module executes that.
+//!
+//! | command | logged by | effect |
+//! |---|---|---|
+//! | `Begin` | the coordinator | creates the record, and votes on the coordinator's own part |
+//! | `Prepare` | each other participant | votes on its part, or queues it |
+//! | `Decide` | the coordinator | the commit point: stores the verdict, and applies or releases its own part |
+//! | `Resolve` | each other participant | applies or releases its part, and acknowledges |
+//!
+//! # Invariants
+//!
+//! In addition to those of the records (`commit/mod.rs`):
+//!
+//! - Every check runs before the yes vote, and the vote reserves everything that the checks relied on. Applying a
+//!   commit cannot fail.
+//! - A commit has the same timestamp in all groups, which is not below that of any vote. So a cut contains all of a
+//!   transaction or none of it.
+//! - A participant acknowledges a commit only after applying it, and applies it only once.
 
 use std::sync::Arc;
 
@@ -46,21 +64,26 @@ fn refusal(error: &OperationError) -> VoteKind {
     }
 }
 
-/// Whether a `Begin` is for this group, its content matches its id and its lists (hazard G1), its first account is here in the
-/// shard that it names, at the attempt's term (hazard G5), and none of its data is about to leave (hazard G8).
+/// Whether this group may coordinate a `Begin`. Shards and accounts may have moved since it was proposed.
 fn is_sound(shards: &Shards, Begin { txn, attempt, participants, .. }: &Begin, action: &Action) -> bool {
     let map = shards.map();
     let home = shards.group();
     let named = participants.share(home).relocated.shard_of(map, txn.first);
+
     attempt.home == home
-        && named.filter(|_| named == shards.locate(txn.first)).and_then(|shard| moves::term(shards, shard))
-            == Some(attempt.term)
-        && action.txn(map) == *txn
-        && participants.are_complete(home, action, map)
-        && moves::closing_for(shards, participants.share(home), action).is_none()
+            // The first account is still here, at the attempt's generation. Attempts from different homes are ordered
+            // by generation, because their ballots cannot be compared.
+            && named.filter(|_| named == shards.locate(txn.first)).and_then(|shard| moves::term(shards, shard))
+                == Some(attempt.term)
+            && action.txn(map) == *txn
+            // Every shard that the action uses has a participant, or some of its data would not be locked.
+            && participants.are_complete(home, action, map)
+            // New transactions must not keep a shard from draining.
+            && moves::closing_for(shards, participants.share(home), action).is_none()
 }
 
-/// Whether this group alone decides an operation in progress under the id. Another group that does so, too, is faulty.
+/// Whether an operation that this group decides is in progress under the id. No correct peer can be deciding the id at
+/// the same time.
 fn decides_now(state: &LedgerState, txn: TxnId) -> bool {
     state.commits.is_live(txn) || state.admission.queue().named(txn).is_some()
 }
@@ -74,7 +97,7 @@ impl LedgerState {
         }
         let prepared = self.commits.held(txn).filter(|_| vote == VoteKind::Yes);
         let values = prepared.map(|held| replies_to(held.scope(&self.shards), &held.action)).unwrap_or_default();
-        // A yes keeps the moment at which it was given (rule C2).
+        // A repeated yes reports its original moment, which is the one that holds back the watermark.
         let at = prepared.map_or_else(|| self.clock.fresh(), |held| held.since);
         Output::Txn(TxnOutput::Voted { txn, attempt, vote, counter: self.clock.ages, at, values })
     }
@@ -84,6 +107,8 @@ impl LedgerState {
         let Begin { txn, attempt, .. } = begin;
         let Some(action) = action else { return outputs.push(Output::Txn(TxnOutput::Void { txn, attempt })) };
         self.clock.raise_ages(begin.age.counter);
+
+        // Summarise the state of the id, and look it up in the decision table.
         let digest = begin.action.digest();
         let known = self.view().known(txn, digest);
         let record = self.commits.compare_record(txn, attempt);
@@ -97,6 +122,8 @@ impl LedgerState {
             BeginRow::Stale
         };
         self.commits.count(row.row());
+
+        // Check the user's rights before revealing a stored outcome or its replies.
         let replies = if known == Known::Committed { self.replies.of(txn) } else { None };
         let access = Access::part(self, &begin.by);
         let allowed = access.action(txn, &action).and(access.replies(replies.as_deref().unwrap_or_default()));
@@ -120,37 +147,34 @@ impl LedgerState {
         outputs.push(Output::Txn(output));
     }
 
+    /// Creates the coordinator's record for a new attempt, and votes on this group's own part.
     fn begin_now(&mut self, begin: Begin, action: Action, digest: ContentDigest, outputs: &mut Vec<Output>) {
         let Begin { txn, attempt, age, participants, action: _, deadline, by } = begin;
         let number = self.users.number(by.user());
+        // The deadline travels as a duration, because the log times of different groups cannot be compared.
         let deadline = self.clock.time + deadline;
-        let verdict = None;
-        let at = Moment::default();
-        let held_participants = participants.clone();
-        let vote = None;
-        let values = Vec::new();
-        let swapped = Vec::new();
-        let of_record = action.clone();
+
         let record = Coordinated {
             txn,
             attempt,
             age,
-            participants,
-            action: of_record,
+            participants: participants.clone(),
+            action: action.clone(),
             deadline,
-            vote,
-            values,
-            verdict,
-            at,
-            swapped,
+            vote: None,
+            values: Vec::new(),
+            verdict: None,
+            at: Moment::default(),
+            swapped: Vec::new(),
             by: by.clone(),
         };
         self.commits.insert_record(CoordinatorRecord { record, digest, requesters: Vec::new() }, self.shards.group());
         outputs.push(Output::Txn(TxnOutput::Begun { txn, attempt }));
+
         let held = Participation {
             txn,
             attempt,
-            participants: held_participants,
+            participants,
             txn_age: TxnAge { age, txn },
             action,
             digest,
@@ -173,6 +197,7 @@ impl LedgerState {
         if attempt.home == self.shards.group() {
             return; // This group decides it, and prepares its own part with the `Begin`.
         }
+
         let digest = encoded.digest();
         let vote = if action.txn(self.shards.map()) != txn {
             Some(VoteKind::No(Reason::IdConflict.into()))
@@ -182,14 +207,20 @@ impl LedgerState {
             let known = planted!(Bug::CreditUnchecked => Known::Open, else self.view().known(txn, digest));
             let row = table::prepare(known, held);
             self.commits.count(row.row());
-            let txn_age = TxnAge { age, txn };
-            let needs = LockSet::default();
-            let since = self.clock.next();
-            let waiting = None;
-            let by = self.users.number(grant.user());
-            let claim = Claim::default();
-            let new =
-                Participation { txn, attempt, participants, txn_age, action, digest, needs, since, waiting, by, claim };
+
+            let new = Participation {
+                txn,
+                attempt,
+                participants,
+                txn_age: TxnAge { age, txn },
+                action,
+                digest,
+                needs: LockSet::default(),
+                since: self.clock.next(),
+                waiting: None,
+                by: self.users.number(grant.user()),
+                claim: Claim::default(),
+            };
             let vote = self.vote_on(row, new, &grant, self.clock.time + deadline);
             if vote.is_none() && matches!(row, PrepareRow::Fresh | PrepareRow::Replace) {
                 outputs.push(Output::Txn(TxnOutput::Queued { txn, attempt }));
@@ -201,6 +232,7 @@ impl LedgerState {
         }
     }
 
+    /// Executes a row of the prepare table. Returns `None` if there is no vote to send now.
     fn vote_on(&mut self, row: PrepareRow, new: Participation, by: &Grant, deadline: LogTime) -> Option<VoteKind> {
         match row {
             PrepareRow::Committed => Some(VoteKind::AlreadyCommitted),
@@ -213,8 +245,13 @@ impl LedgerState {
                 if row == PrepareRow::Replace {
                     self.let_go(new.txn);
                 }
-                match planted!(Bug::ParticipantTrusts => Ok(()), else Access::part(self, by).action(new.txn, &new.action))
-                {
+                // Only this group knows the ledgers of its accounts, so the coordinator cannot have checked the rights
+                // to them.
+                let allowed = planted!(
+                    Bug::ParticipantTrusts => Ok(()),
+                    else Access::part(self, by).action(new.txn, &new.action)
+                );
+                match allowed {
                     Ok(()) => self.evaluate_prepare(new, by, deadline),
                     Err(barred) => Some(barred.into()),
                 }
@@ -226,11 +263,15 @@ impl LedgerState {
     fn evaluate_prepare(&mut self, mut held: Participation, by: &Grant, deadline: LogTime) -> Option<VoteKind> {
         let listed = held.listed(&self.shards);
         if !has_share(&self.shards, listed, &held.action) {
-            return Some(VoteKind::Moved); // No other group would lock the rest (hazards G1, P1).
+            // Some of the data assigned to this group has moved. No other group would lock or apply it.
+            return Some(VoteKind::Moved);
         }
         if moves::closing_for(&self.shards, listed, &held.action).is_some() {
-            return Some(VoteKind::Expired); // It must not wait, or shards that move towards each other never drain (hazard G8).
+            // Refuse instead of waiting for the move. Otherwise two shards that move towards each other could each wait
+            // for the other to drain.
+            return Some(VoteKind::Expired);
         }
+
         let scope = self.shards.scope(Some(listed)).seen_by(Some(by));
         let needs = match LockSetBuilder::of_action(self, &held.action, scope) {
             Ok(needs) if self.admission.affords(held.by, &needs) => needs,
@@ -238,55 +279,66 @@ impl LedgerState {
             Err(error) => return Some(refusal(&error)),
         };
         held.needs = needs;
+
         let txn_age = held.txn_age;
         let needs = &held.needs;
         match self.admission.judge(&self.shards, needs, Ahead::Older(txn_age)) {
             Fit::Never(reason) => Some(VoteKind::No(self.admission.rejection(&self.shards, &needs.effects, reason))),
+            // Yield to an older read, which needs a moment with nothing in doubt.
             _ if self.admission.read_is_ahead(&self.shards, needs, txn_age) => Some(VoteKind::Die),
             Fit::Now => Some(self.vote_now(held)),
+            // Wait-die: waiting for an older transaction could close a cycle across groups.
             Fit::Later if !self.admission.may_wait(&self.shards, needs, txn_age) => Some(VoteKind::Die),
             Fit::Later if self.admission.queue().is_full() || !self.admission.may_queue(needs) => {
                 Some(VoteKind::Expired)
             }
             Fit::Later => {
-                let what = QueuedKind::Prepare(held.txn);
-                let turn = self.enqueue(PriorityClass::Prepare, (what, txn_age, Vec::new()), deadline, needs);
-                held.waiting = Some(turn);
+                let kind = QueuedKind::Prepare(held.txn);
+                let position = self.enqueue(PriorityClass::Prepare, (kind, txn_age, Vec::new()), deadline, needs);
+                held.waiting = Some(position);
                 self.commits.wait(held);
                 None
             }
         }
     }
 
-    /// Votes on an attempt that can proceed. With a yes vote, holds what it needs.
+    /// Votes on an attempt whose accounts have headroom and whose locks are free. A yes vote reserves everything that
+    /// it needs.
     fn vote_now(&mut self, mut held: Participation) -> VoteKind {
         let scope = held.scope(&self.shards);
         let transaction = held.action.transaction();
         if transaction.is_some_and(|transaction| !self.admission.budget.admits(held.by, transaction)) {
             return VoteKind::Expired;
         }
-        let mut examined = Evaluation::default();
+
+        // This is the last chance to refuse: evaluate the conditions, the holds and the capacity limits.
+        let mut evaluation = Evaluation::default();
         let checked = transaction.map_or(Ok(()), |transaction| {
-            evaluate_new(scope, transaction, &mut examined)?;
-            room::check(self, scope, transaction, &examined, held.by)
+            evaluate_new(scope, transaction, &mut evaluation)?;
+            room::check(self, scope, transaction, &evaluation, held.by)
         });
-        self.admission.budget.charge_bytes(held.by, examined.bytes);
+        self.admission.budget.charge_bytes(held.by, evaluation.bytes);
         if let Err(rejection) = check_action(scope, &self.history, &held.action, self.clock.date).and(checked) {
             return VoteKind::No(rejection);
         }
         if self.commits.is_full_for(held.attempt.home, self.limits.in_doubt_per_group) {
             return VoteKind::Expired;
         }
-        // Count its ledgers now: a yes cannot be taken back when the group has no room for them later.
+
+        // Reserve capacity now, because a yes vote cannot be withdrawn if the group fills up later.
         let here = |new: &&NewAccount| scope.lookup(new.id) == Lookup::NotFound;
         let created = transaction.into_iter().flat_map(Transaction::creations).filter(here);
         let ledgers: Vec<u32> = created.map(|new| new.ledger).collect();
-        let growth = transaction.map_or(0, |transaction| key_growth(scope, transaction, &examined));
+        let growth = transaction.map_or(0, |transaction| key_growth(scope, transaction, &evaluation));
         for ledger in &ledgers {
             self.shards.add_ledger(*ledger);
         }
         held.claim = Claim { key_bytes: u32::try_from(growth).unwrap_or(u32::MAX), accounts: ledgers };
         planted!(Bug::WrittenAtPrepare => super::planted::write_prepared(self, &held), else {});
+
+        // The locks keep everything that was checked unchanged until the decision. The timestamp is taken now, not on
+        // arrival: the commit must sort after the changes that it has waited for, and above any watermark reported
+        // meanwhile.
         self.admission.hold(&mut self.shards, &held.needs, held.txn_age, self.clock.applied);
         held.since = planted!(Bug::VoteStampedOnArrival => held.since, else self.clock.fresh());
         self.commits.hold(held, &self.shards);
@@ -297,8 +349,8 @@ impl LedgerState {
     pub(crate) fn let_go(&mut self, txn: TxnId) -> Option<Arc<Participation>> {
         let held = self.commits.end(txn, &self.shards)?;
         match held.waiting {
-            Some(turn) => {
-                self.admission.dequeue(&mut self.shards, turn);
+            Some(position) => {
+                self.admission.dequeue(&mut self.shards, position);
             }
             None => self.admission.release(&mut self.shards, &held.needs, held.txn_age, self.clock.applied),
         }
@@ -308,42 +360,49 @@ impl LedgerState {
     /// Ends a waiting prepare with a vote other than yes.
     pub(crate) fn end_prepare(&mut self, txn: TxnId, vote: VoteKind, outputs: &mut Vec<Output>) {
         let held = self.commits.end(txn, &self.shards).expect("a waiting prepare is held");
+        assert!(held.waiting.is_some(), "a yes vote is never withdrawn");
+        assert_ne!(vote, VoteKind::Yes, "an attempt that holds nothing does not vote yes");
         outputs.push(self.voted(txn, held.attempt, vote));
     }
 
     /// Reconsiders a waiting prepare after a change.
-    pub(crate) fn reconsider_prepare(&mut self, txn: TxnId, turn: QueuePosition, outputs: &mut Vec<Output>) {
+    pub(crate) fn reconsider_prepare(&mut self, txn: TxnId, position: QueuePosition, outputs: &mut Vec<Output>) {
         let held = self.commits.held(txn).expect("a waiting prepare is held");
         let txn_age = held.txn_age;
         let attempt = held.attempt;
         let by = held.by;
+
         // The ids of its transfers may have been used meanwhile, and accounts may have arrived.
         let listed = Some(held.listed(&self.shards)).filter(|listed| has_share(&self.shards, *listed, &held.action));
         let scope = listed.map(|listed| self.shards.scope(Some(listed))).ok_or(OperationError::Moved);
         let needs = match scope.and_then(|scope| LockSetBuilder::of_action(self, &held.action, scope)) {
             Ok(needs) => needs,
             Err(error) => {
-                self.admission.dequeue(&mut self.shards, turn);
+                self.admission.dequeue(&mut self.shards, position);
                 return self.end_prepare(txn, refusal(&error), outputs);
             }
         };
         if !self.admission.affords(by, &needs) {
-            return stop_waiting(self, turn, outputs);
+            return stop_waiting(self, position, outputs);
         }
-        let refused = match self.admission.judge(&self.shards, &needs, Ahead::Before(turn)) {
+
+        // Wait-die applies again, because an older transaction may have been prepared since.
+        let refused = match self.admission.judge(&self.shards, &needs, Ahead::Before(position)) {
             Fit::Later if self.admission.may_go_on_waiting(&self.shards, &needs, txn_age) => {
-                return self.admission.keep_waiting(&mut self.shards, turn, &needs);
+                return self.admission.keep_waiting(&mut self.shards, position, &needs);
             }
             Fit::Later => Some(VoteKind::Die),
             Fit::Never(reason) => Some(VoteKind::No(self.admission.rejection(&self.shards, &needs.effects, reason))),
             Fit::Now => None,
         };
-        self.admission.dequeue(&mut self.shards, turn);
+
+        self.admission.dequeue(&mut self.shards, position);
         if let Some(vote) = refused {
             return self.end_prepare(txn, vote, outputs);
         }
         let held = self.commits.end(txn, &self.shards).expect("the prepare was just looked up");
-        // Its needs may have grown while it waited: by an account that exists now, or by the amount of a pending transfer.
+        // Its needs may have grown while it waited: by an account that exists now, or by the amount of a pending
+        // transfer.
         let vote = self.vote_now(Participation { needs, waiting: None, ..Arc::unwrap_or_clone(held) });
         outputs.push(self.voted(txn, attempt, vote));
     }
@@ -353,12 +412,16 @@ impl LedgerState {
         let Decide { txn, attempt, verdict, at, mut replies } = decide;
         let record = self.commits.compare_record(txn, attempt);
         let held = self.commits.held(txn);
+        // A decision leaves out its replies if they follow from the transaction alone.
         if let Some(transaction) = held.and_then(|held| held.action.transaction())
             && verdict == Verdict::Commit
             && replies.is_empty()
         {
             replies = replies_of(transaction, Vec::new());
         }
+
+        // The coordinator role has collected the other groups' votes. This group's own is checked against the state,
+        // because the attempt may have been cancelled since the decision was proposed.
         let prepared = held.is_some_and(|held| {
             let own = attempt.home == self.shards.group() && held.attempt == attempt && held.waiting.is_none();
             own && held.action.transaction().is_none_or(|transaction| transaction.takes(&replies))
@@ -374,8 +437,10 @@ impl LedgerState {
         }
     }
 
-    /// Carries out the decision on a live record in this group. `voted` is the latest moment in the votes, and `replies`
-    /// those of a commit. `by` is the user who has sent or cancelled it.
+    /// Decides an undecided record, and applies or releases this group's part. This is the transaction's commit point.
+    ///
+    /// `voted` is the latest moment among the votes, and `replies` are those of a commit. `by` is the user who sent or
+    /// cancelled the transaction.
     fn conclude(
         &mut self,
         txn: TxnId,
@@ -384,15 +449,21 @@ impl LedgerState {
         by: UserNumber,
         outputs: &mut Vec<Output>,
     ) {
-        // A decision must not sort before any of its votes (rule C3).
+        // A decision must not sort before any of its votes: each group may have reported a watermark up to its vote.
         let at = self.clock.fresh().latest(voted);
         let swapped = swapped_of(&replies);
         let record = self.commits.record(txn).expect("only a live record can be decided");
         let action = record.action.clone();
-        let keeps_replies = action.transaction().is_some_and(|it| it.keeps_id(&record.by));
+        let keeps_replies = action.transaction().is_some_and(|transaction| transaction.keeps_id(&record.by));
         let (attempt, digest, requesters) = self.commits.decide(txn, verdict, at, swapped.clone());
+
+        // Releasing before applying is safe: the woken operations run only after this step.
         let held = self.let_go(txn);
+        if let Some(held) = &held {
+            assert!(held.since.timestamp <= at.timestamp, "a decision does not sort before this group's vote");
+        }
         let mut done = TransactionDone::from(verdict.outcome().map_or(TransferResult::Retry, TransferResult::Done));
+        // An abort stores no outcome, so that the id can be tried again.
         if verdict.is_final() {
             let stamp = self.clock.stamp_decided(at, by, txn);
             let mut footprint = None;
@@ -407,6 +478,8 @@ impl LedgerState {
             done.decision =
                 names::settle(self, (digest, action.transaction()), verdict.rejection(), None, footprint, stamp);
         }
+
+        // The record remains until all participants have acknowledged, so that a new leader can resend the decision.
         planted!(Bug::ForgottenOnDecision => self.commits.forget(txn, attempt, self.shards.group()), else {});
         let leader = self.clock.leader;
         outputs.push(Output::Txn(TxnOutput::Decided { txn, attempt, verdict, leader, at, replies }));
@@ -427,16 +500,17 @@ impl LedgerState {
                 None
             }
             Action::Transaction(transaction) => {
-                let examined = evaluate_prepared(held.scope(&self.shards), transaction);
+                // The locks have kept the inputs unchanged, so this yields the same writes as at the vote.
+                let evaluation = evaluate_prepared(held.scope(&self.shards), transaction);
                 self.admission.budget.charge(held.by, transaction.steps());
-                self.admission.budget.charge_bytes(held.by, examined.bytes);
+                self.admission.budget.charge_bytes(held.by, evaluation.bytes);
                 let (writes, swapped) = planted!(
                     Bug::SwapValuesIgnored => {
                         let is_own = held.attempt.home == self.shards.group();
-                        (examined.writes, if is_own { swapped } else { &examined.answers })
+                        (evaluation.writes, if is_own { swapped } else { &evaluation.answers })
                     },
                     Bug::WrittenAtPrepare => (Default::default(), swapped),
-                    else (examined.writes, swapped)
+                    else (evaluation.writes, swapped)
                 );
                 Some(self.execute(held.txn, transaction, Some(held.listed(&self.shards)), writes, swapped, stamp))
             }
@@ -449,6 +523,7 @@ impl LedgerState {
         if attempt.home == self.shards.group() {
             return; // This group decides it.
         }
+
         let own = decides_now(self, txn);
         let held = if own { HeldAttempt::Own } else { self.commits.compare_held(txn, attempt) };
         let known = match self.view().outcome(txn) {
@@ -461,10 +536,13 @@ impl LedgerState {
         if row == ResolveRow::Apply
             && here.is_some_and(|held| !has_values_for(held.scope(&self.shards), &held.action, &values))
         {
-            return; // The values are missing: a later copy will contain them.
+            // A swap needs the other group's values. Do not acknowledge, so that the decision is resent with them.
+            return;
         }
+
         self.commits.count(row.row());
         match row {
+            // No acknowledgement, so the coordinator keeps its record.
             ResolveRow::Premature | ResolveRow::Unknown | ResolveRow::OtherCommit | ResolveRow::Contradiction => return,
             ResolveRow::Applied => planted!(Bug::ResolvedTwice => super::planted::post_again(self, txn), else {}),
             ResolveRow::Acknowledge | ResolveRow::Other => {}
@@ -475,12 +553,18 @@ impl LedgerState {
                     else self.clock.stamp_decided(at, held.by, txn)
                 );
                 let footprint = self.take_effect(&held, &values, stamp);
-                planted!(Bug::OutcomeForgotten => {}, else self.history.pin(txn, Some(held.digest), None, footprint, stamp));
+                // A duplicate prepare or decision can arrive at any time. The pinned outcome stays here even if the
+                // shard leaves, and keeps it from being applied again.
+                planted!(
+                    Bug::OutcomeForgotten => {},
+                    else self.history.pin(txn, Some(held.digest), None, footprint, stamp)
+                );
             }
             ResolveRow::Release | ResolveRow::TakeOut | ResolveRow::ReleaseOlder | ResolveRow::Record => {
                 let (digest, by) = self.let_go(txn).map(|held| (held.digest, held.by)).unzip();
-                // The shard of the id may come here, and the row then answers clients. So it must have the content that was
-                // rejected, which only this attempt shows; a cancellation holds for any.
+                // If the id's shard later moves here, this row will answer clients. So store a rejection only with the
+                // content that was rejected, which is known only if this very attempt was held. A cancellation applies
+                // to any content.
                 let has_content = matches!(held, HeldAttempt::This { .. });
                 if let Verdict::Reject(rejection) = verdict
                     && (rejection.reason == Reason::Cancelled || (has_content && verdict.is_final()))
@@ -493,7 +577,8 @@ impl LedgerState {
         outputs.push(Output::Txn(TxnOutput::Resolved { txn, attempt }));
     }
 
-    /// Gives an id or a name its final outcome. This must be the id's own group.
+    /// Returns the outcome of an id or name, and cancels it if it has none. The answer is final: a request that arrives
+    /// later finds the cancellation. Only the id's own group accepts this.
     pub(crate) fn cancel(&mut self, Cancel { txn, by, name }: Cancel, outputs: &mut Vec<Output>) -> CommandResult {
         if self.shards.lookup(txn.first) == Lookup::Remote {
             return CommandResult::Refused(Why::Moved);
@@ -502,16 +587,22 @@ impl LedgerState {
         if let Err(barred) = planted!(Bug::CancelUnchecked => Ok(()), else allowed) {
             return CommandResult::Refused(barred.into());
         }
+
         let by = self.users.number(by.user());
         let settled = self.view().outcome(txn);
         planted!(
             Bug::CancelledUnderWay => if settled.is_none() { return super::planted::cancel_unseen(self, txn) },
             else {}
         );
+
+        // This group alone cannot stop a bundled transfer, which commits by its votes, or a transfer inside another
+        // prepared transaction. And a frozen shard takes no new outcome. All of these end soon, so the client should
+        // retry.
         let is_frozen = settled.is_none() && self.shards.closing_at([txn.first]) == Some(Closing::Frozen);
         if self.commits.is_nested(txn) || self.commits.bundles.is_under_way(txn) || is_frozen {
-            return CommandResult::Refused(Why::Overloaded); // A prepared operation with this id, or the move, ends soon.
+            return CommandResult::Refused(Why::Overloaded);
         }
+
         let waiting = self.admission.queue().named(txn);
         let cancelled = Outcome::Rejected(Reason::Cancelled);
         let row = table::cancel(settled.is_some(), self.commits.is_live(txn), waiting.is_some());

@@ -1,8 +1,10 @@
-//! Decodes and hashes the transactions of the next entries on another thread, while these are synced and earlier ones applied.
+//! Decodes and hashes the transactions of upcoming entries on a background thread, while they are being synced and
+//! earlier entries are being applied.
 //!
-//! That thread only fills a cache: for a position in an entry, what the bytes there decode to. Applying takes the same steps with and
-//! without it, and never waits for it. If it is late, applying decodes the rest of the command itself, and the thread skips to the
-//! next one. So no result depends on which thread decoded a transaction, and little is decoded twice.
+//! That thread only fills a cache: for a position in an entry, what the bytes there decode to. Applying takes the same
+//! steps with and without it, and never waits for it. If it is late, applying decodes the rest of the command itself,
+//! and the thread skips to the next one. So no result depends on which thread decoded a transaction, and little is
+//! decoded twice.
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicUsize;
@@ -21,18 +23,22 @@ use crate::wire::codec::{Decode, DecodeError, Reader};
 
 /// The maximum number of entries that are decoded and not applied.
 const ENTRIES: usize = 16;
-/// Their size in bytes from which no further one is decoded. Of a larger entry, only this much counts for its memory.
+/// The total size of these entries at which decoding pauses. It also caps the size from which one entry's memory budget
+/// is computed.
 const BYTES: usize = 1024 * 1024;
 /// An entry's decoded transactions take at most about this many times its size. Payments need half of that.
 const EXPANSION: usize = 16;
 /// The memory of a decoded transaction, condition, operation or label in bytes, apart from its texts and values.
 const PART_MEMORY: usize = 256;
-/// The transactions that begin within this many bytes are handed over together.
+/// The transactions that begin within this many bytes are published together.
 const PIECE: usize = 2048;
-/// An entry is only decoded ahead if one of this many first commands has transactions. Searching all would slow raw transfers.
+/// How many commands at the start of an entry are searched for transactions. Searching all of them would slow down raw
+/// transfers.
 const FIRST_COMMANDS: usize = 8;
+/// The tag of an entry that consists of commands.
+const COMMANDS_TAG: u64 = 2;
 
-/// A client's transaction, with what follows from its bytes.
+/// A client's transaction, with the values derived from its bytes.
 #[derive(Clone)]
 pub(crate) struct Decoded {
     pub(super) transaction: Arc<Transaction>,
@@ -53,7 +59,8 @@ impl Decoded {
 
 /// A transaction that was decoded ahead.
 struct Found {
-    /// The end of its command in the entry, less the bytes of the body from the transaction on. So it is unique, and grows.
+    /// The end offset of its command, minus the bytes from this transaction to the end of the body. Keys are unique and
+    /// ascending.
     key: usize,
     /// Its size in the entry.
     len: usize,
@@ -75,18 +82,18 @@ impl DecodedEntry {
         DecodedEntry { entry: entry.clone(), pieces, taken: AtomicUsize::new(0) }
     }
 
-    /// The work of the other thread.
+    /// Fills the cache until the memory budget is used up. Runs on the background thread.
     fn fill(&self) {
         let mut piece = Vec::<Found>::new();
-        let mut room = self.entry.len().min(BYTES) * EXPANSION;
+        let mut budget = self.entry.len().min(BYTES) * EXPANSION;
         let wanted = commands(&self.entry).take_while(|_| self.taken.load(Relaxed) < self.entry.len());
         for found in wanted.filter_map(|(command, end)| self.transactions(&command, end)).flatten() {
-            let Some(left) = room.checked_sub(memory(&found)) else { break };
+            let Some(left) = budget.checked_sub(memory(&found)) else { break };
             if piece.last().is_some_and(|last| last.key / PIECE != found.key / PIECE) {
                 self.hand_over(std::mem::take(&mut piece));
             }
             piece.push(found);
-            room = left;
+            budget = left;
         }
         self.hand_over(piece);
     }
@@ -116,12 +123,13 @@ impl DecodedEntry {
         }
     }
 
-    /// The transaction at which `left` bytes remain of a command that ends at `end`. If it is not there yet, the caller takes over.
+    /// The cached transaction that starts `left` bytes before `end`. On a miss, the background thread skips the rest of
+    /// that command.
     fn find(&self, end: usize, left: usize) -> Option<&Found> {
         let key = end - left;
         let piece = self.pieces[key / PIECE].get().map_or(&[][..], Vec::as_slice);
         let found = piece.binary_search_by_key(&key, |found| found.key).ok().map(|at| &piece[at]);
-        // One write for each command, because the other thread keeps reading it.
+        // Write at most once per command, to avoid contention with the thread that polls this.
         if found.is_none() && self.taken.load(Relaxed) < end {
             self.taken.store(end, Relaxed);
         }
@@ -139,7 +147,7 @@ fn memory(Found { len, decoded, .. }: &Found) -> usize {
 fn commands(entry: &Bytes) -> impl Iterator<Item = (Command, usize)> {
     let mut reader = Reader::sharing(entry, 0);
     let count = match entry::head(&mut reader) {
-        Ok((_, _, 2)) => reader.array_len().unwrap_or(0),
+        Ok((_, _, COMMANDS_TAG)) => reader.array_len().unwrap_or(0),
         _ => 0,
     };
     (0..count).map_while(move |_| Some((Command::decode(&mut reader).ok()?, entry.len() - reader.remaining())))
@@ -160,7 +168,8 @@ pub(super) struct Position {
 }
 
 impl Position {
-    /// Reads the next transaction of the command. `from` has the bytes that the reader has left, up to the end of the body.
+    /// Reads the next transaction of the command. `from` has the bytes that the reader has left, up to the end of the
+    /// body.
     ///
     /// # Errors
     /// If it is malformed.
@@ -181,9 +190,13 @@ pub(crate) struct Lookahead {
 }
 
 impl Lookahead {
-    /// What is decoded of a chosen entry. The slot may have had another one when it was considered.
+    /// The cache for a chosen entry. The bytes are compared, because the slot may have held a different entry when it
+    /// was decoded.
     pub(crate) fn of(&self, slot: Slot, entry: &Bytes) -> Option<Arc<DecodedEntry>> {
-        self.entries.iter().find(|(at, it)| *at == slot && it.entry == *entry).map(|(_, it)| Arc::clone(it))
+        self.entries
+            .iter()
+            .find(|(at, cached)| *at == slot && cached.entry == *entry)
+            .map(|(_, cached)| Arc::clone(cached))
     }
 
     /// A task that frees the transactions of an applied entry. That is cheapest on the thread that has allocated them.
@@ -194,14 +207,16 @@ impl Lookahead {
         Some(StorageTask::decode(move || drop(Arc::clone(&spent))))
     }
 
-    /// A task that decodes the next entry from `first` on that has transactions, and `least` bytes or more.
+    /// A task that decodes the next entry from `first` on that has transactions and at least `min_bytes`.
     pub(crate) fn decode<'a>(
         &mut self,
         first: Slot,
-        least: usize,
+        min_bytes: usize,
         entry_at: impl Fn(Slot) -> Option<&'a Bytes>,
     ) -> Option<StorageTask> {
-        if self.entries.len() >= ENTRIES || self.entries.iter().map(|(_, it)| it.entry.len()).sum::<usize>() >= BYTES {
+        if self.entries.len() >= ENTRIES
+            || self.entries.iter().map(|(_, cached)| cached.entry.len()).sum::<usize>() >= BYTES
+        {
             return None;
         }
         loop {
@@ -209,7 +224,7 @@ impl Lookahead {
             let entry = entry_at(slot)?;
             self.next = slot.next();
             let has_transactions = |(command, _): (Command, usize)| with_transactions(&command).is_some();
-            if entry.len() >= least && commands(entry).take(FIRST_COMMANDS).any(has_transactions) {
+            if entry.len() >= min_bytes && commands(entry).take(FIRST_COMMANDS).any(has_transactions) {
                 let decoded = Arc::new(DecodedEntry::new(entry));
                 self.entries.push_back((slot, Arc::clone(&decoded)));
                 return Some(StorageTask::decode(move || decoded.fill()));
@@ -217,11 +232,11 @@ impl Lookahead {
         }
     }
 
-    /// The transactions that were decoded ahead, and whether applying has had to decode any of these entries' itself.
+    /// The cached transactions, and whether there has been a cache miss.
     #[cfg(test)]
     pub(crate) fn found(&self) -> (Vec<Decoded>, bool) {
-        let pieces = self.entries.iter().flat_map(|(_, it)| it.pieces.iter().filter_map(OnceLock::get));
-        let is_taken = self.entries.iter().any(|(_, it)| it.taken.load(Relaxed) > 0);
+        let pieces = self.entries.iter().flat_map(|(_, cached)| cached.pieces.iter().filter_map(OnceLock::get));
+        let is_taken = self.entries.iter().any(|(_, cached)| cached.taken.load(Relaxed) > 0);
         (pieces.flatten().map(|found| found.decoded.clone()).collect(), is_taken)
     }
 }

@@ -1,4 +1,15 @@
 //! Applies move commands at the source: orders, handover attempts, and the decision.
+//!
+//! The data keeps serving while the move is `Copying`. A handover attempt then goes through `Draining`, which admits no
+//! new prepares or waiters, and `Frozen`, which admits no writes, to `Committed`. A failed attempt returns to
+//! `Copying`.
+//!
+//! # Invariants
+//!
+//! - A shard has at most one undecided move, and a move is decided once, in the source's log.
+//! - Data is frozen only when nothing is in doubt there, so no open transaction is split between two owners.
+//! - A move commits only if its data has stayed frozen since the attempt on which the target voted. So the copy lacks
+//!   no write.
 
 use super::entry::Job;
 use crate::ids::{MoveId, ShardId, Term};
@@ -108,7 +119,8 @@ fn start(state: &mut LedgerState, order: MoveOrder, to: Destination, outputs: &m
     {
         return OrderResult::TooMany;
     }
-    // The new move replaces a cancelled one at the target, too. So a target that is down costs one record.
+    // The new move also supersedes a cancelled one at the target. So repeated orders for an unreachable target leave
+    // only one record.
     let is_replaced = |other: &MoveId, old: &mut Departure| {
         other.shard == id.shard && old.to.target == to.target && matches!(old.phase, DeparturePhase::Cancelled(_))
     };
@@ -127,27 +139,32 @@ fn start_accounts(
     outputs: &mut Vec<Output>,
 ) -> OrderResult {
     let AccountOrder { number, mut accounts, .. } = order;
-    accounts.sort_unstable_by_key(|it| it.account);
+    accounts.sort_unstable_by_key(|moving| moving.account);
     if !(1..=MOVED_ACCOUNTS_LIMIT).contains(&accounts.len())
         || !accounts.is_sorted_by(|one, next| one.account < next.account)
     {
         return OrderResult::Invalid;
     }
+
     // No later move replaces a cancelled one, so the records that wait for a target that is down have a limit, too.
     let records = state.moves.departures.keys().filter(|id| id.is_of_accounts()).count();
     if state.moves.undecided().count() >= MOVES_LIMIT || records >= 2 * MOVES_LIMIT {
         return OrderResult::TooMany;
     }
+
+    // Skip the accounts that cannot move, and start the move if any remain.
     let source = state.shards.group();
     let slot = state.clock.applied;
     let id = MoveId { shard: ShardId::NONE, term: Term(0), source, slot, order: number };
     let mut order = Order { id, target: to.target, accounts, count: 0, skipped: Vec::new(), end: None };
-    let mut room = MOVED_HOLDS_LIMIT;
-    order.skip(|it| {
-        let is_elsewhere = matches!(state.shards.lookup(it.account), Lookup::Local(place) if place.shard != it.from);
-        let wrong = if is_elsewhere { Some(Skip::NotHere) } else { state.moves.obstacle(&state.shards, it.account) };
-        let no_host = || state.shards.map().ownership(it.host).is_none().then_some(Skip::NoHost);
-        wrong.or_else(no_host).or_else(|| take_holds(state, it, &mut room))
+    let mut hold_budget = MOVED_HOLDS_LIMIT;
+    order.skip(|moving| {
+        let is_elsewhere =
+            matches!(state.shards.lookup(moving.account), Lookup::Local(place) if place.shard != moving.from);
+        let obstacle =
+            if is_elsewhere { Some(Skip::NotHere) } else { state.moves.obstacle(&state.shards, moving.account) };
+        let no_host = || state.shards.map().ownership(moving.host).is_none().then_some(Skip::NoHost);
+        obstacle.or_else(no_host).or_else(|| take_holds(state, moving, &mut hold_budget))
     });
     let size = Capacity { accounts: order.count, ..Capacity::ZERO };
     state.moves.orders.push(Order { end: order.accounts.is_empty().then_some(ALL_SKIPPED), ..order });
@@ -158,26 +175,26 @@ fn start_accounts(
     OrderResult::Accepted
 }
 
-/// Takes the pending transfers of an account from the room of its move, or says why they do not fit.
-fn take_holds(state: &LedgerState, it: &AccountMove, room: &mut usize) -> Option<Skip> {
-    let holds = tenants::holds(&state.shards, it.account, MOVED_HOLDS_LIMIT + 1).len();
-    match room.checked_sub(holds) {
-        Some(rest) => *room = rest,
+/// Deducts an account's holds from the budget of its move, or returns why they do not fit.
+fn take_holds(state: &LedgerState, moving: &AccountMove, hold_budget: &mut usize) -> Option<Skip> {
+    let holds = tenants::holds(&state.shards, moving.account, MOVED_HOLDS_LIMIT + 1).len();
+    match hold_budget.checked_sub(holds) {
+        Some(rest) => *hold_budget = rest,
         None => return Some(if holds > MOVED_HOLDS_LIMIT { Skip::TooManyHolds } else { Skip::OrderFull }),
     }
     None
 }
 
-/// Takes accounts out of an undecided move, which then enters `phase`, or is cancelled if none is left. Returns whether there
-/// were any.
+/// Removes from an undecided move the accounts for which `skip_reason` has a reason, and returns whether there were
+/// any. If so, the move enters `phase`, or is cancelled if no account is left.
 fn skip(
     state: &mut LedgerState,
     (id, phase): (MoveId, DeparturePhase),
-    mut why: impl FnMut(&LedgerState, &AccountMove) -> Option<Skip>,
+    mut skip_reason: impl FnMut(&LedgerState, &AccountMove) -> Option<Skip>,
     outputs: &mut Vec<Output>,
 ) -> bool {
     let mut order = state.moves.orders.of(id).clone();
-    if !order.skip(|it| why(state, it)) {
+    if !order.skip(|moving| skip_reason(state, moving)) {
         return false;
     }
     moves::close(&mut state.shards, state.moves.cargo(id), None);
@@ -191,19 +208,23 @@ fn skip(
 /// Skips the accounts that the target refuses. That ends an attempt, whose seal would name them.
 pub(super) fn skip_refused(state: &mut LedgerState, id: MoveId, refusal: HostRefusal, outputs: &mut Vec<Output>) {
     let Some(phase) = phase_of(state, id).filter(|phase| id.is_of_accounts() && !phase.is_decided()) else { return };
-    let HostRefusal { host, why, mut room } = refusal;
-    let why = |state: &LedgerState, it: &AccountMove| {
-        // An account that returns to its birth shard is no guest.
-        let returns = why == Skip::HostFull && state.shards.map().shard_of(it.account) == Some(host);
-        if it.host != host || returns {
+    let HostRefusal { host, why, room: mut space } = refusal;
+    let skip_reason = |state: &LedgerState, moving: &AccountMove| {
+        // An account that returns to its birth shard does not count against the limit on moved accounts.
+        let returns = why == Skip::HostFull && state.shards.map().shard_of(moving.account) == Some(host);
+        if moving.host != host || returns {
             return None;
         }
-        room.checked_sub(1).map(|rest| room = rest).is_none().then_some(why)
+        if space == 0 {
+            return Some(why);
+        }
+        space -= 1;
+        None
     };
-    skip(state, (id, if phase.attempt().is_some() { COPYING } else { phase }), why, outputs);
+    skip(state, (id, if phase.attempt().is_some() { COPYING } else { phase }), skip_reason, outputs);
 }
 
-/// Begins an attempt. Returns the job of sending away the prepares and reads that wait in the shard.
+/// Begins a handover attempt. Returns the job that evicts the prepares and reads waiting on the moving data.
 pub(super) fn drain(
     state: &mut LedgerState,
     Handover { id, number }: Handover,
@@ -213,15 +234,16 @@ pub(super) fn drain(
         return None;
     }
     enter(state, id, DeparturePhase::Draining(number), outputs);
-    let waiting: Vec<QueuePosition> = state.admission.queue().iter().map(|(turn, _)| *turn).collect();
+    let waiting: Vec<QueuePosition> = state.admission.queue().iter().map(|(position, _)| *position).collect();
     Some(Job::Drain(waiting.into_iter()))
 }
 
-/// Refuses a waiting prepare or read if it uses a shard or an account that is about to leave. Writes within the group keep their
-/// place, because they may have been acknowledged at level `any` (hazard G29).
-pub(super) fn send_away(state: &mut LedgerState, turn: QueuePosition, outputs: &mut Vec<Output>) {
-    let (Some(waiter), shards) = (state.admission.queue().get(turn), &state.shards) else { return };
-    let closing = match &waiter.what {
+/// Evicts a waiting prepare or read if it uses a shard or an account that is about to leave. Single-group writes stay
+/// in the queue, because they may already have been acknowledged at consistency level `any`.
+pub(super) fn send_away(state: &mut LedgerState, position: QueuePosition, outputs: &mut Vec<Output>) {
+    let Some(waiter) = state.admission.queue().get(position) else { return };
+    let shards = &state.shards;
+    let restriction = match &waiter.what {
         QueuedKind::Transfer(_) | QueuedKind::Transaction(_) => None,
         QueuedKind::Read(account, _) => shards.closing_at([*account]),
         QueuedKind::Prepare(txn) => {
@@ -229,21 +251,23 @@ pub(super) fn send_away(state: &mut LedgerState, turn: QueuePosition, outputs: &
             moves::closing_for(shards, held.listed(shards), &held.action)
         }
     };
-    if closing.is_some() {
-        super::transfer::stop_waiting(state, turn, outputs);
+    if restriction.is_some() {
+        super::transfer::stop_waiting(state, position, outputs);
     }
 }
 
 /// Whether nothing is in doubt in a shard or at some accounts, and no write waits for them.
-fn is_drained(state: &LedgerState, cargo: Cargo<'_>) -> bool {
+fn is_drained(state: &LedgerState, payload: Cargo<'_>) -> bool {
     planted!(Bug::FrozenInDoubt => return true, else {});
-    let is_in = |account| cargo.has(&state.shards, account);
+    let is_in = |account| payload.has(&state.shards, account);
     let waits = |(_, waiter): (_, &QueuedOperation)| match &waiter.what {
-        QueuedKind::Transfer(it) => is_in(it.transfer.debit) || is_in(it.transfer.credit),
-        QueuedKind::Transaction(it) => it.transaction.subjects().any(|it| cargo.has_subject(&state.shards, it)),
+        QueuedKind::Transfer(queued) => is_in(queued.transfer.debit) || is_in(queued.transfer.credit),
+        QueuedKind::Transaction(queued) => {
+            queued.transaction.subjects().any(|subject| payload.has_subject(&state.shards, subject))
+        }
         QueuedKind::Prepare(_) | QueuedKind::Read(..) => false,
     };
-    state.commits.in_progress_at(&state.shards, cargo).next().is_none() && !state.admission.queue().iter().any(waits)
+    state.commits.in_progress_at(&state.shards, payload).next().is_none() && !state.admission.queue().iter().any(waits)
 }
 
 /// Freezes the shards and accounts that have drained. Called at the end of each entry.
@@ -258,10 +282,12 @@ pub(super) fn freeze_drained(state: &mut LedgerState, outputs: &mut Vec<Output>)
         _ => None,
     });
     for (id, number) in drained.collect::<Vec<_>>() {
-        // Accounts may have got more pending transfers since the order.
+        // The accounts may have gained holds since the order, so check the limit again.
         let frozen = DeparturePhase::Frozen(number);
-        let mut room = MOVED_HOLDS_LIMIT;
-        if !id.is_of_accounts() || !skip(state, (id, frozen), |state, it| take_holds(state, it, &mut room), outputs) {
+        let mut hold_budget = MOVED_HOLDS_LIMIT;
+        if !id.is_of_accounts()
+            || !skip(state, (id, frozen), |state, moving| take_holds(state, moving, &mut hold_budget), outputs)
+        {
             enter(state, id, frozen, outputs);
         }
     }
@@ -274,7 +300,8 @@ pub(super) fn reopen(state: &mut LedgerState, Handover { id, number }: Handover,
     }
 }
 
-/// Ends all attempts, because a new leader has started, which lacks their images (hazard G10), or the level was raised.
+/// Aborts all handover attempts, after a change of leader or format version. A new leader lacks the images of what was
+/// copied and cannot finish them, so the data would stay frozen forever.
 pub(super) fn reopen_all(state: &mut LedgerState, outputs: &mut Vec<Output>) {
     planted!(Bug::FrozenForGood => return, else {});
     let attempts = state.moves.departures.values().filter(|departure| departure.phase.attempt().is_some());
@@ -283,25 +310,29 @@ pub(super) fn reopen_all(state: &mut LedgerState, outputs: &mut Vec<Output>) {
     }
 }
 
-/// Gives a shard or accounts away if they are still frozen in this attempt (hazard G11).
+/// Hands a shard or accounts over to the target, if they are still frozen in this attempt. A vote on an earlier attempt
+/// does not count, because its copy lacks the writes since then.
 pub(super) fn commit(state: &mut LedgerState, handover: Handover, summary: &ShardSummary, outputs: &mut Vec<Output>) {
     let Handover { id, number } = handover;
     if phase_of(state, id) != Some(DeparturePhase::Frozen(number)) {
         return;
     }
     let target = state.moves.departures[&id].to.target;
-    let term = match state.moves.cargo(id) {
+    let generation = match state.moves.cargo(id) {
         Cargo::Accounts(accounts) => tenants::release(&mut state.shards, id, accounts, summary),
         Cargo::Shard(shard) => moves::take(&mut state.shards, shard, target, summary).map(|garbage| {
             state.moves.garbage.push(garbage);
             Term(0)
         }),
     };
-    let Some(term) = term else {
+    let Some(generation) = generation else {
         return enter(state, id, DeparturePhase::Cancelled(CancelReason::CopyDiffers), outputs);
     };
-    state.moves.departures.entry(id).and_modify(|departure| departure.term = term);
-    let at = state.clock.fresh(); // Above every mark that the group has reported for them (rule C5).
+    state.moves.departures.entry(id).and_modify(|departure| departure.term = generation);
+
+    // The new timestamp is above every watermark that this group has reported for the data, and the target
+    // continues from it.
+    let at = state.clock.fresh();
     state.clock.moved = at.timestamp;
     enter(state, id, DeparturePhase::Committed(at), outputs);
 }

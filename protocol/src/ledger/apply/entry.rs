@@ -1,4 +1,7 @@
-//! Applies an entry: decodes and runs its commands one by one, in slices.
+//! Applies an entry: decodes its commands and runs them one by one.
+//!
+//! The work is divided into small steps, between which the replica can handle messages or wait for the disk. Replicas
+//! pause at different steps, so neither the state nor the outputs may depend on where they pause.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,7 +37,7 @@ use crate::wal::entry;
 use crate::wal::lineage::Leadership;
 use crate::wire::codec::{Decode, DecodeError, Reader, from_slice};
 
-const MADE_BY_A_LEADER: &str = "an entry is made by a leader and kept under checksums";
+const MADE_BY_A_LEADER: &str = "a chosen entry is made by a leader and protected by checksums";
 
 /// The progress of applying an entry.
 #[derive(Clone)]
@@ -44,12 +47,14 @@ pub(crate) struct EntryCursor {
     entry: Bytes,
     // The beginning of the next command.
     position: Position,
+    // The number of commands that are not yet decoded.
     left: u32,
     // The rest of the last command, if that is a bundle of transactions.
     steps: Steps,
     next: CommandRef,
     start: Option<LeaderStart>,
     members: Option<Members>,
+    // Whether the first phase, which removes expired operations, is still running.
     expiring: bool,
     // Decoded commands whose pages of the history are being read.
     ahead: VecDeque<NextCommand>,
@@ -63,7 +68,7 @@ struct NextCommand {
     place: CommandRef,
     end: Position,
     command: Command,
-    /// What it prepares; `None` also if that is malformed.
+    /// The action of a `Begin` or `Prepare`, unless it is malformed.
     action: Option<Action>,
 }
 
@@ -85,10 +90,10 @@ pub(super) enum Job {
 
 /// Commands of an entry whose pages of the history are prefetched together.
 const COMMANDS_AHEAD: usize = 64;
-/// The same in steps of their transactions, because each id may pin two pages.
+/// The limit on the steps of their transactions. It bounds memory, because each id may pin two pages.
 const STEPS_AHEAD: usize = 1024;
 
-/// A transaction within this group.
+/// A single-group transaction that is not part of a batch.
 #[derive(Clone)]
 pub(super) struct LoneTransaction {
     by: Author,
@@ -104,7 +109,7 @@ impl EntryCursor {
     /// # Panics
     /// If the entry is malformed.
     pub(crate) fn new(slot: Slot, entry: Bytes, decoded: Option<Arc<DecodedEntry>>, buffers: Buffers) -> EntryCursor {
-        let mut work = EntryCursor {
+        let mut cursor = EntryCursor {
             now: (LogTime(0), Date(0)),
             entry: Bytes::new(),
             position: Position { at: 0, entry: decoded },
@@ -119,15 +124,16 @@ impl EntryCursor {
             buffers,
         };
         let mut reader = Reader::new(&entry);
-        work.read_head(&mut reader).expect(MADE_BY_A_LEADER);
-        work.position.at = entry.len() - reader.remaining();
-        work.entry = entry;
-        work
+        cursor.read_head(&mut reader).expect(MADE_BY_A_LEADER);
+        cursor.position.at = entry.len() - reader.remaining();
+        cursor.entry = entry;
+        cursor
     }
 
     fn read_head(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
         let (time, date, content) = entry::head(reader)?;
         self.now = (time, date);
+        // The tags are those of the entry's content in the wire format.
         match content {
             1 => self.start = Some(LeaderStart::decode(reader)?),
             2 => self.left = reader.array_len()?,
@@ -189,66 +195,72 @@ pub(crate) fn client(command: CommandRef, result: CommandResult) -> Output {
 }
 
 impl LedgerState {
-    /// Applies one operation of the entry; returns whether the entry is finished.
-    pub(crate) fn advance(&mut self, work: &mut EntryCursor, outputs: &mut Vec<Output>) -> bool {
+    /// Takes one step of the entry, and returns whether the entry is finished.
+    pub(crate) fn advance(&mut self, cursor: &mut EntryCursor, outputs: &mut Vec<Output>) -> bool {
         if self.admission.budget.pay() {
-            return false; // A large transaction runs at once, and uses up the following steps.
+            // A large transaction runs in one step, and then uses up the following steps to pay for it.
+            return false;
         }
-        if work.expiring {
-            work.expiring = self.expire_one(outputs);
-        } else if let Some((turn, wait_point)) = self.admission.next_woken() {
-            wake(self, (turn, wait_point), outputs);
-        } else if let Some(start) = work.start.take() {
-            self.lead(start, work);
-        } else if let Some(members) = work.members.take() {
+
+        // The order of these cases determines results, so it must never change. Woken operations run before the next
+        // command, and before the next item of a batch.
+        if cursor.expiring {
+            cursor.expiring = self.expire_one(outputs);
+        } else if let Some((position, wait_point)) = self.admission.next_woken() {
+            wake(self, (position, wait_point), outputs);
+        } else if let Some(start) = cursor.start.take() {
+            self.lead(start, cursor);
+        } else if let Some(members) = cursor.members.take() {
             change_members(self, members, outputs);
-        } else if let Some(job) = work.job.take() {
-            work.job = self.go_on(job, &mut work.buffers, outputs);
-        } else if let Some(next) = work.ahead.pop_front() {
-            work.job = self.carry_out(next, &mut work.buffers, outputs);
+        } else if let Some(job) = cursor.job.take() {
+            cursor.job = self.go_on(job, &mut cursor.buffers, outputs);
+        } else if let Some(next) = cursor.ahead.pop_front() {
+            cursor.job = self.carry_out(next, &mut cursor.buffers, outputs);
         } else {
             self.history.forget_pages();
-            match work.next_command() {
+            match cursor.next_command() {
+                // After the last command, drop data that has outlived its retention, one item per step.
                 None if key_changes::trim(&mut self.shards, self.capacity.key_change_bytes) || erase_one(self) => {}
                 None => {
                     departure::freeze_drained(self, outputs);
                     return true;
                 }
-                // It prefetches its own pages when it is opened.
+                // A client's command prefetches its own pages when it is opened.
                 Some(next @ NextCommand { command: Command::Client(_), .. }) => {
-                    work.job = self.carry_out(next, &mut work.buffers, outputs);
+                    cursor.job = self.carry_out(next, &mut cursor.buffers, outputs);
                 }
-                Some(next) => self.look_ahead(next, work),
+                Some(next) => self.look_ahead(next, cursor),
             }
         }
         false
     }
 
-    /// Decodes the commands that follow `next`, up to one that prefetches its own pages or changes which ids are here, and
-    /// collects the pages that they need, so that the disk reads them together.
-    fn look_ahead(&mut self, next: NextCommand, work: &mut EntryCursor) {
+    /// Decodes several commands from `next` on, and requests their history pages so that the disk reads them together.
+    /// Stops at a command that does its own prefetching, or may change which ids this group owns.
+    fn look_ahead(&mut self, next: NextCommand, cursor: &mut EntryCursor) {
         let mut next = Some(next);
         let mut steps = 0;
-        while let Some(found) = next {
-            steps += found.action.as_ref().map_or(0, Action::steps);
-            let is_last = work.ahead.len() + 1 == COMMANDS_AHEAD
+        while let Some(decoded) = next {
+            steps += decoded.action.as_ref().map_or(0, Action::steps);
+            let is_last = cursor.ahead.len() + 1 == COMMANDS_AHEAD
                 || steps >= STEPS_AHEAD
                 || matches!(
-                    found.command,
+                    decoded.command,
                     Command::Client(_) | Command::Bundle(_) | Command::BundleEnd(_) | Command::Move(_)
                 );
-            work.ahead.push_back(found);
-            next = if is_last { None } else { work.next_command() };
+            cursor.ahead.push_back(decoded);
+            next = if is_last { None } else { cursor.next_command() };
         }
-        if work.ahead.len() > 2 {
+
+        if cursor.ahead.len() > 2 {
             let mut ahead = prefetch::Ahead::default();
-            for it in work.ahead.iter() {
-                ahead.step(&it.command, it.action.as_ref());
+            for upcoming in cursor.ahead.iter() {
+                ahead.step(&upcoming.command, upcoming.action.as_ref());
             }
             ahead.fetch(self);
         }
-        for it in work.ahead.iter() {
-            prefetch::command(&mut self.history, &self.shards, &it.command, it.action.as_ref());
+        for upcoming in cursor.ahead.iter() {
+            prefetch::command(&mut self.history, &self.shards, &upcoming.command, upcoming.action.as_ref());
         }
     }
 
@@ -263,19 +275,22 @@ impl LedgerState {
         }
     }
 
-    fn lead(&mut self, start: LeaderStart, work: &EntryCursor) {
+    /// Applies the first entry of a new leader. From here on, a `Begin` or bundle that an earlier leader proposed has
+    /// no effect.
+    fn lead(&mut self, start: LeaderStart, cursor: &EntryCursor) {
         assert!(start.ballot >= self.clock.leader, "a leader's first entry follows those of lower ballots");
         self.clock.leader = start.ballot;
-        self.clock.lineage.push(Leadership { ballot: start.ballot, slot: self.clock.applied, date: work.date() });
-        let level = entry::level(&work.entry).unwrap_or(OLDEST);
+        self.clock.lineage.push(Leadership { ballot: start.ballot, slot: self.clock.applied, date: cursor.date() });
+        let format_version = entry::level(&cursor.entry).unwrap_or(OLDEST);
         self.capacity = start.capacity;
         departure::reopen_all(self, &mut Vec::new());
         planted!(Bug::HoldsLostAtFailover => super::planted::lose_holds(self, Date(u64::MAX)), else {});
         if self.clock.members.is_none() {
-            self.clock.members = start.first_members(level);
+            self.clock.members = start.first_members(format_version);
         }
     }
 
+    /// Applies a command. Returns the remaining work if it takes more than one step.
     fn carry_out(&mut self, next: NextCommand, buffers: &mut Buffers, outputs: &mut Vec<Output>) -> Option<Job> {
         let NextCommand { place, end, command, action } = next;
         self.admission.budget.owe(action.as_ref().map_or(0, Action::steps));
@@ -319,8 +334,8 @@ impl LedgerState {
         None
     }
 
-    fn carry_out_alone(&mut self, lone: LoneTransaction, outputs: &mut Vec<Output>) -> Option<Job> {
-        let LoneTransaction { by, requester, sequence, deadline, decoded } = lone;
+    fn carry_out_alone(&mut self, unbatched: LoneTransaction, outputs: &mut Vec<Output>) -> Option<Job> {
+        let LoneTransaction { by, requester, sequence, deadline, decoded } = unbatched;
         let result = self.transact(&decoded, requester, &by, deadline);
         if let Some(session) = requester.session {
             self.sessions.touch(session, sequence, self.clock.time);
@@ -344,8 +359,8 @@ impl LedgerState {
             CommandKind::Register => {
                 let id: SessionId = from_slice(&command.body).map_err(|_| Why::Malformed)?;
                 let session = Session { id, registered: place.slot };
-                let room = self.sessions.register(session, by.number, self.clock.time);
-                if room { Ok(Opened::Done(CommandResult::Registered(session))) } else { Err(Why::Overloaded) }
+                let is_registered = self.sessions.register(session, by.number, self.clock.time);
+                if is_registered { Ok(Opened::Done(CommandResult::Registered(session))) } else { Err(Why::Overloaded) }
             }
             CommandKind::Transfers | CommandKind::TransfersAtOnce => {
                 self.check_session(command.session, by.number)?;
@@ -365,8 +380,8 @@ impl LedgerState {
                 let decoded = reader.finish().and(decoded).map_err(|_| Why::Malformed)?;
                 let requester = Requester { command: place, index: 0, alone: true, session: command.session };
                 prefetch::transaction(&mut self.history, &self.shards, &decoded.transaction);
-                let lone = LoneTransaction { by, requester, sequence: command.sequence, deadline, decoded };
-                Ok(Opened::Job(Job::Transaction(Box::new(lone))))
+                let unbatched = LoneTransaction { by, requester, sequence: command.sequence, deadline, decoded };
+                Ok(Opened::Job(Job::Transaction(Box::new(unbatched))))
             }
             CommandKind::TransactionsAtOnce => {
                 self.check_session(command.session, by.number)?;
@@ -387,7 +402,8 @@ impl LedgerState {
         }
     }
 
-    /// Refuses a session that this user has not registered (hazard S17). Commands without a session pass.
+    /// Refuses a session that has expired or belongs to another user. An expired session has lost its stored results,
+    /// so reviving it would execute a retry again. Commands without a session pass.
     fn check_session(&mut self, session: Option<Session>, user: UserNumber) -> Result<(), Why> {
         let is_known = |session| {
             planted!(
@@ -398,6 +414,7 @@ impl LedgerState {
         if session.is_none_or(is_known) { Ok(()) } else { Err(Why::UnknownSession) }
     }
 
+    /// Takes one step of a job, and returns the job unless it is finished.
     fn go_on(&mut self, job: Job, buffers: &mut Buffers, outputs: &mut Vec<Output>) -> Option<Job> {
         match job {
             Job::Transfers(batch) => self.go_on_transfers(batch, buffers, outputs).map(Job::Transfers),
@@ -420,26 +437,28 @@ impl LedgerState {
     }
 }
 
-/// Drops a change of a key or a stored reply that has reached `key_change_seconds`; returns whether there was one.
+/// Drops one key change or stored reply that is older than `key_change_seconds`. Returns whether there was one.
 fn erase_one(state: &mut LedgerState) -> bool {
     let until = state.capacity.retention().and_then(|period| state.clock.date.0.checked_sub(period.0)).map(Date);
     until.is_some_and(|until| key_changes::expire_one(&mut state.shards, until) || state.replies.expire_one(until))
 }
 
-/// Applies new members, and the level that comes with them. A level that changes the state converts it here.
+/// Applies a new membership and its format version. A version that changes the layout of the state must convert it
+/// here.
 fn change_members(state: &mut LedgerState, members: Members, outputs: &mut Vec<Output>) {
     let before = state.clock.level();
-    let level = members.level;
+    let format_version = members.level;
     state.clock.members = Some(members);
-    if level == before {
+    if format_version == before {
         return;
     }
-    // A seal of the level before no longer describes the shard.
+    // A seal computed under the previous format version no longer describes the shard.
     departure::reopen_all(state, outputs);
-    outputs.push(departure::output(MoveOutput::Raised(level)));
+    outputs.push(departure::output(MoveOutput::Raised(format_version)));
 }
 
-/// Takes a fence whose date has come. Transfers without an effective date then need no check.
+/// Raises a fence, unless it lies in the future. No fence is ahead of the group's date, so transfers without an
+/// effective date need no check.
 fn raise_fence(state: &mut LedgerState, fence: Fence) {
     let fences = &mut state.admission.fences;
     if fence.before <= state.clock.date && fences.has_room_for(&[fence]) {
@@ -448,7 +467,7 @@ fn raise_fence(state: &mut LedgerState, fence: Fence) {
 }
 
 fn carry_out_move(state: &mut LedgerState, command: MoveCommand, outputs: &mut Vec<Output>) -> Option<Job> {
-    let may_change_residents = matches!(command, MoveCommand::Commit(_) | MoveCommand::Expect(_) | MoveCommand::End(_));
+    let may_change_owners = matches!(command, MoveCommand::Commit(_) | MoveCommand::Expect(_) | MoveCommand::End(_));
     match command {
         MoveCommand::Order((number, order)) => {
             let result = departure::order(state, order, outputs);
@@ -469,36 +488,36 @@ fn carry_out_move(state: &mut LedgerState, command: MoveCommand, outputs: &mut V
         MoveCommand::End(end) => arrival::end(state, end, outputs),
         MoveCommand::Close(number) => outputs.push(departure::output(MoveOutput::Closed(number, close::close(state)))),
     }
-    if may_change_residents {
+    if may_change_owners {
         state.history.set_residents(state.moves.residents(&state.shards), state.clock.applied.next());
     }
     None
 }
 
 /// Reconsiders a waiting operation, once the pages that it needs are in memory.
-fn wake(state: &mut LedgerState, (turn, wait_point): (QueuePosition, WaitPoint), outputs: &mut Vec<Output>) {
+fn wake(state: &mut LedgerState, (position, wait_point): (QueuePosition, WaitPoint), outputs: &mut Vec<Output>) {
     let before = history::prefetch::mark(&state.history);
-    prefetch::waiter(state, turn);
+    prefetch::waiter(state, position);
     if state.history.lacks_pages() {
-        return state.admission.wake_again(turn, wait_point);
+        return state.admission.wake_again(position, wait_point);
     }
-    state.reconsider(turn, outputs);
+    state.reconsider(position, outputs);
     history::prefetch::release(&mut state.history, before);
-    limit_waiting(state, turn, outputs);
-    state.admission.wake(&state.shards, wait_point, Some(turn));
+    limit_waiting(state, position, outputs);
+    state.admission.wake(&state.shards, wait_point, Some(position));
 }
 
-/// Counts an operation that was reconsidered in vain, and sends it away if the entry has had too many. Otherwise a batch of
-/// credits to an account would look at all operations that wait there once for each credit.
-fn limit_waiting(state: &mut LedgerState, turn: QueuePosition, outputs: &mut Vec<Output>) {
-    let steps = match state.admission.queue().get(turn).map(|waiter| &waiter.what) {
+/// Charges for an operation that was reconsidered and still waits, and evicts it if the entry has had too many of
+/// those. Otherwise a batch of credits to one account would recheck every waiter there once per credit.
+fn limit_waiting(state: &mut LedgerState, position: QueuePosition, outputs: &mut Vec<Output>) {
+    let steps = match state.admission.queue().get(position).map(|waiter| &waiter.what) {
         None | Some(QueuedKind::Read(..)) => return, // An account has at most one read.
         Some(QueuedKind::Transfer(_)) => 0,
         Some(QueuedKind::Transaction(waiting)) => waiting.transaction.steps(),
         Some(QueuedKind::Prepare(txn)) => state.commits.held(*txn).map_or(0, |held| held.action.steps()),
     };
     if !state.admission.budget.tolerates(steps) {
-        stop_waiting(state, turn, outputs);
+        stop_waiting(state, position, outputs);
     }
 }
 

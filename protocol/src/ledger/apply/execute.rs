@@ -1,4 +1,4 @@
-//! Executes transactions: computes their replies, and applies their writes.
+//! Executes a transaction that has passed all checks. Nothing here can fail, which makes the transaction atomic.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -23,8 +23,8 @@ use crate::placement::Share;
 use crate::planted::{Bug, planted};
 
 impl LedgerState {
-    /// Executes a transaction's operations on the `listed` shards, or on all of this group. `values` contains the previous
-    /// values of its swaps' keys.
+    /// Executes a transaction's operations on the `listed` shards, or on all of this group. `values` contains the
+    /// previous values of its swaps' keys.
     pub(crate) fn execute(
         &mut self,
         txn: TxnId,
@@ -36,60 +36,71 @@ impl LedgerState {
     ) -> Footprint {
         let unchanged = unchanged_accounts(self.shards.scope(listed), transaction);
         let mut local = LocalEffects { group: self.shards.group(), unchanged, ..LocalEffects::default() };
+
+        // Create accounts first, because the other operations may use them.
         let labels = LazyCell::new(|| transaction.labels_by_account());
         for new in transaction.creations() {
             if self.shards.scope(listed).lookup(new.id) == Lookup::NotFound {
                 create(self, *new, (*labels).get(&new.id).copied(), stamp);
             }
         }
+
+        // Write the keys. The values of a swap may come from another group.
         for (index, operation) in transaction.operations.iter().enumerate() {
             let Operation::Swap(Swap { left, right }) = operation else { continue };
             let Some(swapped) = swapped(values, index) else { continue };
             writes.insert(left.clone(), swapped.right.clone());
             writes.insert(right.clone(), swapped.left.clone());
         }
-        let before = self.shards.key_sums().bytes;
-        let idle = appended_nothing(transaction);
+        let key_bytes_before = self.shards.key_sums().bytes;
+        let empty_appends = appended_nothing(transaction);
         for (key, value) in writes.into_entries() {
             if !self.shards.scope(listed).owns(&key) {
                 continue;
             }
             local.keys += 1;
             local.parts.insert(part_hash(&key));
-            if !idle.contains(&key) || self.shards.value(&key) != value.as_ref() {
+            if !empty_appends.contains(&key) || self.shards.value(&key) != value.as_ref() {
                 self.history.meter.count(|| Sample::Key(self.shards.map().shard_of_key(&key)));
                 self.shards.set_key(&key, value, self.clock.applied, stamp);
             }
         }
         // The values that are replaced are hashed once more.
-        self.admission.budget.charge_bytes(stamp.by, before.saturating_sub(self.shards.key_sums().bytes) as usize);
+        self.admission
+            .budget
+            .charge_bytes(stamp.by, key_bytes_before.saturating_sub(self.shards.key_sums().bytes) as usize);
+
+        // Move the money. The postings are computed first, because a capture needs the row of the hold that it ends.
+        // Controls change last, so the transaction itself is subject to the old ones.
         let (posts, legs) = postings(self.shards.scope(listed), txn, transaction);
-        let aftermath = Aftermath::of(&mut self.shards, listed, transaction, &posts);
+        let updates = Aftermath::of(&mut self.shards, listed, transaction, &posts);
         for operation in &transaction.operations {
             self.carry_out_on_pending(operation, listed, stamp);
         }
         self.post_all(&posts, stamp, Some(txn));
         legs.write(self, stamp);
-        aftermath.finish(self, stamp);
+        updates.finish(self, stamp);
+
+        // Record the operations that have their own ids, so that they cannot run again outside this transaction.
         for (named, operation) in nested(self.shards.scope(listed), txn, transaction) {
             self.record(named, Some(operation.digest()), None, stamp);
         }
         Footprint::of(txn, transaction, local)
     }
 
-    /// Executes an operation on a pending transfer, or one that closes or opens an account.
+    /// Executes an operation on a hold, or one that closes or opens an account.
     fn carry_out_on_pending(&mut self, operation: &Operation, listed: Option<Share<'_>>, stamp: Stamp) {
         let scope = self.shards.scope(listed);
         let is_here = |named: PendingRef| scope.places(named.txn.first, named.credit) != (None, None);
         match operation {
-            Operation::Pend(pend) => self.begin_pending(pend, listed, stamp),
+            Operation::Pend(hold) => self.begin_pending(hold, listed, stamp),
             Operation::Post(post) if is_here(post.named()) => {
                 let row = scope.pending(post.named()).expect("a pending transfer ends only once");
                 let posted = post.amount.unwrap_or(row.pending.transfer.amount);
                 self.end_pending(post.named(), listed, (PendingState::Posted, posted), stamp);
             }
-            Operation::Void(void) if is_here(void.named()) => {
-                self.end_pending(void.named(), listed, (PendingState::Voided, 0), stamp);
+            Operation::Void(release) if is_here(release.named()) => {
+                self.end_pending(release.named(), listed, (PendingState::Voided, 0), stamp);
             }
             Operation::Close(account) | Operation::Open(account) => {
                 if let Lookup::Local(place) = self.shards.scope(listed).lookup(*account) {
@@ -101,7 +112,7 @@ impl LedgerState {
     }
 }
 
-/// The number of accounts in a scope that a transaction creates, closes or opens although they are like that already.
+/// The number of creations, closings and openings in a scope that find the account in that state already.
 fn unchanged_accounts(scope: Scope<'_>, transaction: &Transaction) -> u32 {
     let is_closed = |account| match scope.lookup(account) {
         Lookup::Local(place) => Some(scope.account(place).flags.has(Flags::CLOSED)),
@@ -116,14 +127,17 @@ fn unchanged_accounts(scope: Scope<'_>, transaction: &Transaction) -> u32 {
     transaction.operations.iter().filter(is_unchanged).count() as u32
 }
 
-/// The keys to which a transaction appends nothing. If that leaves a key as it is, its whole value need not go into the stream again.
+/// The keys to which a transaction appends nothing. If that leaves a key as it is, its whole value need not go into the
+/// stream again.
 fn appended_nothing(transaction: &Transaction) -> BTreeSet<&Key> {
-    let appends =
-        transaction.operations.iter().filter_map(|it| if let Operation::Append(put) = it { Some(put) } else { None });
+    let appends = transaction
+        .operations
+        .iter()
+        .filter_map(|operation| if let Operation::Append(put) = operation { Some(put) } else { None });
     appends.filter(|put| put.value.as_bytes().is_empty()).map(|put| &put.key).collect()
 }
 
-/// Creates an account whose id is [`NotFound`](Lookup::NotFound).
+/// Creates an account whose id is [`NotFound`](AccountLookup::NotFound).
 pub(super) fn create(state: &mut LedgerState, new: NewAccount, label: Option<&Label>, stamp: Stamp) {
     state.shards.create(new.into(), state.clock.applied);
     state.history.add_transition(Transition::Created((new, label.cloned())), stamp);
@@ -137,19 +151,20 @@ fn postings(scope: Scope<'_>, txn: TxnId, transaction: &Transaction) -> (Vec<Pos
         let transfer = match operation {
             Operation::Transfer(transfer) => Some(*transfer),
             Operation::Post(post) => scope.pending(post.named()).map(|row| post.posted(&row.pending.transfer)),
-            Operation::Pend(pend) => {
-                legs.reserve(scope, &pend.transfer);
+            Operation::Pend(hold) => {
+                legs.reserve(scope, &hold.transfer);
                 None
             }
-            Operation::Void(void) => {
-                legs.end(scope, void.named(), None);
+            Operation::Void(release) => {
+                legs.end(scope, release.named(), None);
                 None
             }
             _ => None,
         };
         let Some(transfer) = transfer else { continue };
         let id = if transfer.id == TransferId(0) { txn.posting(index) } else { transfer.id };
-        let (transfer, places) = (Transfer { id, ..transfer }, scope.places(transfer.debit, transfer.credit));
+        let transfer = Transfer { id, ..transfer };
+        let places = scope.places(transfer.debit, transfer.credit);
         let Some(posting) = Posting::new(transfer, transfer.checksum(), places) else { continue };
         planted!(Bug::ChainInPart => if !posts.is_empty() { continue }, else {});
         match operation {

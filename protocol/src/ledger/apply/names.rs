@@ -1,7 +1,8 @@
-//! The outcomes of transactions with their blame, and the records of names.
+//! Records the outcome of a transaction and, if it has a name, its record.
 //!
-//! A name has one outcome because it has one identity, whose home decides as for any id. Everything that moves, pins or looks
-//! up an outcome therefore works for names, too. Only the home adds the record, in the same step as the outcome.
+//! A name maps to one transaction id, whose home decides it like any other id. So a name has one outcome, and all code
+//! that moves, pins or looks up outcomes works for names, too. Only the home stores the record, in the same step as the
+//! outcome.
 
 use super::transfer::record_with;
 use crate::ids::TxnId;
@@ -13,22 +14,23 @@ use crate::message::client::TransactionDone;
 use crate::model::{ContentDigest, Decision, Outcome, Reason, Record, Rejection, Transaction, TransferResult, TxnName};
 use crate::planted::{Bug, planted};
 
-/// Gives a transaction its outcome at its home, and its name a record. Returns the decision if it has a name. `transaction` is
-/// `None` for other actions, `rejection` for a commit. `prepared` is a record of it that was made in advance, for a guessed
-/// decision.
+/// Stores a transaction's outcome at its home. If it has a name, also stores its record and returns the decision.
+///
+/// `transaction` is `None` for other kinds of action, and `rejection` is `None` for a commit. `cached` is a record that
+/// was encoded in advance, and is used only if it predicted the decision.
 pub(super) fn settle(
     state: &mut LedgerState,
     (digest, transaction): (ContentDigest, Option<&Transaction>),
     rejection: Option<Rejection>,
-    prepared: Option<&EncodedRecord>,
+    cached: Option<&EncodedRecord>,
     footprint: Option<Footprint>,
     stamp: Stamp,
 ) -> Option<Decision> {
     let decision = Decision::of(rejection, stamp.date);
-    let prepared = prepared.filter(|record| record.is_for(decision));
-    let made = transaction.filter(|_| prepared.is_none()).and_then(|it| Record::of(it, decision));
-    let made = made.map(|record| EncodedRecord::of(&record));
-    let record = prepared.or(made.as_ref());
+    let cached = cached.filter(|record| record.is_for(decision));
+    let encoded = transaction.filter(|_| cached.is_none()).and_then(|transaction| Record::of(transaction, decision));
+    let encoded = encoded.map(|record| EncodedRecord::of(&record));
+    let record = cached.or(encoded.as_ref());
     record_with(state, stamp.txn, Some(digest), rejection, record, footprint, stamp);
     record.map(|_| decision)
 }
@@ -43,7 +45,8 @@ pub(super) fn cancel(state: &mut LedgerState, name: Option<TxnName>, stamp: Stam
     TransactionDone { decision: record.map(|record| record.decision), ..result.into() }
 }
 
-/// The decision for a repeat that has found this outcome; `None` without a name, and for other content.
+/// The original decision, for a retry that has found `outcome`. `None` if the transaction has no name, or the retry has
+/// different content.
 pub(super) fn repeated(state: &LedgerState, txn: TxnId, outcome: Outcome) -> Option<Decision> {
     if !txn.first.is_name_home() || outcome == Outcome::Rejected(Reason::IdConflict) {
         return None;

@@ -34,6 +34,7 @@ pub(super) struct LockSetBuilder<'a> {
     others: Vec<Lock>,
     // The accounts that the transaction creates here, and its effects on them. No other operation can use them before.
     created: BTreeMap<AccountId, (NewAccount, AccountEffect)>,
+    // Whether some of the transaction's data is outside the scope.
     elsewhere: bool,
 }
 
@@ -122,6 +123,9 @@ impl<'a> LockSetBuilder<'a> {
         {
             return Err(OperationError::Never(rejection));
         }
+
+        // Creations come first, because operations may use the new accounts. Conditions lock what they read, so that
+        // they still hold at the commit.
         transaction.creations().try_for_each(|new| needs.creation(new))?;
         for (index, condition) in (0..).zip(&transaction.conditions) {
             match condition.subject() {
@@ -136,11 +140,15 @@ impl<'a> LockSetBuilder<'a> {
             let added = needs.operation(operation).and_then(|()| needs.check_id(operation, transaction));
             added.map_err(|error| error.map(|rejection| rejection.or(Blame::Operation(index))))?;
         }
+
         needs.check_created()?;
         if !needs.created.is_empty() {
             let ledgers: Vec<u32> = needs.created.values().map(|(new, _)| new.ledger).collect();
             room::check_accounts(state, &ledgers, scope.viewer)?;
         }
+
+        // The request was routed by an outdated map if a single-group transaction has data elsewhere, or a participant
+        // has none here.
         if scope.is_whole() && needs.elsewhere {
             return Err(OperationError::Moved);
         }
@@ -155,8 +163,9 @@ impl<'a> LockSetBuilder<'a> {
 
     /// Checks the conditions that nothing in doubt can change, and returns whether any name of the transaction is here.
     ///
-    /// Names need no lock. A commit is final, and a name that is still undecided has not committed: its home, this group, is the
-    /// first to know. Only one operation is in progress under the transaction's own name, as under any id.
+    /// Names need no lock. A commit is final, and a name that is still undecided has not committed: its home, this
+    /// group, is the first to know. Only one operation is in progress under the transaction's own name, as under any
+    /// id.
     fn names(&mut self, transaction: &Transaction) -> Result<bool, OperationError> {
         let map = self.state.shards.map();
         let here = |name: &TxnName| Some(name.txn(map)).filter(|txn| self.scope.lookup(txn.first).is_own());
@@ -199,13 +208,13 @@ impl<'a> LockSetBuilder<'a> {
     fn operation(&mut self, operation: &Operation) -> Result<(), OperationError> {
         match operation {
             Operation::Transfer(transfer) => self.transfer(transfer, SideChange::of(transfer.amount))?,
-            Operation::Pend(pend) => {
-                let reserved = SideChange { grows: pend.transfer.amount, ..SideChange::default() };
-                self.transfer(&pend.transfer, reserved)?;
-                self.others.push(Lock::Pending(TxnId::from(&pend.transfer)));
+            Operation::Pend(hold) => {
+                let reserved = SideChange { grows: hold.transfer.amount, ..SideChange::default() };
+                self.transfer(&hold.transfer, reserved)?;
+                self.others.push(Lock::Pending(TxnId::from(&hold.transfer)));
             }
             Operation::Post(post) => self.end(post.named(), Some(post.amount))?,
-            Operation::Void(void) => self.end(void.named(), None)?,
+            Operation::Void(release) => self.end(release.named(), None)?,
             Operation::Close(account) | Operation::Open(account) => {
                 if let Some(place) = self.account(*account)? {
                     self.effect(place).switched = true;
@@ -228,7 +237,7 @@ impl<'a> LockSetBuilder<'a> {
             | Operation::Label(_)
             | Operation::Hold(_)
             | Operation::Outcome(_) => self.elsewhere = true,
-            Operation::Create(_) => {} // Looked at before the others, which may use the account.
+            Operation::Create(_) => {} // Already added by `of_transaction`.
         }
         Ok(())
     }
@@ -308,7 +317,8 @@ impl<'a> LockSetBuilder<'a> {
         Ok(())
     }
 
-    /// Adds an update. Like a closing, it needs an account with nothing in doubt, and locks it (hazard R14).
+    /// Adds an update of an account's controls. Like a closing, it waits until nothing is in doubt there, and locks the
+    /// account. Otherwise a debit that was granted earlier could commit after a freeze.
     fn update(&mut self, update: &Update) -> Result<(), OperationError> {
         let fence = self.state.admission.fences.of(update.ledger);
         let (ledger, flags, effect) = if let Some((new, effect)) = self.created.get_mut(&update.account) {
@@ -334,22 +344,27 @@ impl<'a> LockSetBuilder<'a> {
         Ok(())
     }
 
-    /// Adds the end of a pending transfer. `amount` is the part to post, or `None` for all of it. The effects are only
-    /// known once no other transaction has it locked. Operations that wait for the lock are evaluated again then, and
-    /// so are their needs.
+    /// Adds the end of a hold. `amount` is `None` for a release, `Some(None)` for a full capture, and `Some(Some(_))`
+    /// for a capture of that amount.
+    ///
+    /// The effects are unknown while another transaction has locked the hold. The operation then waits for the lock,
+    /// and its needs are computed again.
     fn end(&mut self, named: PendingRef, amount: Option<Option<u128>>) -> Result<(), OperationError> {
         if self.scope.lookup(named.txn.first) == Lookup::Unowned {
-            return Err(because(Reason::NoSuchAccount, named.txn.first)); // No group would look for the pending transfer.
+            // No group would look for the hold.
+            return Err(because(Reason::NoSuchAccount, named.txn.first));
         }
         let lock = Lock::Pending(named.txn);
         let free = !self.state.admission.is_locked(&lock);
         let same = |row: &PendingRow| row.pending.transfer.credit == named.credit;
         let pending = self.scope.pending(named).filter(|_| free).filter(same);
-        // A posting gets the effective date of its hold (hazard R11).
+
+        // A capture inherits the effective date of its hold, whose period may have been closed since.
         if let Some(row) = pending.as_ref().filter(|_| planted!(Bug::HoldPassesFence => false, else amount.is_some())) {
             let checked = self.state.admission.fences.check(&row.pending.transfer);
             checked.map_err(|reason| OperationError::Never(reason.into()))?;
         }
+
         let ending = pending.map(|pending| pending.ending(amount)).unwrap_or_default();
         let none = SideChange::default();
         let mut here = false;
@@ -371,7 +386,7 @@ impl<'a> LockSetBuilder<'a> {
         Ok(())
     }
 
-    /// An operation with its own id takes effect once, even within a transaction (hazard A11).
+    /// Checks that an operation's own id is unused, so that it cannot take effect both separately and in a transaction.
     fn check_id(&mut self, operation: &Operation, transaction: &Transaction) -> Result<(), OperationError> {
         let map = self.state.shards.map();
         let here = |txn: &TxnId| self.scope.lookup(txn.first).is_own();
@@ -444,7 +459,7 @@ pub(super) fn effects_in(
 fn is_committed(outcome: Option<Outcome>) -> bool {
     planted!(
         Bug::AnyOutcomeCommits => outcome.is_some(),
-        Bug::ReversalUnordered => outcome.is_none_or(|it| it == Outcome::Committed),
+        Bug::ReversalUnordered => outcome.is_none_or(|known| known == Outcome::Committed),
         else outcome == Some(Outcome::Committed)
     )
 }

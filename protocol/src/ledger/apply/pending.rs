@@ -1,4 +1,4 @@
-//! Creates, posts, voids and expires pending transfers.
+//! Creates, captures, releases and expires holds (pending transfers).
 
 use super::balances::Legs;
 use crate::ids::TxnId;
@@ -18,24 +18,24 @@ use crate::placement::Share;
 use crate::planted::{Bug, planted};
 use crate::time::Span;
 
-/// Interval for retrying to end an expired pending transfer that is in doubt.
+/// The interval between attempts to expire a hold that is locked or frozen.
 const LOOK_AGAIN: Span = Span::from_millis(20);
-/// First and maximum interval for repeating the report to the coordinator.
+/// The bounds of the backoff between reports of an expired cross-group hold to the coordinator.
 const TELL_AGAIN: Span = Span::from_millis(1_000);
 const TELL_AGAIN_AT_LAST: Span = Span::from_millis(10_000);
 
 impl LedgerState {
     /// Reserves the amount of a pending transfer that has passed all checks, on the `listed` shards.
-    pub(crate) fn begin_pending(&mut self, pend: &Pend, listed: Option<Share<'_>>, stamp: Stamp) {
-        let places = self.shards.scope(listed).places(pend.transfer.debit, pend.transfer.credit);
-        if let Some(begun) = self.shards.begin_pending(pend, places, stamp, self.clock.date) {
+    pub(crate) fn begin_pending(&mut self, hold: &Pend, listed: Option<Share<'_>>, stamp: Stamp) {
+        let places = self.shards.scope(listed).places(hold.transfer.debit, hold.transfer.credit);
+        if let Some(begun) = self.shards.begin_pending(hold, places, stamp, self.clock.date) {
             self.history.add_transition(Transition::Hold(begun), stamp);
         }
         self.changed(places);
     }
 
-    /// Releases the amount of a pending transfer on the `listed` shards, and records how and when it ended: its new state,
-    /// and the amount posted. The caller must post that.
+    /// Releases the amount of a pending transfer on the `listed` shards, and records how and when it ended: its new
+    /// state, and the amount posted. The caller must post that.
     pub(crate) fn end_pending(
         &mut self,
         named: PendingRef,
@@ -62,12 +62,15 @@ impl LedgerState {
     /// Closes or reopens an account of this group.
     pub(crate) fn switch_account(&mut self, place: AccountRef, close: bool, stamp: Stamp) {
         if let Some(switch) = self.shards.switch_account(place, close) {
-            planted!(Bug::ClosingWithoutRow => {}, else self.history.add_transition(Transition::Switched(switch), stamp));
+            planted!(
+                Bug::ClosingWithoutRow => {},
+                else self.history.add_transition(Transition::Switched(switch), stamp)
+            );
         }
         self.changed((Some(place), None));
     }
 
-    /// Updates the versions of accounts that changed without a posting.
+    /// Updates the versions of accounts that changed without a posting, and wakes the operations that wait there.
     pub(super) fn changed(&mut self, (debit, credit): (Option<AccountRef>, Option<AccountRef>)) {
         for place in debit.into_iter().chain(credit) {
             self.shards.touch(place, self.clock.applied);
@@ -83,6 +86,9 @@ impl LedgerState {
         let Transfer { id: pending, debit, credit, .. } = transfer;
         let id = TxnId::from(&transfer).expiry(due.date);
         let expire = Expire { id, pending, debit, credit };
+
+        // A cross-group hold must end on both sides or neither, so the coordinator expires it by two-phase commit. The
+        // report can be lost with a leader, and is repeated until the hold is gone.
         if self.shards.lookup(credit) == Lookup::Remote {
             planted!(Bug::ExpiredOnOneSide => return super::planted::expire_here(self, expire), else {});
             let late = now.since(expires_at.unwrap_or(now)).0;
@@ -91,16 +97,19 @@ impl LedgerState {
             planted!(Bug::ExpiryNotTold => {}, else outputs.push(Output::Txn(TxnOutput::Due(expire))));
             return true;
         }
+
+        // A prepared capture may still commit, and frozen data must keep matching its seal. In both cases, try again
+        // later.
         let free = match LockSetBuilder::of_action(self, &Action::from(expire), self.shards.scope(None)) {
             Ok(needs) => self.admission.judge(&self.shards, &needs, Ahead::All) == Fit::Now,
             Err(_) => false,
         };
-        let closing = planted!(
-        Bug::ExpiresWhileFrozen => None,
-        Bug::HoldExpiresWhileFrozen => self.shards.closing(self.shards.locate(credit)),
-        else self.shards.closing_at([debit, credit])
+        let restriction = planted!(
+            Bug::ExpiresWhileFrozen => None,
+            Bug::HoldExpiresWhileFrozen => self.shards.closing(self.shards.locate(credit)),
+            else self.shards.closing_at([debit, credit])
         );
-        if free && closing != Some(Closing::Frozen) {
+        if free && restriction != Some(Closing::Frozen) {
             let stamp = self.clock.stamp(UserNumber::NONE, TxnId { id, first: debit });
             self.end_expired(expire.named(), None, stamp);
         } else {

@@ -77,8 +77,8 @@ pub(super) fn raise_for_writes(state: &mut LedgerState, held: &Participation, at
         Subject::Key(key) => scope.owns(key),
         Subject::Name(_) => false,
     };
-    let writes = |it: &Operation| it.writes() && it.subjects().into_iter().flatten().any(is_here);
-    if held.action.transaction().is_none_or(|it| it.operations.iter().any(writes)) {
+    let writes = |operation: &Operation| operation.writes() && operation.subjects().into_iter().flatten().any(is_here);
+    if held.action.transaction().is_none_or(|transaction| transaction.operations.iter().any(writes)) {
         state.clock.stamp_decided(at, held.by, held.txn)
     } else {
         Stamp::new(at, held.by, held.txn)

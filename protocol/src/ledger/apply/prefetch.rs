@@ -1,5 +1,7 @@
-//! Registers the history pages that a command needs, so that they are read before it is applied. Also makes memory fetch the
-//! data of many transactions side by side, instead of waiting for one after the other.
+//! Prefetches the data that commands need: history pages from disk, and rows into the CPU cache.
+//!
+//! An operation cannot pause for the disk, so every id that a command looks up must be registered here first. Warming
+//! the CPU cache is only an optimisation, which overlaps the cache misses of many transactions.
 
 use std::hint::black_box;
 
@@ -13,7 +15,8 @@ use crate::ledger::state::LedgerState;
 use crate::message::command::{Bundle, BundleEnd, Command};
 use crate::model::{Action, Condition, Operation, PendingRef, Subject, Transaction};
 
-/// For a command with an id, which may prepare `action`. Those of clients are handled when they are opened.
+/// Requests the pages for a command, and for the `action` that it prepares. Clients' commands are handled when they are
+/// opened.
 pub(super) fn command(history: &mut History, shards: &Shards, command: &Command, action: Option<&Action>) {
     let txn = match command {
         Command::Begin(begin) => begin.txn,
@@ -24,11 +27,10 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
         Command::BundleEnd(BundleEnd { id, count, body, .. }) => {
             let bundle = Bundle { id: *id, count: *count, body: body.clone(), ..Bundle::default() };
             let transfers = transfers_of(&bundle).unwrap_or_default();
-            return {
-                for it in transfers.iter() {
-                    history.prefetch(TxnId::from(&it.transfer));
-                }
-            };
+            for bundled in &transfers {
+                history.prefetch(TxnId::from(&bundled.transfer));
+            }
+            return;
         }
         Command::Client(_)
         | Command::Read(_)
@@ -41,19 +43,19 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
         | Command::Advance(_) => return,
     };
     history.prefetch(txn);
-    for action in action {
+    if let Some(action) = action {
         of_action(history, shards, action);
     }
 }
 
-/// For an operation in the queue that is about to be reconsidered.
-pub(super) fn waiter(state: &mut LedgerState, turn: QueuePosition) {
+/// Requests the pages for a waiting operation that is about to be reconsidered.
+pub(super) fn waiter(state: &mut LedgerState, position: QueuePosition) {
     let LedgerState { history, shards, admission, commits, .. } = state;
-    match admission.queue().get(turn).map(|waiter| &waiter.what) {
+    match admission.queue().get(position).map(|waiter| &waiter.what) {
         Some(QueuedKind::Transaction(waiting)) => referenced(history, shards, &waiting.transaction),
         Some(QueuedKind::Prepare(txn)) => {
-            for it in commits.held(*txn) {
-                of_action(history, shards, &it.action);
+            if let Some(held) = commits.held(*txn) {
+                of_action(history, shards, &held.action);
             }
         }
         Some(QueuedKind::Transfer(_) | QueuedKind::Read(..)) | None => {}
@@ -68,13 +70,13 @@ fn of_action(history: &mut History, shards: &Shards, action: &Action) {
     }
 }
 
-/// For a transaction within this group.
+/// Requests the pages for a single-group transaction.
 pub(super) fn transaction(history: &mut History, shards: &Shards, transaction: &Transaction) {
     history.prefetch(transaction.txn(shards.map()));
     referenced(history, shards, transaction);
 }
 
-/// For the ids that the conditions and operations of a transaction refer to.
+/// Requests the pages for the ids that a transaction's conditions and operations refer to.
 fn referenced(history: &mut History, shards: &Shards, transaction: &Transaction) {
     for condition in &transaction.conditions {
         let Condition::Committed(name) = condition else { continue };
@@ -92,13 +94,13 @@ fn referenced(history: &mut History, shards: &Shards, transaction: &Transaction)
     for operation in &transaction.operations {
         match operation {
             Operation::Post(post) => ended(history, shards, post.named()),
-            Operation::Void(void) => ended(history, shards, void.named()),
+            Operation::Void(release) => ended(history, shards, release.named()),
             _ => {}
         }
     }
 }
 
-/// For an attempt to end a pending transfer, which only needs the history if it comes too late.
+/// Requests the pages for ending a hold. The history is needed only if the hold has already ended.
 fn ended(history: &mut History, shards: &Shards, named: PendingRef) {
     let is_here = [named.txn.first, named.credit].into_iter().any(|account| shards.lookup(account).is_own());
     if is_here {
@@ -115,15 +117,17 @@ const OPERATIONS_AHEAD: usize = 4;
 pub(super) struct Ahead {
     ids: Vec<TxnId>,
     accounts: Vec<[AccountId; 2]>,
-    /// Those that are prepared here, and about to end.
+    /// The transactions that are prepared here and about to be decided.
     held: Vec<TxnId>,
 }
 
 impl Ahead {
-    /// Adds a transaction that is about to be judged or executed.
+    /// Adds a transaction that is about to be checked or executed.
     pub(super) fn add(&mut self, txn: TxnId, transaction: Option<&Transaction>) {
         self.ids.push(txn);
-        for operation in transaction.map_or(&[][..], |it| &it.operations).iter().take(OPERATIONS_AHEAD) {
+        for operation in
+            transaction.map_or(&[][..], |transaction| &transaction.operations).iter().take(OPERATIONS_AHEAD)
+        {
             if let [Some(Subject::Account(one)), Some(Subject::Account(other))] = operation.subjects() {
                 self.accounts.push([one, other]);
             }
@@ -139,14 +143,18 @@ impl Ahead {
         }
     }
 
-    /// Makes memory fetch all of it.
+    /// Reads all the collected data, which loads it into the CPU cache.
     pub(super) fn fetch(mut self, state: &LedgerState) {
         let held: Vec<_> = self.held.iter().filter_map(|txn| state.commits.held(*txn)).collect();
-        black_box(self.held.iter().filter_map(|txn| state.commits.record(*txn)).fold(0, |all, it| all | it.deadline.0));
-        let effects = held.iter().flat_map(|it| it.needs.effects.as_slice().iter().take(OPERATIONS_AHEAD));
-        state.admission.fetch(&state.shards, &effects.map(|effect| effect.place).into_iter().collect::<Vec<_>>());
-        for it in held {
-            self.add(it.txn, it.action.transaction());
+        let records = self.held.iter().filter_map(|txn| state.commits.record(*txn));
+        black_box(records.fold(0, |all, record| all | record.deadline.0));
+
+        let effects = held.iter().flat_map(|attempt| attempt.needs.effects.as_slice().iter().take(OPERATIONS_AHEAD));
+        let places: Vec<_> = effects.map(|effect| effect.place).collect();
+        state.admission.fetch(&state.shards, &places);
+
+        for attempt in held {
+            self.add(attempt.txn, attempt.action.transaction());
         }
         state.history.posted().fetch(&self.ids);
         state.history.outcomes().fetch(&self.ids);

@@ -6,7 +6,7 @@
 //! - Only replicated state decides, so every replica rejects the same transactions.
 //! - A prepared transaction counts from its vote on.
 //! - A transaction that adds nothing to its user's share always passes.
-//! - No share binds before operators are warned that the limit is near.
+//! - Shares are enforced only once the group is full enough for operators to be warned.
 
 use std::collections::BTreeSet;
 
@@ -21,20 +21,21 @@ use crate::model::{Grant, Reason, Rejection, Transaction};
 use crate::planted::{Bug, planted};
 use crate::share::Pool;
 
-/// Whether even a user who owns all that is used may store `more`. Usually so, and then no owner is looked up.
+/// The fast path: whether `more` would fit even if one user owned everything in use. If so, no owner needs to be looked
+/// up.
 fn is_ample(limit: usize, used: usize, more: usize) -> bool {
     Pool { limit, used, own: Some(used) }.admits_stored(more)
 }
 
-/// Checks that a user has room for the keys and holds that an evaluated transaction adds in a scope.
+/// Checks that a user has capacity for the keys and holds that an evaluated transaction adds in a scope.
 pub(super) fn check(
     state: &LedgerState,
     scope: Scope<'_>,
     transaction: &Transaction,
-    examined: &Evaluation,
+    evaluation: &Evaluation,
     by: UserNumber,
 ) -> Result<(), Rejection> {
-    if !keys_fit(state, scope, transaction, examined, by) {
+    if !keys_fit(state, scope, transaction, evaluation, by) {
         Err(Reason::KeyBytesLimit.into())
     } else if holds_fit(state, scope, transaction, by) {
         Ok(())
@@ -49,24 +50,26 @@ fn keys_fit(
     state: &LedgerState,
     scope: Scope<'_>,
     transaction: &Transaction,
-    examined: &Evaluation,
+    evaluation: &Evaluation,
     by: UserNumber,
 ) -> bool {
     let stored = keys::memory(&state.shards);
     let claimed = &state.commits.claims.key_bytes;
     let limit = state.capacity.key_bytes as usize;
     let used = stored.total() + claimed.total();
-    if is_ample(limit, used, most_key_growth(transaction, examined)) {
+    if is_ample(limit, used, most_key_growth(transaction, evaluation)) {
         return true;
     }
+
     // If overwriting were free, one user could empty another's share again and again, and the two would fill the group.
-    let taken = by.owner().map_or(0, |user| taken_over(scope, transaction, examined, *user));
-    let more = key_growth(scope, transaction, examined) + taken;
+    let taken = by.owner().map_or(0, |user| taken_over(scope, transaction, evaluation, *user));
+    let more = key_growth(scope, transaction, evaluation) + taken;
     let own = by.owner().map(|user| stored.of(Some(user)) + claimed.of(Some(user)));
     let pool = Pool { limit, used: used.saturating_sub(taken), own };
     if !transaction.is_freeze() {
         return pool.admits_stored(more);
     }
+
     // A user who has used up its share must still be able to give the reason for a freeze. But the reserve is only for
     // users who store little: with it, a manager who freezes without end could take all that the others have left.
     Pool { own: own.map(|own| own / 4), ..pool }.admits_stored(more) || pool.with_reserve(true).admits(more)
@@ -88,9 +91,10 @@ fn holds_fit(state: &LedgerState, scope: Scope<'_>, transaction: &Transaction, b
     planted!(Bug::OwnMemoryRejects => fits && state.history.backlog_limit > 0, else fits)
 }
 
-/// Checks that a user has room for a new account in each of `ledgers`.
+/// Checks that a user has capacity for a new account in each of `ledgers`.
 ///
-/// A transaction that has waited no longer has its user's rights. Where they matter, it must be sent again.
+/// The queue does not store rights, so `by` is `None` for a transaction that has waited. If the rights matter, it must
+/// be retried.
 pub(super) fn check_accounts(state: &LedgerState, ledgers: &[u32], by: Option<&Grant>) -> Result<(), OperationError> {
     const FULL: OperationError = OperationError::Never(Rejection::new(Reason::AccountsLimit));
     if !state.shards.has_room_for(ledgers.iter().copied()) {

@@ -1,4 +1,5 @@
-//! Applies the updates of a transaction, and asserts that the rest of it has obeyed the terms from before.
+//! Applies a transaction's updates of account controls, and asserts that its transfers have obeyed the previous
+//! controls.
 
 use smallvec::SmallVec;
 
@@ -10,7 +11,7 @@ use crate::ledger::users::Stamp;
 use crate::model::{Operation, Transaction, Transition, Update};
 use crate::placement::Share;
 
-/// What remains to be done at a transaction's accounts once its money has moved.
+/// The checks and updates that follow once a transaction's money has moved.
 #[derive(Default)]
 pub(super) struct Aftermath<'a> {
     /// The accounts of its holds.
@@ -29,31 +30,37 @@ impl<'a> Aftermath<'a> {
         posts: &[Posting],
     ) -> Aftermath<'a> {
         let scope = shards.scope(listed);
-        let mut it = Aftermath::default();
+        let mut pending = Aftermath::default();
         let here = |account| if let Lookup::Local(place) = scope.lookup(account) { Some(place) } else { None };
         for operation in &transaction.operations {
             match operation {
-                Operation::Update(update) => it.updates.extend(here(update.account).map(|place| (place, update))),
+                Operation::Update(update) => pending.updates.extend(here(update.account).map(|place| (place, update))),
                 Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) => {
-                    it.held.extend(operation.subjects().into_iter().filter_map(|subject| here(subject?.account()?)));
+                    pending
+                        .held
+                        .extend(operation.subjects().into_iter().filter_map(|subject| here(subject?.account()?)));
                 }
                 _ => {}
             }
         }
-        let mut forced: Vec<_> = it.updates.iter().filter(|(_, it)| it.forced).map(|(place, _)| *place).collect();
+
+        let mut forced: Vec<_> =
+            pending.updates.iter().filter(|(_, update)| update.forced).map(|(place, _)| *place).collect();
         forced.sort_unstable();
-        for place in posts.iter().filter_map(|post| post.debit).chain(it.held.iter().copied()) {
+        for place in posts.iter().filter_map(|post| post.debit).chain(pending.held.iter().copied()) {
             if scope.row(place).is_updated && forced.binary_search(&place).is_err() {
-                it.bounds.push((place, scope.account(place).greatest_overdraft()));
+                pending.bounds.push((place, scope.account(place).greatest_overdraft()));
             }
         }
+
+        // A forced debit may overdraw the account, so exempt it from the plain balance assertion before posting.
         for place in forced {
             shards.row_mut(place).is_updated = true;
         }
-        it
+        pending
     }
 
-    /// Asserts the rules of the accounts, and then changes their terms.
+    /// Asserts the balance rules of the accounts, and then changes their controls.
     pub(super) fn finish(self, state: &mut LedgerState, stamp: Stamp) {
         for place in self.held.iter() {
             state.shards.row(*place).check_rules();

@@ -1,4 +1,5 @@
-//! Transactions whose accounts and keys are all in this group. They run at once, or wait.
+//! Applies single-group transactions. They need no two-phase commit: each runs atomically in one step, as soon as no
+//! prepared transaction blocks it.
 
 use std::sync::Arc;
 
@@ -38,6 +39,8 @@ impl LedgerState {
         author: &Author,
         deadline: LogTime,
     ) -> Option<TransactionDone> {
+        // These refusals store no outcome. Rights are checked before the id, so that a denied user learns nothing about
+        // it.
         let txn = transaction.txn(self.shards.map());
         if txn.id == TransferId(0) {
             return Some(TransferResult::Done(Outcome::Rejected(Reason::ZeroId)).into());
@@ -51,6 +54,8 @@ impl LedgerState {
         if let Err(barred) = Access::whole(self, &author.grant).transaction(txn, transaction) {
             return Some(TransferResult::from(barred).into());
         }
+
+        // A retry gets the stored outcome, or joins the original request if that is still in progress.
         if let Some(known) = self.known_result(txn, digest) {
             self.admission.budget.charge_bytes(author.number, known.replies.iter().flatten().map(Reply::bytes).sum());
             return Some(known);
@@ -60,29 +65,33 @@ impl LedgerState {
             Some(_) => return Some(TransferResult::Retry.into()),
             None => {}
         }
-        let closing = closing_of(&self.shards, transaction.subjects());
-        if closing == Some(Closing::Frozen) {
+
+        // A write to frozen data would be missing from the copy at the target of the move.
+        let restriction = closing_of(&self.shards, transaction.subjects());
+        if restriction == Some(Closing::Frozen) {
             return Some(TransferResult::Retry.into());
         }
-        let it = QueuedTransaction { txn, transaction: Arc::clone(transaction), digest, by: author.number };
+
+        let queued = QueuedTransaction { txn, transaction: Arc::clone(transaction), digest, by: author.number };
         let scope = self.shards.scope(None).seen_by(Some(&author.grant));
-        let needs = match LockSetBuilder::of_transaction(self, &it.transaction, scope) {
-            Ok(needs) if self.admission.affords(it.by, &needs) => needs,
+        let needs = match LockSetBuilder::of_transaction(self, &queued.transaction, scope) {
+            Ok(needs) if self.admission.affords(queued.by, &needs) => needs,
             Ok(_) => return Some(TransferResult::Retry.into()),
-            Err(error) => return Some(self.in_trouble(&it, &error)),
+            Err(error) => return Some(self.in_trouble(&queued, &error)),
         };
         match self.admission.judge(&self.shards, &needs, Ahead::All) {
-            Fit::Never(reason) => Some(self.in_trouble(&it, &refused(self, &needs, reason))),
-            Fit::Now => Some(self.carry_out_now(&it, record.as_deref())),
+            Fit::Never(reason) => Some(self.in_trouble(&queued, &refused(self, &needs, reason))),
+            Fit::Now => Some(self.carry_out_now(&queued, record.as_deref())),
             Fit::Later => {
-                let has_room = self.admission.queue().has_room_for(&it, &author.grant);
-                if !self.admission.may_queue(&needs) || !has_room || closing.is_some() {
+                // A draining shard takes no new waiters, because they would delay its handover.
+                let has_capacity = self.admission.queue().has_room_for(&queued, &author.grant);
+                if !self.admission.may_queue(&needs) || !has_capacity || restriction.is_some() {
                     return Some(TransferResult::Retry.into());
                 }
                 self.clock.ages = self.clock.ages.saturating_add(1);
                 let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: txn.id }, txn };
-                let what = QueuedKind::Transaction(Box::new(it));
-                self.enqueue(PriorityClass::Local, (what, txn_age, vec![requester]), deadline, &needs);
+                let kind = QueuedKind::Transaction(Box::new(queued));
+                self.enqueue(PriorityClass::Local, (kind, txn_age, vec![requester]), deadline, &needs);
                 None
             }
         }
@@ -99,27 +108,29 @@ impl LedgerState {
     /// Reconsiders a waiting transaction after a change.
     pub(crate) fn reconsider_transaction(
         &mut self,
-        turn: QueuePosition,
-        it: QueuedTransaction,
+        position: QueuePosition,
+        queued: QueuedTransaction,
         outputs: &mut Vec<Output>,
     ) {
         // The ids of its transfers may have been used meanwhile.
-        let result = match LockSetBuilder::of_transaction(self, &it.transaction, self.shards.scope(None)) {
-            Err(error) => self.in_trouble(&it, &error),
-            Ok(needs) if !self.admission.affords(it.by, &needs) => TransferResult::Retry.into(),
-            Ok(needs) => match self.admission.judge(&self.shards, &needs, Ahead::Before(turn)) {
-                Fit::Later => return self.admission.keep_waiting(&mut self.shards, turn, &needs),
-                Fit::Never(reason) => self.in_trouble(&it, &refused(self, &needs, reason)),
-                Fit::Now if self.admission.budget.admits(it.by, &it.transaction) => self.carry_out_now(&it, None),
+        let result = match LockSetBuilder::of_transaction(self, &queued.transaction, self.shards.scope(None)) {
+            Err(error) => self.in_trouble(&queued, &error),
+            Ok(needs) if !self.admission.affords(queued.by, &needs) => TransferResult::Retry.into(),
+            Ok(needs) => match self.admission.judge(&self.shards, &needs, Ahead::Before(position)) {
+                Fit::Later => return self.admission.keep_waiting(&mut self.shards, position, &needs),
+                Fit::Never(reason) => self.in_trouble(&queued, &refused(self, &needs, reason)),
+                Fit::Now if self.admission.budget.admits(queued.by, &queued.transaction) => {
+                    self.carry_out_now(&queued, None)
+                }
                 Fit::Now => TransferResult::Retry.into(),
             },
         };
-        let waiter = self.admission.dequeue(&mut self.shards, turn);
+        let waiter = self.admission.dequeue(&mut self.shards, position);
         self.tell(&waiter.requesters, false, &result, outputs);
     }
 
-    /// Handles a transaction whose needs cannot be met.
-    fn in_trouble(&mut self, it: &QueuedTransaction, error: &OperationError) -> TransactionDone {
+    /// Returns the result of a transaction that cannot run, and stores it if it is a final rejection.
+    fn in_trouble(&mut self, queued: &QueuedTransaction, error: &OperationError) -> TransactionDone {
         let rejection = match error {
             OperationError::Moved => return TransferResult::Moved.into(),
             OperationError::Busy => return TransferResult::Retry.into(),
@@ -127,31 +138,35 @@ impl LedgerState {
         };
         let mut done = TransactionDone::from(TransferResult::Done(Outcome::Rejected(rejection.reason)));
         // Do not record rejections of read-only transactions: a retry runs them again.
-        if it.transaction.writes() && done.result.is_outcome() {
-            let stamp = self.clock.stamp(it.by, it.txn);
-            done.decision = names::settle(self, (it.digest, Some(&it.transaction)), Some(rejection), None, None, stamp);
+        if queued.transaction.writes() && done.result.is_outcome() {
+            let stamp = self.clock.stamp(queued.by, queued.txn);
+            done.decision =
+                names::settle(self, (queued.digest, Some(&queued.transaction)), Some(rejection), None, None, stamp);
         }
         done
     }
 
-    /// Runs a transaction that has room and whose locks are free. `prepared` may be its record.
-    fn carry_out_now(&mut self, it: &QueuedTransaction, prepared: Option<&EncodedRecord>) -> TransactionDone {
-        let QueuedTransaction { txn, ref transaction, digest, by } = *it;
-        let here = self.shards.scope(None);
-        let mut examined = Evaluation::default();
-        let checked = check_pending_transfers(here, &self.history, transaction, self.clock.date)
-            .and_then(|()| evaluate_new(here, transaction, &mut examined))
-            .and_then(|()| room::check(self, here, transaction, &examined, by));
-        self.admission.budget.charge_bytes(by, examined.bytes);
+    /// Evaluates and executes a transaction whose accounts have headroom and whose locks are free. `cached` is its
+    /// record, if that was encoded in advance.
+    fn carry_out_now(&mut self, queued: &QueuedTransaction, cached: Option<&EncodedRecord>) -> TransactionDone {
+        let QueuedTransaction { txn, ref transaction, digest, by } = *queued;
+        let scope = self.shards.scope(None);
+        let mut evaluation = Evaluation::default();
+        let checked = check_pending_transfers(scope, &self.history, transaction, self.clock.date)
+            .and_then(|()| evaluate_new(scope, transaction, &mut evaluation))
+            .and_then(|()| room::check(self, scope, transaction, &evaluation, by));
+        self.admission.budget.charge_bytes(by, evaluation.bytes);
         if let Err(rejection) = checked {
-            return self.in_trouble(it, &OperationError::Never(rejection));
+            return self.in_trouble(queued, &OperationError::Never(rejection));
         }
+
+        // All checks have passed, and nothing below can fail.
         let stamp = self.clock.stamp(by, txn);
-        let footprint = self.execute(txn, transaction, None, examined.writes, &examined.answers, stamp);
-        let replies = replies_of(transaction, examined.answers);
+        let footprint = self.execute(txn, transaction, None, evaluation.writes, &evaluation.answers, stamp);
+        let replies = replies_of(transaction, evaluation.answers);
         let mut decision = None;
         if transaction.writes() {
-            decision = names::settle(self, (digest, Some(transaction)), None, prepared, Some(footprint), stamp);
+            decision = names::settle(self, (digest, Some(transaction)), None, cached, Some(footprint), stamp);
             self.replies.keep(txn, &replies, self.clock.date);
         }
         let result = TransferResult::Done(Outcome::Committed);

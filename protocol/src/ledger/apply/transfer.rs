@@ -50,7 +50,7 @@ impl Submitted {
     }
 }
 
-/// Transfers whose accounts and ids are looked up together, so that they wait for memory at the same time.
+/// The number of transfers whose accounts and ids are looked up together, so that their cache misses overlap.
 pub(crate) const AHEAD: usize = 32;
 
 /// The reason why the needs of an operation cannot be determined or met.
@@ -71,8 +71,8 @@ impl OperationError {
 }
 
 impl LedgerState {
-    /// Looks up the accounts of several transfers. Also makes memory fetch everything else that applying them needs;
-    /// pages on disk are [read](crate::ledger::history::History::awaits_pages) before that.
+    /// Looks up the accounts of several transfers, and prefetches their ids. Pages on disk are only requested, and are
+    /// [read](crate::ledger::history::History::awaits_pages) before the next step.
     pub(crate) fn look_up(&mut self, transfers: &[(Transfer, u128)], found: &mut Vec<[Lookup; 2]>) {
         // Extend instead of collecting, which would move a kilobyte each and slow down single transfers.
         let mut txns = SmallVec::<[TxnId; AHEAD]>::new();
@@ -98,6 +98,9 @@ impl LedgerState {
         if let Some(result) = refusal(self, transfer, accounts, author) {
             return Submitted::now(result);
         }
+
+        // A retry gets the stored outcome, or joins the original request if that is still in progress. This precedes
+        // the checks below, whose answers may have changed since.
         if let Some((outcome, replayed)) = self.history.known_transfer(transfer).answer() {
             return Submitted::Known { result: TransferResult::Done(outcome), replayed };
         }
@@ -105,10 +108,13 @@ impl LedgerState {
         if let Some(submitted) = attached {
             return submitted;
         }
-        let closing = self.shards.closing_at([transfer.debit, transfer.credit]);
-        if planted!(Bug::WrittenWhileFrozen => false, else closing == Some(Closing::Frozen)) {
+
+        // A write to frozen data would be missing from the copy at the target of the move.
+        let restriction = self.shards.closing_at([transfer.debit, transfer.credit]);
+        if planted!(Bug::WrittenWhileFrozen => false, else restriction == Some(Closing::Frozen)) {
             return Submitted::now(TransferResult::Retry);
         }
+
         let credit = seen(&self.shards, Some(&author.grant), transfer.credit, accounts[1]);
         let effects = match needs::effects_within(self, transfer, [accounts[0], credit]) {
             Ok(effects) => effects,
@@ -116,6 +122,7 @@ impl LedgerState {
             Err(OperationError::Busy) => return Submitted::now(TransferResult::Retry),
             Err(OperationError::Never(rejection)) => return self.reject_now(transfer, rejection, by),
         };
+
         match self.admission.judge_effects(&self.shards, &effects, Ahead::All) {
             Fit::Never(reason) => {
                 self.reject_now(transfer, self.admission.rejection(&self.shards, &effects, reason), by)
@@ -125,36 +132,40 @@ impl LedgerState {
                 self.post_all(&[alone(transfer, checksum, &effects).named()], stamp, None);
                 Submitted::Committed
             }
-            Fit::Later if !self.admission.queue().places_for(by).admits(1) || closing.is_some() => {
+            // A draining shard takes no new waiters, because they would delay its handover.
+            Fit::Later if !self.admission.queue().places_for(by).admits(1) || restriction.is_some() => {
                 Submitted::now(TransferResult::Retry)
             }
             Fit::Later => {
                 self.clock.ages = self.clock.ages.saturating_add(1);
                 let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: transfer.id }, txn };
                 let needs = LockSet::from(effects.clone());
-                let what = QueuedKind::Transfer(Box::new(QueuedTransfer { transfer: *transfer, effects, by }));
-                self.enqueue(PriorityClass::Local, (what, txn_age, vec![requester]), deadline, &needs);
+                let kind = QueuedKind::Transfer(Box::new(QueuedTransfer { transfer: *transfer, effects, by }));
+                self.enqueue(PriorityClass::Local, (kind, txn_age, vec![requester]), deadline, &needs);
                 Submitted::Waits
             }
         }
     }
 
-    /// Adds a client that retries an operation in progress; it gets the same result later (hazard S16). If the content
-    /// differs there is no result yet, because the operation may still end without an outcome.
+    /// Joins a retry to the operation in progress under its id, so that it shares the result instead of executing
+    /// again. Returns `None` if no operation is in progress.
+    ///
+    /// A request with different content must be retried. It is no conflict yet, because the operation may still end
+    /// without an outcome.
     pub(crate) fn attach(
         &mut self,
         txn: TxnId,
         digest: impl Fn() -> ContentDigest,
         requester: Requester,
     ) -> Option<Submitted> {
-        let attached = if let Some(turn) = self.admission.queue().named(txn) {
-            let waiter = self.admission.queue().get(turn).expect("the index refers to a waiting operation");
+        let attached = if let Some(position) = self.admission.queue().named(txn) {
+            let waiter = self.admission.queue().get(position).expect("the index refers to a waiting operation");
             let same = match &waiter.what {
                 QueuedKind::Transfer(waiting) => waiting.transfer.digest() == digest(),
                 QueuedKind::Transaction(waiting) => waiting.digest == digest(),
                 QueuedKind::Prepare(_) | QueuedKind::Read(..) => false,
             };
-            same && self.admission.attach(turn, requester)
+            same && self.admission.attach(position, requester)
         } else if self.commits.is_under_way(txn) {
             self.commits.attach(txn, digest(), requester, self.limits.waiting)
         } else {
@@ -169,6 +180,8 @@ impl LedgerState {
         Some(Submitted::Waits)
     }
 
+    /// Rejects a transfer. The rejection is stored, so that a delayed duplicate cannot commit after the client has seen
+    /// it.
     fn reject_now(&mut self, transfer: &Transfer, rejection: Rejection, by: UserNumber) -> Submitted {
         let stamp = self.clock.stamp(by, TxnId::from(transfer));
         planted!(
@@ -206,6 +219,8 @@ impl LedgerState {
                 legs.write(self, stamp);
             }
         }
+
+        // The rules apply to the net effect, so they are asserted only after all postings.
         for posting in posts {
             post::check(&self.shards, posting, transaction.is_none());
             for place in posting.places() {
@@ -215,42 +230,44 @@ impl LedgerState {
         }
     }
 
-    /// Adds an operation to the queue, which must have room.
+    /// Adds an operation to the queue, which must not be full.
     pub(crate) fn enqueue(
         &mut self,
-        lane: PriorityClass,
-        (what, txn_age, requesters): (QueuedKind, TxnAge, Vec<Requester>),
+        class: PriorityClass,
+        (kind, txn_age, requesters): (QueuedKind, TxnAge, Vec<Requester>),
         deadline: LogTime,
         needs: &LockSet,
     ) -> QueuePosition {
         for session in requesters.iter().filter_map(|requester| requester.session) {
             self.sessions.begin_waiting(session);
         }
-        self.admission.enqueue(&mut self.shards, lane, (what, txn_age, requesters), deadline, needs)
+        self.admission.enqueue(&mut self.shards, class, (kind, txn_age, requesters), deadline, needs)
     }
 
     /// Reconsiders a waiting operation after a change, if it still waits.
-    pub(crate) fn reconsider(&mut self, turn: QueuePosition, outputs: &mut Vec<Output>) {
-        let Some(waiter) = self.admission.queue().get(turn) else { return };
+    pub(crate) fn reconsider(&mut self, position: QueuePosition, outputs: &mut Vec<Output>) {
+        let Some(waiter) = self.admission.queue().get(position) else { return };
         match &waiter.what {
             QueuedKind::Read(account, place) => {
                 let account = *account;
                 let place = *place;
                 if !self.is_in_doubt(place) {
-                    self.admission.dequeue(&mut self.shards, turn);
+                    self.admission.dequeue(&mut self.shards, position);
                     outputs.push(Output::Read(account, Some(self.shards.scope(None).account(place))));
                 }
             }
-            QueuedKind::Prepare(txn) => self.reconsider_prepare(*txn, turn, outputs),
+            QueuedKind::Prepare(txn) => self.reconsider_prepare(*txn, position, outputs),
             QueuedKind::Transfer(waiting) => {
                 let QueuedTransfer { transfer, effects, by } = (**waiting).clone();
-                let rejection = match self.admission.judge_effects(&self.shards, &effects, Ahead::Before(turn)) {
+                let rejection = match self.admission.judge_effects(&self.shards, &effects, Ahead::Before(position)) {
+                    // The period may have been closed while the transfer waited.
                     _ if self.admission.fences.check(&transfer).is_err() => Some(Reason::PeriodClosed.into()),
-                    Fit::Later => return self.admission.keep_waiting(&mut self.shards, turn, &effects.into()),
+                    Fit::Later => return self.admission.keep_waiting(&mut self.shards, position, &effects.into()),
                     Fit::Never(reason) => Some(self.admission.rejection(&self.shards, &effects, reason)),
                     Fit::Now => None,
                 };
-                let waiter = self.admission.dequeue(&mut self.shards, turn);
+
+                let waiter = self.admission.dequeue(&mut self.shards, position);
                 let stamp = self.clock.stamp(by, TxnId::from(&transfer));
                 assert_open(&self.history, stamp.txn);
                 if rejection.is_none() {
@@ -263,25 +280,25 @@ impl LedgerState {
             }
             QueuedKind::Transaction(waiting) => {
                 let waiting = (**waiting).clone();
-                self.reconsider_transaction(turn, waiting, outputs);
+                self.reconsider_transaction(position, waiting, outputs);
             }
         }
     }
 
-    /// Sends the result of a waiting operation to all its requesters. Only the first one gets it as not replayed, and
-    /// none does if the coordinator has already reported it (`was_told`).
+    /// Sends the result of a waiting operation to all its requesters. It is marked as replayed for all but the first,
+    /// and for all of them if the coordinator has `already_reported` it.
     pub(crate) fn tell(
         &mut self,
         requesters: &[Requester],
-        was_told: bool,
+        already_reported: bool,
         done: &TransactionDone,
         outputs: &mut Vec<Output>,
     ) {
-        for (place, requester) in requesters.iter().enumerate() {
+        for (number, requester) in requesters.iter().enumerate() {
             if let Some(session) = requester.session {
                 self.sessions.end_waiting(session, self.clock.time);
             }
-            let replayed = done.result.is_outcome() && (was_told || place > 0);
+            let replayed = done.result.is_outcome() && (already_reported || number > 0);
             let done = TransactionDone { replayed, ..done.clone() };
             let result = if requester.alone {
                 CommandResult::Transaction(done)
@@ -292,18 +309,21 @@ impl LedgerState {
         }
     }
 
-    /// Ends one expired operation in the queue, or one expired session; returns false if there is none. Prepared
-    /// transactions never expire (hazard S10), and an expired operation has no outcome (hazard L10).
+    /// Ends one expired waiter, hold or session. Returns false if there is none.
+    ///
+    /// Prepared transactions never expire, because their coordinator may have committed them. An expired waiter gets no
+    /// outcome, so its id can be retried.
     pub(crate) fn expire_one(&mut self, outputs: &mut Vec<Output>) -> bool {
         planted!(Bug::PreparedExpires => super::planted::lose_holds(self, self.clock.date), else {});
-        let Some(key) = self.admission.queue().expired(self.clock.time) else {
+        let Some(position) = self.admission.queue().expired(self.clock.time) else {
             return self.expire_pending(outputs) || self.sessions.expire_one(self.clock.time);
         };
-        stop_waiting(self, key, outputs);
+        stop_waiting(self, position, outputs);
         true
     }
 
-    /// Handles a read that met a transaction in doubt, by reading when nothing is in doubt (hazard S1).
+    /// Reads an account as soon as nothing is in doubt there. An earlier read could miss a commit that another group
+    /// has already made visible.
     pub(crate) fn read_in_turn(&mut self, read: ReadCommand, outputs: &mut Vec<Output>) {
         let account = read.account;
         let place = match self.shards.lookup(account) {
@@ -315,11 +335,12 @@ impl LedgerState {
             Lookup::NotFound | Lookup::Unowned => return outputs.push(Output::Read(account, None)),
             Lookup::Remote => return outputs.push(Output::ReadExpired(account)),
         };
+
         let deadline = self.clock.time + read.deadline;
         if !self.is_in_doubt(place) {
             outputs.push(Output::Read(account, Some(self.shards.scope(None).account(place))));
-        } else if let Some(key) = self.admission.queue().read(account) {
-            self.admission.extend(key, deadline);
+        } else if let Some(position) = self.admission.queue().read(account) {
+            self.admission.extend(position, deadline);
         } else if self.admission.queue().is_full() || self.shards.closing_at([account]).is_some() {
             outputs.push(Output::ReadExpired(account));
         } else {
@@ -328,8 +349,8 @@ impl LedgerState {
             let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: TransferId(0) }, txn };
             let mut effects = AccountEffects::default();
             effects.push(AccountEffect { place, read: true, ..AccountEffect::default() });
-            let what = QueuedKind::Read(account, place);
-            self.enqueue(PriorityClass::Read, (what, txn_age, Vec::new()), deadline, &effects.into());
+            let kind = QueuedKind::Read(account, place);
+            self.enqueue(PriorityClass::Read, (kind, txn_age, Vec::new()), deadline, &effects.into());
         }
     }
 }
@@ -352,9 +373,9 @@ pub(super) fn record_with(
     own::count_outcome(&mut state.shards, txn, checksum);
 }
 
-/// Removes an operation from the queue without an outcome, and tells it to come again.
-pub(super) fn stop_waiting(state: &mut LedgerState, turn: QueuePosition, outputs: &mut Vec<Output>) {
-    let waiter = state.admission.dequeue(&mut state.shards, turn);
+/// Removes an operation from the queue without an outcome, and asks its requesters to retry.
+pub(super) fn stop_waiting(state: &mut LedgerState, position: QueuePosition, outputs: &mut Vec<Output>) {
+    let waiter = state.admission.dequeue(&mut state.shards, position);
     match waiter.what {
         QueuedKind::Read(account, _) => outputs.push(Output::ReadExpired(account)),
         QueuedKind::Prepare(txn) => state.end_prepare(txn, VoteKind::Expired, outputs),
@@ -364,7 +385,7 @@ pub(super) fn stop_waiting(state: &mut LedgerState, turn: QueuePosition, outputs
     }
 }
 
-/// A transfer to be posted on its own, with its effects.
+/// The posting of a transfer outside a transaction, on the accounts of its `effects`.
 pub(crate) fn alone(transfer: &Transfer, checksum: u128, effects: &AccountEffects) -> Posting {
     let side = |debit: bool| {
         let found = effects.as_slice().iter().find(|effect| (effect.debit.posts > 0) == debit);
@@ -383,11 +404,13 @@ pub(crate) fn check_content(state: &LedgerState, transfer: &Transfer) -> Result<
     if transfer.amount == 0 {
         return Err(OperationError::Never(Reason::ZeroAmount.into()));
     }
-    let AccountId(debit) = transfer.debit;
-    if debit == transfer.credit.0 { Err(OperationError::Never(Reason::SameAccount.into())) } else { Ok(()) }
+    if transfer.debit == transfer.credit {
+        return Err(OperationError::Never(Reason::SameAccount.into()));
+    }
+    Ok(())
 }
 
-/// The result of a transfer that is turned away before its id is looked up.
+/// The result of a transfer that is refused before its id is looked up. It is never stored.
 fn refusal(state: &mut LedgerState, transfer: &Transfer, accounts: [Lookup; 2], by: &Author) -> Option<TransferResult> {
     if transfer.id == TransferId(0) {
         return Some(TransferResult::Done(Outcome::Rejected(Reason::ZeroId)));

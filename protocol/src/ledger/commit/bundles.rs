@@ -1,14 +1,18 @@
 //! Bundle records: cross-group transfers that are prepared and resolved together.
 //!
-//! A transfer that would have to wait for an account is refused, and continues separately. So a bundle never waits for other
-//! operations, they may all wait for it without a deadlock, and it needs no age.
+//! A bundle goes from its *home*, the group of the debit accounts, to its *target*, the group of the credit accounts.
+//! Both groups log a vote on each transfer, and a transfer commits if both votes are yes. The coordinator can therefore
+//! answer clients before it has logged the `BundleEnd`, much as in CockroachDB's parallel commits (Taft et al., 2020).
 //!
-//! Each group keeps its votes until it has applied the `BundleEnd`, the home first (hazard S36). So every leader computes the
-//! same end from them.
+//! # Invariants
 //!
-//! After the end, a copy of the bundle gets new votes from the target. A deposed leader that has missed the first votes would
-//! answer its clients from these. So the target remembers the last bundle of each home that it has ended, and on this and
-//! earlier bundles it only reports outcomes, or says `Later` (hazard S37).
+//! - A bundle never waits. A transfer that would have to wait for an account is refused, and continues separately. So
+//!   any operation may wait for a bundle without a deadlock, and bundles need no age.
+//! - Each group keeps its votes until it has applied the `BundleEnd`, and the home applies it first. So a new leader of
+//!   the home finds either the end or both sets of votes, from which it computes the same end.
+//! - A target never votes yes or no afresh on a bundle that may have ended. A deposed leader that missed the first
+//!   votes would answer its clients from the new ones. So the target remembers the last ended bundle of each home. For
+//!   that bundle and earlier ones it only reports stored outcomes, or votes `Later`.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -33,7 +37,7 @@ pub(crate) struct BundledTransfer {
     pub(crate) transfer: Transfer,
     /// The transfer's checksum.
     pub(crate) checksum: u128,
-    /// The account of this group, if something is held there: the vote is yes.
+    /// This group's account, on which the amount is reserved. `None` unless the vote is yes.
     pub(crate) place: Option<AccountRef>,
     /// Whether its id is in progress because of this bundle; only at home.
     pub(crate) in_progress: bool,
@@ -48,17 +52,17 @@ pub(crate) struct OpenBundle {
 }
 
 impl OpenBundle {
-    /// Whether an end agrees with the votes here: what commits was prepared, or had committed before.
+    /// Whether an end agrees with the votes here: every transfer that it commits is prepared, or had committed before.
     pub(crate) fn fits(&self, end: &BundleEnd) -> bool {
         let is_refused = |index: u32| end.refused.binary_search_by_key(&index, |(refused, _)| *refused).is_ok();
-        let is_over = |refusal: Refusal| refusal == Refusal::Known(Outcome::Committed);
+        let was_committed = |refusal: Refusal| refusal == Refusal::Known(Outcome::Committed);
         let ascending = end.refused.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let within = end.refused.last().is_none_or(|(last, _)| (*last as usize) < self.transfers.len());
         let mut refused = self.vote.refused.iter();
         ascending
             && within
             && (end.at.is_none() || end.count as usize == self.transfers.len())
-            && (end.at.is_none() || refused.all(|(index, refusal)| is_over(*refusal) || is_refused(*index)))
+            && (end.at.is_none() || refused.all(|(index, refusal)| was_committed(*refusal) || is_refused(*index)))
     }
 
     /// The number of transfers that are held.
@@ -105,9 +109,11 @@ pub struct Bundles {
     ended: BTreeMap<BundleId, Arc<BundleEnd>>,
     /// At the target: for each home, the greatest of its bundles that has ended.
     last: BTreeMap<GroupId, BundleId>,
-    /// At home: the ids in progress, by half of their bits. Two that are equal in these are executed one after the other.
+    /// At home: 64-bit hashes of the ids in progress. A collision is harmless: the two transfers run one after the
+    /// other.
     ids: Table<u64, ()>,
-    /// The numbers of transfers held, by home and target (hazard L14).
+    /// The number of prepared transfers by home and target. Limits apply per pair, so an unreachable group cannot use
+    /// up the capacity for the others.
     held: BTreeMap<(GroupId, GroupId), usize>,
 }
 
@@ -144,12 +150,12 @@ impl Bundles {
         self.ended.contains_key(&id)
     }
 
-    /// Whether a bundle of another group may have had its votes and its end here.
+    /// Whether a bundle of another group may already have ended here.
     pub(crate) fn is_late(&self, id: BundleId) -> bool {
         self.last.get(&id.home).is_some_and(|last| id <= *last)
     }
 
-    /// Whether an id of this group is in a bundle, or possibly so.
+    /// Whether an id of this group is in an open bundle. A hash collision can cause a false positive.
     pub(crate) fn is_under_way(&self, txn: TxnId) -> bool {
         !self.ids.is_empty() && self.ids.get(&short(txn)).is_some()
     }
@@ -216,7 +222,7 @@ impl Bundles {
         (self.held.values().sum(), self.ended.len())
     }
 
-    /// All transfers that are held, with their bundle and the date since when.
+    /// All prepared transfers, each with its bundle and the date of the vote.
     pub(crate) fn transfers(&self) -> impl Iterator<Item = (BundleId, Date, &BundledTransfer)> {
         self.open.values().flat_map(|open| {
             let held = open.transfers.iter().filter(|transfer| transfer.place.is_some());
@@ -224,14 +230,20 @@ impl Bundles {
         })
     }
 
-    /// Whether any transfer that satisfies `is` was held by `asked`, and may still commit with a date before `until`.
-    pub(crate) fn is_any_held(&self, until: Option<Date>, asked: Date, is: impl Fn(&BundledTransfer) -> bool) -> bool {
-        let in_time = |since: Date| since <= asked && until.is_none_or(|until| since < until);
+    /// Whether a transfer that `matches` was prepared by `requested_at`, and may still commit with a date before
+    /// `until`.
+    pub(crate) fn is_any_held(
+        &self,
+        until: Option<Date>,
+        requested_at: Date,
+        matches: impl Fn(&BundledTransfer) -> bool,
+    ) -> bool {
+        let in_time = |since: Date| since <= requested_at && until.is_none_or(|until| since < until);
         let mut open = self.open.values().filter(|open| in_time(open.vote.at.date));
-        open.any(|open| open.transfers.iter().any(|transfer| transfer.place.is_some() && is(transfer)))
+        open.any(|open| open.transfers.iter().any(|transfer| transfer.place.is_some() && matches(transfer)))
     }
 
-    /// The bundles that are prepared here: those of `group`, which is this one, or those of others.
+    /// The open bundles whose home is `group` (if `own`), or another group (if not).
     pub fn prepared(&self, group: GroupId, own: bool) -> Vec<PreparedBundle> {
         let own = self.open.values().filter(|open| own == (open.bundle.id.home == group));
         own.map(|open| PreparedBundle { bundle: open.bundle.clone(), vote: open.vote.clone() }).collect()
@@ -257,7 +269,7 @@ impl Bundles {
 
     /// Whether a transfer is prepared here as part of a bundle.
     pub fn is_prepared(&self, txn: TxnId) -> bool {
-        self.transfers().any(|(_, _, it)| TxnId::from(&it.transfer) == txn)
+        self.transfers().any(|(_, _, bundled)| TxnId::from(&bundled.transfer) == txn)
     }
 
     /// The rows of a snapshot.
@@ -289,31 +301,31 @@ impl Bundles {
     }
 }
 
-/// Decodes some transfers of a body.
+/// Decodes `count` transfers of a bundle's body into `transfers`, and advances `offset` past them.
 pub(crate) fn decode_some(
     body: &[u8],
-    at: &mut usize,
+    offset: &mut usize,
     count: usize,
-    found: &mut Vec<BundledTransfer>,
+    transfers: &mut Vec<BundledTransfer>,
 ) -> Result<(), DecodeError> {
-    let rest = &body[*at..];
+    let rest = &body[*offset..];
     let mut reader = Reader::new(rest);
     for _ in 0..count {
         let from = &rest[rest.len() - reader.remaining()..];
         let transfer = Transfer::decode(&mut reader)?;
         let checksum = xxhash_rust::xxh3::xxh3_128(&from[..from.len() - reader.remaining()]);
-        found.push(BundledTransfer { transfer, checksum, place: None, in_progress: false });
+        transfers.push(BundledTransfer { transfer, checksum, place: None, in_progress: false });
     }
-    *at = body.len() - reader.remaining();
+    *offset = body.len() - reader.remaining();
     Ok(())
 }
 
 /// The transfers of a bundle; `None` if it is malformed.
 pub(crate) fn transfers_of(bundle: &Bundle) -> Option<Vec<BundledTransfer>> {
-    let (mut at, left) = head(bundle)?;
-    let mut found = Vec::with_capacity(left);
-    decode_some(&bundle.body, &mut at, left, &mut found).ok()?;
-    (at == bundle.body.len()).then_some(found)
+    let (mut offset, count) = head(bundle)?;
+    let mut transfers = Vec::with_capacity(count);
+    decode_some(&bundle.body, &mut offset, count, &mut transfers).ok()?;
+    (offset == bundle.body.len()).then_some(transfers)
 }
 
 /// The offset of the first transfer of a bundle, and their number.
@@ -324,7 +336,8 @@ pub(crate) fn head(Bundle { count, body, .. }: &Bundle) -> Option<(usize, usize)
     fits.then_some((body.len() - reader.remaining(), announced as usize))
 }
 
-/// Whether a bundle's end records a refusal at home. Until then, the id is in progress: all copies get the same response.
+/// Whether the home stores a refusal as the id's outcome when the bundle ends. The id stays in progress until then, so
+/// that all retries get the same response.
 pub(crate) fn is_recorded(refusal: Refusal) -> bool {
     matches!(refusal, Refusal::No(reason) if ![Reason::IdConflict, Reason::ZeroId].contains(&reason))
 }

@@ -1,9 +1,19 @@
 //! Two-phase commit records. [`table`] defines their transitions.
 //!
-//! As a participant, a group holds at most one attempt per transaction id: either prepared (its effects are in doubt
-//! until the decision, however long that takes, hazard S10) or waiting to be prepared. As a coordinator, it has a
-//! record from `Begin` until every participant has acknowledged the decision, and holds its own part like a
-//! participant. Once an id has an outcome, nothing is held under it.
+//! This is two-phase commit (Gray, "Notes on Data Base Operating Systems", 1978) in which the coordinator and each
+//! participant are replicated groups, as in Spanner (Corbett et al., 2012). The records are replicated state, so a new
+//! leader continues where the old one stopped.
+//!
+//! # Invariants
+//!
+//! - A participant holds at most one attempt per transaction id. The attempt is either prepared, or waiting in the
+//!   queue.
+//! - Only a decision releases a prepared attempt. No timeout or failover does, because the coordinator may have
+//!   committed it.
+//! - A coordinator keeps its record from `Begin` until every participant has acknowledged the decision, or a newer
+//!   attempt replaces an aborted one. It prepares its own part like any participant.
+//! - The first decision on an attempt is final.
+//! - No new attempt is prepared under an id that has an outcome.
 //!
 //! Plain transfers between two groups usually go in [`bundles`], which need none of these records.
 
@@ -44,13 +54,14 @@ use table::{HeldAttempt, Record, RowCounts};
 pub(crate) struct Participation {
     pub(crate) txn: TxnId,
     pub(crate) attempt: Attempt,
-    /// All participating groups, the coordinator first (hazard S14).
+    /// All participating groups, the coordinator first.
     pub(crate) participants: Participants,
     pub(crate) txn_age: TxnAge,
     pub(crate) action: Action,
     pub(crate) digest: ContentDigest,
     pub(crate) needs: LockSet,
-    /// The moment of its yes vote (rule C2); while it waits, that of its arrival.
+    /// The moment of its yes vote, which is a lower bound for the commit timestamp. While it waits, the moment of its
+    /// arrival.
     pub(crate) since: Moment,
     /// Its position in the queue; `None` once it has voted yes.
     pub(crate) waiting: Option<QueuePosition>,
@@ -59,7 +70,8 @@ pub(crate) struct Participation {
 }
 wire_struct!(Participation { txn, attempt, participants, txn_age, action, digest, needs, since, waiting, by; claim });
 
-/// The room that a yes vote has promised. It depends on the state at the vote, unlike the room for holds.
+/// The storage capacity that a yes vote has reserved. It is stored because it depends on the state at the time of the
+/// vote. The capacity for holds can be recomputed from the transaction.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Claim {
     /// The growth of the keys' memory.
@@ -69,7 +81,7 @@ pub(crate) struct Claim {
 }
 wire_struct!(Claim { key_bytes, accounts });
 
-/// What the prepared attempts will store here if they commit.
+/// The total capacity that the prepared attempts will use here if they commit.
 #[derive(Clone, Default)]
 pub(crate) struct Claims {
     pub(crate) key_bytes: Tally<UserNumber>,
@@ -101,8 +113,8 @@ impl Claims {
 }
 
 impl Participation {
-    /// The shards on which this group carries out the attempt: those that the attempt lists for it, whatever it owns by
-    /// then (hazard G2).
+    /// The shards that the attempt assigns to this group. The group executes the attempt only on these, even if it has
+    /// acquired more since. Otherwise it could post a side that another group also posts.
     pub(crate) fn listed(&self, shards: &Shards) -> Share<'_> {
         self.participants.share(shards.group())
     }
@@ -146,13 +158,15 @@ pub(crate) struct CommitRecords {
     participations: Table<TxnId, Arc<Participation>>,
     /// Transactions that this group coordinates.
     coordinated: Table<TxnId, Arc<CoordinatorRecord>>,
-    /// The number of attempts prepared here, by their homes (hazard L14).
+    /// The number of attempts prepared here, by home. Limits apply per group, so an unreachable group cannot use up the
+    /// capacity for the others.
     prepared: BTreeMap<GroupId, usize>,
-    /// The number of records without an acknowledgement, by participating group (hazard L14).
+    /// The number of records that await an acknowledgement, by participating group.
     unacknowledged: BTreeMap<GroupId, usize>,
     /// The ids of transfers inside prepared transactions, as far as this group is responsible for them.
     nested: Table<TxnId, ()>,
     pub(crate) claims: Claims,
+    /// The total number of requesters in `coordinated`.
     attached: usize,
     rows: RowCounts,
 }
@@ -160,9 +174,9 @@ pub(crate) struct CommitRecords {
 /// Parts of each table. Only thousands of transactions are in progress at a time.
 const PARTS: usize = 16;
 
-fn count(counts: &mut BTreeMap<GroupId, usize>, group: GroupId, up: bool) {
+fn count(counts: &mut BTreeMap<GroupId, usize>, group: GroupId, increment: bool) {
     let entry = counts.entry(group).or_default();
-    if up {
+    if increment {
         *entry += 1;
     } else {
         *entry = entry.checked_sub(1).expect("every attempt that ends was counted");
@@ -198,7 +212,7 @@ impl CommitRecords {
         self.participations.sorted().map(|held| &**held)
     }
 
-    /// The same, as the roles see them.
+    /// Summaries of all held attempts, for the roles.
     pub(crate) fn in_doubt(&self) -> impl Iterator<Item = InDoubt> {
         self.participations().map(|held| InDoubt {
             txn: held.txn,
@@ -209,16 +223,23 @@ impl CommitRecords {
         })
     }
 
-    /// Whether any action that satisfies `is` had voted yes by `asked`, and may still take effect with a date before
+    /// Whether an attempt that `matches` was prepared by `requested_at`, and may still commit with a date before
     /// `until`.
-    pub(crate) fn is_any_held(&self, until: Option<Date>, asked: Date, is: impl Fn(&Participation) -> bool) -> bool {
+    pub(crate) fn is_any_held(
+        &self,
+        until: Option<Date>,
+        requested_at: Date,
+        matches: impl Fn(&Participation) -> bool,
+    ) -> bool {
         let in_time =
-            |held: &Participation| held.since.date <= asked && until.is_none_or(|until| held.since.date < until);
-        self.participations.unsorted().any(|held| held.waiting.is_none() && in_time(held) && is(held))
+            |held: &Participation| held.since.date <= requested_at && until.is_none_or(|until| held.since.date < until);
+        self.participations.unsorted().any(|held| held.waiting.is_none() && in_time(held) && matches(held))
     }
 
-    /// The earliest date and the lowest timestamp of the votes whose decisions are not applied here. Only the group's own log ends a
-    /// vote (hazard B4). A bundle counts even if it holds nothing: its end records rejections.
+    /// The earliest date and the lowest timestamp of the votes whose decisions are not yet applied here.
+    ///
+    /// The watermark must not pass it, because those decisions can still add rows from that moment on. A bundle counts
+    /// even if it holds nothing, because its end records rejections.
     pub(crate) fn earliest_vote(&self) -> Option<Moment> {
         let prepared = self.participations.unsorted().filter(|held| held.waiting.is_none());
         let prepared = prepared.filter(|_| planted!(Bug::MarkPassesVote => false, else true)).map(|held| held.since);
@@ -226,26 +247,28 @@ impl CommitRecords {
         prepared.chain(bundles.map(|open| open.vote.at)).reduce(Moment::earliest)
     }
 
-    /// Everything that keeps a shard or some accounts from leaving: what is held or waits there, and undecided operations under its ids.
-    /// Yields the group whose response each awaits, and since when.
+    /// The operations that block a move: those prepared or waiting on the moving data, and undecided ones under its
+    /// ids. Yields the start date of each, and the group that it waits for.
     pub(crate) fn in_progress_at<'a>(
         &'a self,
         shards: &'a Shards,
-        cargo: Cargo<'a>,
+        payload: Cargo<'a>,
     ) -> impl Iterator<Item = (Date, GroupId)> + use<'a> {
         let here = shards.group();
-        let is_in = move |txn: TxnId| cargo.has(shards, txn.first);
+        let is_in = move |txn: TxnId| payload.has(shards, txn.first);
         let awaited = move |all: &Participants| all.groups().find(|group| *group != here).unwrap_or(here);
         let held =
-            self.participations.unsorted().filter(move |held| cargo.is_used_by(held.listed(shards), &held.action));
+            self.participations.unsorted().filter(move |held| payload.is_used_by(held.listed(shards), &held.action));
         let held = held.map(move |held| (held.since.date, awaited(&held.participants)));
+
         // After its own refusal, a record holds nothing, but may still give the id an outcome.
         let records = self.coordinated.unsorted().map(|coordination| &coordination.record);
         let live = records.filter(move |record| record.verdict.is_none() && is_in(record.txn));
         let live = live.map(move |record| (Date(u64::MAX), awaited(&record.participants)));
-        let uses = move |it: &BundledTransfer| {
-            it.place.is_some_and(|place| cargo.has(shards, shards.row(place).id))
-                || (it.in_progress && is_in(TxnId::from(&it.transfer)))
+
+        let uses = move |bundled: &BundledTransfer| {
+            bundled.place.is_some_and(|place| payload.has(shards, shards.row(place).id))
+                || (bundled.in_progress && is_in(TxnId::from(&bundled.transfer)))
         };
         let bundles = self.bundles.all_open().filter(move |open| open.transfers.iter().any(uses));
         let bundles = bundles.map(move |open| {
@@ -316,8 +339,8 @@ impl CommitRecords {
         }
     }
 
-    /// Adds a client that gets the result of an undecided transaction with this content. Returns false if that is
-    /// impossible.
+    /// Adds a client that will get the result of an undecided transaction. Returns false if there is none with this
+    /// content, or too many clients are waiting.
     pub(crate) fn attach(&mut self, txn: TxnId, digest: ContentDigest, requester: Requester, limit: usize) -> bool {
         let Some(coordination) = self.coordinated.get_mut(&txn) else { return false };
         let live = coordination.record.verdict.is_none();
@@ -331,12 +354,12 @@ impl CommitRecords {
         true
     }
 
-    /// How often this replica has used each row of the tables. Not part of the replicated state.
+    /// How often this replica has used each row of the decision tables. Not part of the replicated state.
     pub(crate) fn rows(&self) -> &RowCounts {
         &self.rows
     }
 
-    /// Counts the use of a row of the tables.
+    /// Counts one use of a row of the decision tables.
     pub(crate) fn count(&mut self, row: table::Row) {
         self.rows.add(row);
     }
@@ -346,12 +369,12 @@ impl CommitRecords {
         self.participations.get(&txn).map(|held| &**held)
     }
 
-    /// Whether no more attempts of a home may be prepared here (hazard L14).
+    /// Whether no more attempts of a home may be prepared here.
     pub(crate) fn is_full_for(&self, home: GroupId, limit: usize) -> bool {
         self.prepared.get(&home).copied().unwrap_or(0) >= limit
     }
 
-    /// Whether a participating group has too many unacknowledged decisions (hazard L14).
+    /// Whether a participating group has too many unacknowledged decisions.
     pub(crate) fn are_unacknowledged(&self, participants: &Participants, limit: usize) -> bool {
         participants.groups().any(|peer| self.unacknowledged.get(&peer).copied().unwrap_or(0) >= limit)
     }
@@ -453,11 +476,11 @@ impl CommitRecords {
         }
     }
 
-    /// Attempts coordinated by other groups that voted yes at least `patience` ago.
+    /// Attempts coordinated by other groups that voted yes at least `timeout` ago.
     #[cfg(any(feature = "planted", debug_assertions))]
-    pub(crate) fn prepared_for_others(&self, group: GroupId, now: Date, patience: crate::time::Span) -> Vec<TxnId> {
+    pub(crate) fn prepared_for_others(&self, group: GroupId, now: Date, timeout: crate::time::Span) -> Vec<TxnId> {
         let old = |held: &&Arc<Participation>| {
-            held.waiting.is_none() && held.attempt.home != group && held.since.date + patience <= now
+            held.waiting.is_none() && held.attempt.home != group && held.since.date + timeout <= now
         };
         self.participations.sorted().filter(old).map(|held| held.txn).collect()
     }
@@ -499,7 +522,7 @@ impl Row for Participation {
             by,
             claim,
         } = self;
-        let place = waiting.map_or(0, |turn| turn.arrival);
+        let place = waiting.map_or(0, |position| position.arrival);
         let names: [&dyn Encode; 3] = [txn, attempt, participants];
         let rest: [&dyn Encode; 6] = [&txn_age.age, digest, since, &place, by, claim];
         sum.row(b'd', &[&names[..], &rest[..]].concat());
@@ -524,9 +547,9 @@ impl Row for CoordinatorRecord {
             swapped,
             by,
         } = record;
-        let asked = requesters.len() as u64;
+        let requester_count = requesters.len() as u64;
         let names: [&dyn Encode; 5] = [txn, attempt, age, participants, by];
-        let rest: [&dyn Encode; 7] = [digest, deadline, vote, verdict, at, swapped, &asked];
+        let rest: [&dyn Encode; 7] = [digest, deadline, vote, verdict, at, swapped, &requester_count];
         sum.row(b'c', &[&names[..], &rest[..]].concat());
     }
 }
@@ -562,8 +585,8 @@ impl CommitRecords {
     }
 
     /// Whether a prepare waits under an id at a position in the queue.
-    pub(crate) fn waits_at(&self, txn: TxnId, turn: QueuePosition) -> bool {
-        self.participations.get(&txn).is_some_and(|held| held.waiting == Some(turn))
+    pub(crate) fn waits_at(&self, txn: TxnId, position: QueuePosition) -> bool {
+        self.participations.get(&txn).is_some_and(|held| held.waiting == Some(position))
     }
 
     /// Loads the next held attempt of a snapshot. Its effects are already in place, unless it waits.
@@ -585,6 +608,6 @@ impl CommitRecords {
     pub(crate) fn wait_where_they_say(&self, queue: &Queue) -> bool {
         let waiting = self.participations.unsorted().filter(|held| held.waiting.is_some()).count();
         let queued: Vec<(QueuePosition, TxnId)> = queue.prepares().collect();
-        queued.len() == waiting && queued.iter().all(|(turn, txn)| self.waits_at(*txn, *turn))
+        queued.len() == waiting && queued.iter().all(|(position, txn)| self.waits_at(*txn, *position))
     }
 }

@@ -1,8 +1,10 @@
 //! The two-phase commit decision tables, which define how a group reacts to each record in its log.
 //!
-//! Each function takes a short summary of what the group knows and returns one row; the ledger then carries it out. So
-//! votes, decisions and acknowledgements depend only on applied state (hazard S9). Cases that no input can cause are
-//! asserted; all others have a row, which is named after its table and its number there, such as `begin-4`.
+//! Each function takes a summary of the group's applied state and returns one row, which the ledger then executes. Only
+//! chosen entries are applied, so no vote, decision or acknowledgement can be lost in a failover.
+//!
+//! Messages between groups can be lost, duplicated and reordered, so every combination that an input can cause has a
+//! row. The others are asserted. A row is named after its table and its number there, such as `begin-4`.
 
 use crate::ledger::Known;
 use crate::message::command::Verdict;
@@ -51,7 +53,7 @@ pub enum Record {
 /// The reaction to a `Prepare`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum PrepareRow {
-    /// `prepare-1`: the id has committed here before: vote `AlreadyCommitted` (hazard S8).
+    /// `prepare-1`: the id has committed here before: vote `AlreadyCommitted`, so that it does not take effect twice.
     Committed,
     /// `prepare-2`: the id was rejected here before: repeat the rejection.
     Rejected(Reason),
@@ -65,20 +67,22 @@ pub enum PrepareRow {
     Repeat,
     /// `prepare-7`: it still waits: no response. The vote follows when it leaves the queue.
     Quiet,
-    /// `prepare-8`: an older attempt still waits and has not voted: discard it, and evaluate this one (hazard S7).
+    /// `prepare-8`: an older attempt still waits: discard it, and evaluate this one. It has not voted, so it cannot
+    /// have committed.
     Replace,
     /// `prepare-9`: the attempt is older than the one held, so this is a late copy: no response.
     Stale,
-    /// `prepare-10`: an older attempt has voted yes, and its end is not known here: vote `Die`. A prepare is sent together with
-    /// its `Begin`, so it does not prove that the `Begin` took effect and the older attempt was aborted. If the older
-    /// one was committed and its resolve is late, discarding it would lose one side of the transaction.
+    /// `prepare-10`: an older attempt has voted yes, and its end is not known here: vote `Die`. A prepare is sent
+    /// together with its `Begin`, so it does not prove that the `Begin` took effect and the older attempt was aborted.
+    /// If the older one was committed and its resolve is late, discarding it would lose one side of the transaction.
     Unresolved,
 }
 
 /// The reaction to a `Begin`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum BeginRow {
-    /// `begin-1`: its ballot is not that of the last leader that started: no effect (hazard S35).
+    /// `begin-1`: a newer leader has started since it was proposed: no effect. That leader may have served clients
+    /// without knowing of it.
     Stale,
     /// `begin-2`: the id has an outcome: begin nothing.
     Known,
@@ -86,7 +90,7 @@ pub enum BeginRow {
     Repeated,
     /// `begin-4`: another attempt, or an operation within this group, is in progress under the id: no effect.
     UnderWay,
-    /// `begin-5`: this attempt, or a newer one, has ended: no effect (hazard S7).
+    /// `begin-5`: this attempt, or a newer one, has ended: no effect, or an attempt could be decided twice.
     Ended,
     /// `begin-6`: the id is new: begin.
     Fresh,
@@ -97,7 +101,7 @@ pub enum BeginRow {
 /// The reaction to a `Decide`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum DecideRow {
-    /// `decide-1`: there was no `Begin`: no effect (hazard S9).
+    /// `decide-1`: there was no `Begin`: no effect.
     NoBegin,
     /// `decide-2`: the record is of another attempt: no effect.
     OtherAttempt,
@@ -120,27 +124,31 @@ pub enum ResolveRow {
     Apply,
     /// `resolve-2`: a prepared attempt was not committed: release it, record a rejection, acknowledge.
     Release,
-    /// `resolve-3`: a waiting attempt was not committed: remove it from the queue, record a rejection, acknowledge (hazard L12).
+    /// `resolve-3`: a waiting attempt was not committed: remove it from the queue so that it is never granted, record a
+    /// rejection, acknowledge.
     TakeOut,
     /// `resolve-4`: a commit of an attempt that has not voted yet: do not acknowledge.
     Premature,
     /// `resolve-5`: nothing is held, and nothing has to be done: acknowledge.
     Acknowledge,
-    /// `resolve-6`: a rejection, and nothing is held: record it if it is a cancellation, which needs no content; acknowledge.
+    /// `resolve-6`: a rejection, and nothing is held: record it if it is a cancellation, which needs no content;
+    /// acknowledge.
     Record,
-    /// `resolve-7`: the commit was applied before: acknowledge, without applying it again (hazard S8).
+    /// `resolve-7`: the commit was applied before: acknowledge, without applying it again.
     Applied,
-    /// `resolve-8`: a commit that this group does not know: never acknowledge it (hazard S11).
+    /// `resolve-8`: a commit that this group does not know: never acknowledge it. The coordinator would forget a
+    /// transaction of which one side is missing.
     Unknown,
-    /// `resolve-9`: the end of another attempt than the one held, which does not affect the one held: acknowledge, change
-    /// nothing (hazard S7). This can be an attempt that never began, even after an older one was committed.
+    /// `resolve-9`: an attempt other than the held one has ended: acknowledge, and change nothing, because the held one
+    /// may commit. That is true even of an older one: the newer attempt may never have begun.
     Other,
-    /// `resolve-10`: the id was rejected under a newer attempt than the one held, so no attempt can ever commit: release the
-    /// held one, continue as in `resolve-6`.
+    /// `resolve-10`: the id was rejected under a newer attempt than the one held, so no attempt can ever commit:
+    /// release the held one, continue as in `resolve-6`.
     ReleaseOlder,
     /// `resolve-11`: a commit of another attempt than the one held: do not acknowledge.
     OtherCommit,
-    /// `resolve-12`: contradicts the outcome recorded here, or an operation that this group itself decides: do not acknowledge.
+    /// `resolve-12`: contradicts the outcome recorded here, or an operation that this group itself decides: do not
+    /// acknowledge.
     Contradiction,
 }
 
@@ -165,14 +173,16 @@ pub enum TransferRow {
     Known(Outcome),
     /// `transfer-2`: the id has an outcome with other content: no.
     Conflict,
-    /// `transfer-3`: an operation is in progress under the id: the request waits for its result (hazard S16).
+    /// `transfer-3`: an operation is in progress under the id: the request waits for its result instead of executing a
+    /// second time.
     Busy,
     /// `transfer-4`: the account is in another group.
     Moved,
-    /// `transfer-5`: no such account, another ledger, or no room whatever happens to the transactions in doubt: no.
+    /// `transfer-5`: the account is missing, is in another ledger, or refuses the amount however the in-doubt
+    /// transactions end: no.
     No(Reason),
-    /// `transfer-6`: it depends on transactions in doubt, on a lock or on waiting operations, or its bundle may have ended before
-    /// (hazard S37): it continues separately.
+    /// `transfer-6`: the result depends on in-doubt transactions, a lock or waiting operations, or the bundle may
+    /// already have ended: the transfer continues separately.
     Later,
     /// `transfer-7`: yes. The group holds what the transfer needs.
     Yes,
@@ -199,7 +209,7 @@ impl TransferRow {
 /// The reaction to a `Bundle`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum BundleRow {
-    /// `bundle-1`: at home: its ballot is not that of the last leader that started: no effect (hazard S35).
+    /// `bundle-1`: at home: a newer leader has started since it was proposed: no effect, as in `begin-1`.
     Stale,
     /// `bundle-2`: the bundle is new: vote.
     Fresh,
@@ -218,7 +228,8 @@ pub enum BundleEndRow {
     Second,
     /// `bundle-end-3`: at the target: nothing is held, and everything that commits is posted: acknowledge.
     Acknowledge,
-    /// `bundle-end-4`: at the target: it commits what this group does not know: never acknowledge it (hazard S11).
+    /// `bundle-end-4`: at the target: it commits a transfer that this group does not know: never acknowledge it, as in
+    /// `resolve-8`.
     Unknown,
     /// `bundle-end-5`: it commits what this group has refused: no effect.
     Contradiction,
@@ -320,8 +331,8 @@ impl RowCounts {
 
 /// Decides on a `Prepare` at a participant.
 ///
-/// What is held comes before what is known. The outcome of an id may arrive with the shard of its first account while this
-/// group still holds its own part of the transaction (hazard G3).
+/// A held attempt takes precedence over a stored outcome. The outcome may have arrived with the shard of the id's first
+/// account, while this group has yet to apply its own part of the transaction.
 pub fn prepare(known: Known, held: HeldAttempt) -> PrepareRow {
     match (held, known) {
         (HeldAttempt::Own, _) => PrepareRow::Busy,
@@ -337,9 +348,11 @@ pub fn prepare(known: Known, held: HeldAttempt) -> PrepareRow {
     }
 }
 
-/// Decides on a `Begin` at the coordinator. `current`: its ballot is that of the last leader that started. `rival`:
-/// another operation is in progress under the id, outside the coordinator's records: in this group, or an attempt whose
-/// home was another one (hazards G3, G5).
+/// Decides on a `Begin` at the coordinator.
+///
+/// `current` says that its ballot is that of the last leader that started. `rival` says that an operation without a
+/// coordinator's record here is in progress under the id: a single-group operation, or an attempt from the id's
+/// previous home, which only that group can end.
 ///
 /// # Panics
 /// If a record is live under an id that has an outcome. An outcome ends the record.
@@ -426,10 +439,11 @@ pub fn cancel(settled: bool, live: bool, waiting: bool) -> CancelRow {
     }
 }
 
-/// Votes on a transfer of a bundle. `rival`: an operation is in progress under the id, or at the target an attempt whose end
-/// is not known there. `account` judges the account, and reserves what a yes needs.
+/// Votes on a transfer of a bundle.
 ///
-/// What is in progress comes before what is known (hazard G3).
+/// `rival` says that an operation is in progress under the id or, at the target, that an attempt is unresolved. It
+/// takes precedence over a stored outcome, as in [`prepare`]. `account` checks the account, and reserves the amount if
+/// the vote is yes.
 pub fn transfer(known: Known, rival: bool, account: impl FnOnce() -> TransferRow) -> TransferRow {
     match (rival, known) {
         (true, _) => TransferRow::Busy,
@@ -451,8 +465,8 @@ pub fn bundle(stale: bool, open: bool, ended: bool) -> BundleRow {
     }
 }
 
-/// Decides on a `BundleEnd`. `fits`: whether it agrees with the votes here, if the bundle is prepared. `posted`: whether
-/// everything that commits is posted here; only asked if nothing is prepared.
+/// Decides on a `BundleEnd`. `fits`: whether it agrees with the votes here, if the bundle is prepared. `posted`:
+/// whether everything that commits is posted here; only asked if nothing is prepared.
 pub fn bundle_end(home: bool, fits: Option<bool>, posted: impl FnOnce() -> bool) -> BundleEndRow {
     match fits {
         Some(true) => BundleEndRow::End,
@@ -537,7 +551,8 @@ mod tests {
             => ResolveRow::Acknowledge, "resolve-5";
         resolve_5_late_abort: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Abort)
             => ResolveRow::Acknowledge, "resolve-5";
-        resolve_5_repeated_reject: resolve(Known::Rejected(REASON), HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
+        resolve_5_repeated_reject:
+            resolve(Known::Rejected(REASON), HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
             => ResolveRow::Acknowledge, "resolve-5";
         resolve_6_unknown_reject: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
             => ResolveRow::Record, "resolve-6";
@@ -547,7 +562,8 @@ mod tests {
             => ResolveRow::Unknown, "resolve-8";
         resolve_9_end_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Abort)
             => ResolveRow::Other, "resolve-9";
-        resolve_9_rejection_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Reject(REASON.into()))
+        resolve_9_rejection_of_an_older_attempt:
+            resolve(Known::Open, HeldAttempt::Newer, Verdict::Reject(REASON.into()))
             => ResolveRow::Other, "resolve-9";
         resolve_9_abort_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Abort)
             => ResolveRow::Other, "resolve-9";
@@ -561,7 +577,8 @@ mod tests {
             => ResolveRow::OtherCommit, "resolve-11";
         resolve_12_commit_of_a_rejection: resolve(Known::Rejected(REASON), HeldAttempt::Nothing, Verdict::Commit)
             => ResolveRow::Contradiction, "resolve-12";
-        resolve_12_rejection_of_a_commit: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
+        resolve_12_rejection_of_a_commit:
+            resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
             => ResolveRow::Contradiction, "resolve-12";
         resolve_12_own: resolve(Known::Open, HeldAttempt::Own, Verdict::Abort)
             => ResolveRow::Contradiction, "resolve-12";

@@ -67,7 +67,7 @@ impl Indexed for PendingTransfer {
     }
 }
 
-/// The date on which a change counts by effective dates.
+/// The effective date of a change, which defaults to the date of its posting.
 pub(super) fn effective(effective_at: Date, at: Date) -> Date {
     if effective_at == Date(0) { at } else { effective_at }
 }

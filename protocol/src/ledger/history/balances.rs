@@ -59,7 +59,8 @@ pub(crate) struct BalanceRow {
     pub(crate) after: BalancesAt,
     pub(crate) change: BalanceChange,
     pub(crate) cause: Cause,
-    /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
+    /// The number of the [ownership period](super::row_owners::OwnershipPeriod) that imported it; 0 if it was written
+    /// here.
     pub(crate) stay: u64,
     /// Its timestamp, as the [distance](crate::time::Moment::lead) from its date.
     pub(crate) lead: u64,

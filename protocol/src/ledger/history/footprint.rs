@@ -1,5 +1,5 @@
-//! What a committed transaction leaves beside its outcome in each of its groups, so that a [recovery](crate::recover)
-//! can tell whether all of it has survived.
+//! Summarises the effects of a committed transaction. Each of its groups stores this *footprint* with the outcome, so
+//! that a [recovery](crate::recover) can check that the whole transaction has survived.
 //!
 //! A footprint is permanent, so it has nothing that can be erased: only counts, and hashes of names and of the parts of
 //! keys. It moves with its outcome, and keeps that row below 1 KiB. Backups have no footprints, because their

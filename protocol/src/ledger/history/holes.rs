@@ -1,4 +1,6 @@
-//! The damaged files of all logs, and the steps of their repair.
+//! Finds and repairs damaged files of the history.
+//!
+//! A *hole* is a range of rows that cannot be read. A *gap* is a range that garbage collection has removed on purpose.
 
 use bytes::Bytes;
 
@@ -30,15 +32,15 @@ impl Files<'_> {
         self.0.size()
     }
 
-    /// The known damage: what reads have met, and what was [reported](Repairs::note_damage).
+    /// The known damage, whether found by reads or [reported](HistoryRepairs::note_damage).
     pub fn holes(self) -> Vec<(Log, Finding)> {
-        let of = |log| in_log!(self.0, log, rows => rows.findings()).into_iter().map(move |it| (log, it));
+        let of = |log| in_log!(self.0, log, rows => rows.findings()).into_iter().map(move |finding| (log, finding));
         Log::ALL.into_iter().flat_map(of).collect()
     }
 
     /// All files, with their pages.
     pub fn layout(self) -> Vec<(Log, FileLayout)> {
-        let of = |log| in_log!(self.0, log, rows => rows.layout()).into_iter().map(move |it| (log, it));
+        let of = |log| in_log!(self.0, log, rows => rows.layout()).into_iter().map(move |file| (log, file));
         Log::ALL.into_iter().flat_map(of).collect()
     }
 
@@ -62,7 +64,8 @@ impl Files<'_> {
         in_log!(self.0, log, rows => rows.origin_of(part))
     }
 
-    /// An applied length at which the rows of all gaps no longer counted.
+    /// An applied length by which all garbage-collected rows were obsolete. A replica must have reached it before it
+    /// uses this one's gaps.
     pub(crate) fn swept(self, applied: Slot) -> Slot {
         self.0.residents_since.min(applied)
     }
@@ -101,7 +104,7 @@ fn adds_up<T: Loaded>(log: &RowLog<T>) -> bool {
 pub struct Repairs<'a>(pub(crate) &'a mut History);
 
 impl Repairs<'_> {
-    /// Has the file with this number replaced. Returns false if the history has none.
+    /// Marks the file with this number for repair. Returns false if the history has no such file.
     pub fn note_damage(self, number: u64) -> bool {
         Log::ALL.into_iter().any(|log| in_log!(&*self.0, log, rows => rows.note_damage(number)))
     }

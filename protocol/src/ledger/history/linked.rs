@@ -1,4 +1,4 @@
-//! Rows in files. A snapshot refers to the files, and only contains the rows after them.
+//! The history in snapshots. A snapshot links to the files of flushed rows, and contains only the rows after them.
 
 use std::sync::Arc;
 
@@ -65,7 +65,7 @@ impl Log {
 
 /// A row that a snapshot can have.
 pub(super) trait Loaded: Encode + Decode + Indexed {
-    /// Its digest at a position, unless no log can have it.
+    /// Validates the row, and returns its digest at a position.
     fn checked(&self, position: u64) -> Result<u128, Fault>;
 }
 
@@ -117,7 +117,7 @@ pub struct RowAt {
     pub position: u64,
 }
 
-/// The files of the history that a snapshot refers to, and what else only its replica knows.
+/// The history files that a snapshot links to, and the history's state that is local to this replica.
 #[derive(Clone, Debug)]
 pub(crate) struct Linked {
     files: [LinkedFiles; LOGS],
@@ -172,7 +172,7 @@ impl Linked {
         Ok(())
     }
 
-    /// Passes the estimates and the unfinished clean-up on to a loaded history.
+    /// Restores the row estimates, and the need for garbage collection, in a loaded history.
     pub(crate) fn restore_notes(&self, history: &mut History) {
         for (own, rows) in history.rows_by_shard.iter_mut().zip(&self.rows_by_shard) {
             *own = *rows;
@@ -212,7 +212,7 @@ impl HistorySnapshot {
 impl History {
     /// Captures the current rows.
     pub(crate) fn snapshot(&self) -> HistorySnapshot {
-        // Prefetched pages only matter within an entry, and the residents are derived.
+        // Prefetched pages only matter within an entry, and the row owners are derived.
         let History {
             posted,
             outcomes,

@@ -1,12 +1,14 @@
 //! A group's history: immutable rows. Most of a group's data is here.
 //!
 //! It consists of five logs ([`RowLog`]), each in the order of the changes: the [posted transfers](posted), the [other
-//! outcomes](outcomes), the [records] of names, the [transitions] of accounts and pending transfers, and the [balances] of accounts
-//! that store them. [`residents`] decides which rows count after shards or accounts have moved, and the [clean-up](sweep) removes
-//! the others.
+//! outcomes](outcomes), the [records] of names, the [transitions] of accounts and pending transfers, and the [balances]
+//! of accounts that store them.
+//!
+//! A row *counts* while its account belongs to this group, and becomes obsolete when the account moves away.
+//! [`residents`] decides which rows count, and [garbage collection](gc) removes the others.
 
-/// `in_log!(history, log, rows => expression)`: evaluates the expression with one of the logs, whose rows differ in type. `history`
-/// is a reference.
+/// `in_log!(history, log, rows => expression)`: evaluates the expression with one of the logs, whose rows differ in
+/// type. `history` is a reference.
 macro_rules! in_log {
     ($history:expr, $log:expr, $rows:ident => $body:expr) => {
         match ($history, $log) {
@@ -62,23 +64,23 @@ pub(crate) struct History {
     records: RowLog<Fragment>,
     prefetch: Prefetch,
     residents: Arc<Residents>,
-    /// The applied length from which the residents are the present ones, or a later one. No gap is due to a later entry.
+    /// An applied length since which the row owners have not changed. No later entry has caused a gap.
     residents_since: Slot,
     /// The rows that each shard has got here, for estimates. Not part of the digest.
     rows_by_shard: Vec<u64>,
-    /// Whether rows have stopped counting since the last sweep began. Replicas differ in it.
+    /// Whether rows have become obsolete since garbage collection last began. Local to this replica.
     is_stale: bool,
     /// The recent operations, for load reports.
     pub(crate) meter: Meter,
-    /// The bytes of rows that may wait behind a flush. Replicas differ in it.
+    /// The bytes of rows that may wait behind a flush. Local to this replica.
     pub(crate) backlog_limit: u64,
-    /// Whether any number of rows may wait instead, because the disk has no room for them.
+    /// Whether the limit is suspended, because the disk is too full to flush.
     pub(crate) is_backlog_unlimited: bool,
 }
 
 impl History {
     /// An empty history. `seed` and `parts` are for the hash tables.
-    pub(crate) fn new(seed: u64, parts: usize, residents: Residents) -> History {
+    pub(crate) fn new(seed: u64, parts: usize, row_owners: Residents) -> History {
         History {
             posted: RowLog::new(seed, parts),
             outcomes: RowLog::new(seed, parts),
@@ -88,8 +90,8 @@ impl History {
             prefetch: Prefetch::default(),
             backlog_limit: u64::MAX,
             is_backlog_unlimited: false,
-            rows_by_shard: vec![0; residents.shards.len()],
-            residents: Arc::new(residents),
+            rows_by_shard: vec![0; row_owners.shards.len()],
+            residents: Arc::new(row_owners),
             residents_since: Slot(0),
             is_stale: false,
             meter: Meter::new(seed),
@@ -102,14 +104,14 @@ impl History {
     }
 
     /// Changes which rows count, after a move has begun or ended. That holds from the applied length `since` on.
-    pub(crate) fn set_residents(&mut self, residents: Residents, since: Slot) {
+    pub(crate) fn set_residents(&mut self, row_owners: Residents, since: Slot) {
         self.residents_since = since;
-        self.is_stale |= self.residents.exceeds(&residents);
+        self.is_stale |= self.residents.exceeds(&row_owners);
         let rows = (0..).map(ShardId).zip(&mut self.rows_by_shard);
-        for (_, rows) in rows.filter(|(shard, _)| !residents.has(*shard)) {
+        for (_, rows) in rows.filter(|(shard, _)| !row_owners.has(*shard)) {
             *rows = 0;
         }
-        self.residents = Arc::new(residents);
+        self.residents = Arc::new(row_owners);
     }
 
     /// An estimate of the rows that a copy of a shard would have.
@@ -220,7 +222,7 @@ pub(crate) fn compress_chunk(history: &mut History) -> bool {
     Log::ALL.into_iter().any(|log| in_log!(&mut *history, log, rows => rows.compress_chunk()))
 }
 
-/// The rows with which loading a later snapshot can begin.
+/// Keeps the full chunks of a history, so that loading a later snapshot can reuse them.
 pub(crate) fn into_known(mut history: History) -> History {
     history.is_backlog_unlimited = false;
     history.is_stale = sweep::is_needed(&history);
@@ -231,7 +233,8 @@ pub(crate) fn into_known(mut history: History) -> History {
     history
 }
 
-/// Prepares an empty history for loading a snapshot, which says itself whether a sweep is due.
+/// Clears the row owners of an empty history, so that loading a snapshot does not look like losing shards. The snapshot
+/// records whether garbage collection is due.
 pub(crate) fn clear_residents(history: &mut History) {
     Arc::make_mut(&mut history.residents).shards.fill(None);
 }
@@ -243,7 +246,7 @@ fn shard_for(history: &History, account: AccountId, origin: Origin) -> Option<Sh
 }
 
 fn count_row_of(history: &mut History, account: AccountId, origin: Origin) {
-    for shard in shard_for(history, account, origin) {
+    if let Some(shard) = shard_for(history, account, origin) {
         history.count_row(shard);
     }
 }

@@ -1,11 +1,13 @@
-//! The outcomes of ids.
+//! The outcomes of ids, which make requests idempotent. An outcome is final.
 //!
 //! A transfer posted on its own, by far the most frequent case, needs no separate record: its row in the
 //! [log](super::posted) is its outcome. Every other outcome has a row here.
 //!
-//! **A group knows an id** by a row that counts for the id's first account, or by a *pinned* row: one that it has written as a
-//! participant for another home. The first kind moves with the account (hazard G6). The second stays for ever, because a prepare or
-//! a decision may arrive again at any time (hazard G7). No other row is ever found, whether it is still on the disk or not.
+//! A lookup finds two kinds of row, and ignores all others, even if they are still on disk:
+//!
+//! - A row that counts for the id's first account. It moves with the account, so that the new owner recognises retries.
+//! - A *pinned* row, which the group wrote as a participant for another home. It stays here forever, because a
+//!   duplicate prepare or decision can arrive at any time.
 
 use bytes::Bytes;
 
@@ -62,7 +64,7 @@ pub(crate) struct OutcomeRow {
     pub(crate) outcome: Outcome,
     /// When it was decided.
     pub(crate) at: Moment,
-    /// For an operation with its own id inside a transaction: that transaction (hazard B21).
+    /// For an operation with its own id: the enclosing transaction, so that no cut separates the two.
     pub(crate) within: Option<TxnId>,
     /// The number of transfers that the group had posted by then. The transaction's own are the last of these.
     pub(crate) posted: u64,
@@ -72,7 +74,8 @@ pub(crate) struct OutcomeRow {
     pub(crate) by: UserNumber,
     /// Whether the group has recorded it as a participant for another home.
     pub(crate) is_pinned: bool,
-    /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
+    /// The number of the [ownership period](super::row_owners::OwnershipPeriod) that imported it; 0 if it was written
+    /// here.
     pub(crate) stay: u64,
     /// For a rejection: its cause.
     pub(crate) blame: Option<Blame>,
@@ -91,9 +94,9 @@ impl OutcomeRow {
         Decided { id, outcome: self.outcome, digest: (!self.any).then_some(self.digest), blame: self.blame, record }
     }
 
-    /// Whether the group knows an id by this row.
-    pub(crate) fn is_record(&self, txn: TxnId, position: u64, residents: &Residents) -> bool {
-        self.is_pinned || residents.needs(txn.first, self.origin(position))
+    /// Whether a lookup of the id may use this row.
+    pub(crate) fn is_record(&self, txn: TxnId, position: u64, row_owners: &Residents) -> bool {
+        self.is_pinned || row_owners.needs(txn.first, self.origin(position))
     }
 }
 
@@ -128,14 +131,14 @@ impl Indexed for Named {
     }
 }
 
-/// The record of an id.
+/// The row that holds an id's outcome.
 pub(crate) enum Record {
     Row(OutcomeRow),
     Posted(PostedRow),
 }
 
 impl History {
-    /// The row by which the group knows an id.
+    /// Finds the row that holds an id's outcome.
     pub(crate) fn find(&self, txn: TxnId) -> Option<Record> {
         self.prefetch.check(Lookup::Outcome(txn));
         find(self, txn)
@@ -167,14 +170,14 @@ impl History {
         compare(self, txn, |posted| posted.digest() == digest, || digest)
     }
 
-    /// The same for a plain transfer. It is compared with its posted row field by field, so only the retry of a rejected
-    /// transfer, or of one with a separate outcome, pays for a digest.
+    /// The same for a plain transfer. It is compared with its posted row field by field, so only the retry of a
+    /// rejected transfer, or of one with a separate outcome, pays for a digest.
     pub(crate) fn known_transfer(&self, transfer: &Transfer) -> Known {
         compare(self, TxnId::from(transfer), |posted| posted == transfer, || transfer.digest())
     }
 
-    /// Records a rejection, or with `None` a commit, at the id's home. It must be the first outcome of the id. A name also
-    /// gets its `record`. Returns the [checksum] of both.
+    /// Records a rejection, or with `None` a commit, at the id's home. It must be the first outcome of the id. A name
+    /// also gets its `record`. Returns the [checksum] of both.
     pub(crate) fn record(
         &mut self,
         txn: TxnId,
@@ -192,8 +195,8 @@ impl History {
         sum.wrapping_add(record.map_or(0, |record| record.store(self, txn, &row)))
     }
 
-    /// Records an outcome that another group has decided. A commit always gets a row: the group may know the id already, but only
-    /// for as long as its first account is here (hazards G3, G7).
+    /// Records an outcome that another group has decided. A commit gets a pinned row even if the id already has a row
+    /// here, because that one leaves with the id's first account.
     pub(crate) fn pin(
         &mut self,
         txn: TxnId,
@@ -211,9 +214,9 @@ impl History {
 }
 
 fn find(history: &History, txn: TxnId) -> Option<Record> {
-    let History { posted, outcomes, residents, .. } = history;
-    let other = || outcomes.find(txn, |position, (_, row)| row.is_record(txn, position, residents));
-    let posted = posted.find(txn, |position, row| row.is_record(position, residents));
+    let History { posted, outcomes, residents: row_owners, .. } = history;
+    let other = || outcomes.find(txn, |position, (_, row)| row.is_record(txn, position, row_owners));
+    let posted = posted.find(txn, |position, row| row.is_record(position, row_owners));
     posted.map(Record::Posted).or_else(|| other().map(|(_, row)| Record::Row(row)))
 }
 
@@ -222,10 +225,15 @@ pub(crate) fn assert_open(history: &History, txn: TxnId) {
     assert!(readable(|| find(history, txn).is_none()) != Ok(false), "an outcome is final");
 }
 
-fn compare(history: &History, txn: TxnId, is: impl Fn(&Transfer) -> bool, digest: impl Fn() -> ContentDigest) -> Known {
+fn compare(
+    history: &History,
+    txn: TxnId,
+    is_same: impl Fn(&Transfer) -> bool,
+    digest: impl Fn() -> ContentDigest,
+) -> Known {
     match history.find(txn) {
         None => Known::Open,
-        Some(Record::Posted(row)) if !is(&row.posted.transfer) => Known::Conflict,
+        Some(Record::Posted(row)) if !is_same(&row.posted.transfer) => Known::Conflict,
         Some(Record::Posted(_)) => Known::Committed,
         Some(Record::Row(row)) if !row.any && row.digest != digest() => Known::Conflict,
         Some(Record::Row(OutcomeRow { outcome: Outcome::Committed, .. })) => Known::Committed,

@@ -25,7 +25,8 @@ pub(crate) struct PostedRow {
     pub(crate) named: bool,
     /// The user who asked for it.
     pub(crate) by: UserNumber,
-    /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
+    /// The number of the [ownership period](super::row_owners::OwnershipPeriod) that imported it; 0 if it was written
+    /// here.
     pub(crate) stay: u64,
     /// Its timestamp, as the [distance](Moment::lead) from its date.
     pub(crate) lead: u64,
@@ -77,31 +78,32 @@ impl PostedRow {
         Origin { log: Log::Posted, position, stay: self.stay }
     }
 
-    /// The transfer with those of its sides that count: their accounts are here, and the row is not left from an earlier stay or a
-    /// cancelled move (hazard G24).
-    pub(crate) fn counted(&self, position: u64, residents: &Residents) -> Option<Posted> {
+    /// The transfer with only the sides that count. Rows left by an earlier ownership period or a cancelled move have
+    /// none, or they would be listed twice.
+    pub(crate) fn counted(&self, position: u64, row_owners: &Residents) -> Option<Posted> {
         planted!(Bug::DepartedRowsCount => return Some(self.posted), else {});
-        with_sides(self.posted, |account| residents.shard_of(account, self.origin(position)).is_some())
+        with_sides(self.posted, |account| row_owners.shard_of(account, self.origin(position)).is_some())
     }
 
-    /// Whether it is the record of a transfer that another group has coordinated. It answers late messages (hazard G7).
+    /// Whether it is the outcome of a transfer that another group has coordinated. Such a row is never removed, so that
+    /// a late duplicate is not posted again.
     pub(super) fn is_pinned(&self) -> bool {
         self.named && self.posted.sides == Sides::Credit
     }
 
-    /// Whether the group knows the transfer's id by this row.
-    pub(crate) fn is_record(&self, position: u64, residents: &Residents) -> bool {
-        self.is_pinned() || self.named && residents.needs(self.posted.transfer.debit, self.origin(position))
+    /// Whether a lookup of the transfer's id may use this row.
+    pub(crate) fn is_record(&self, position: u64, row_owners: &Residents) -> bool {
+        self.is_pinned() || self.named && row_owners.needs(self.posted.transfer.debit, self.origin(position))
     }
 
-    /// `checksum` is that of the transfer.
+    /// The row's part of the state digest. `checksum` is that of the transfer.
     pub(super) fn digest(&self, position: u64, checksum: u128) -> u128 {
         let sides = match self.posted.sides {
             Sides::Debit => 1,
             Sides::Credit => 2,
             Sides::Both => 3,
         };
-        // Most transfers have no transaction, and the fixed-size row has no room for it, so mix it into the checksum.
+        // The fixed-size hasher has no space for the transaction, which most transfers lack. Mix it into the checksum.
         let checksum =
             self.posted.transaction.map_or(checksum, |txn| xxhash_rust::xxh3::xxh3_128(&to_vec(&(txn, checksum))));
         RowHasher::new(b'p')

@@ -1,10 +1,10 @@
-//! Prefetches history pages in the background before an entry needs them, so that the thread that applies entries
-//! never waits for a disk, and never meets a hole amid an operation (hazard D2).
+//! Prefetches history pages in the background before an entry needs them. So the thread that applies entries never
+//! waits for a disk, and never finds a damaged page halfway through an operation, which it could not roll back.
 //!
 //! Memory usually suffices to find that an id is new, and most of the required pages are in the page cache. The other
 //! pages are collected, and the entry continues when all of them are read. They may lead to further pages: from an id
-//! to its row. All of them stay pinned until the operations have run. If files change meanwhile, the lookups are prepared again.
-//! If a page is a hole, the entry waits for its repair.
+//! to its row. All of them stay pinned until the operations have run. If files change meanwhile, the lookups are
+//! prepared again. If a page is a hole, the entry waits for its repair.
 
 use std::sync::Arc;
 
@@ -25,7 +25,8 @@ pub(super) enum Lookup {
     Ledgers(TxnId),
     /// The end of a pending transfer.
     End(TxnId),
-    /// The same for one that was open. If it ends before the lookup, its row is the newest one, and in memory until files change.
+    /// The same for one that was open. If it ends before the lookup, its row is the newest one, and in memory until
+    /// files change.
     Open(TxnId),
 }
 
@@ -40,7 +41,7 @@ pub(super) struct Prefetch {
     reading: Option<(Arc<Job<Reading>>, Vec<Lookup>)>,
     /// Whether the task of reading them has not been handed out yet.
     is_new: bool,
-    /// The number of a file in which a lookup requires a hole.
+    /// The number of a file in which a required page is damaged.
     hole: Option<u64>,
     /// Whether files have changed since the lookups were prepared.
     is_stale: bool,
@@ -76,12 +77,16 @@ impl Prefetch {
         self.is_stale = !self.lookups.is_empty();
     }
 
-    /// Asserts that operations only make lookups that were prepared. Builds for tests do that whether a page is read or not.
+    /// Asserts that operations only make lookups that were prepared. Builds for tests do that whether a page is read or
+    /// not.
     #[inline]
     pub(super) fn check(&self, lookup: Lookup) {
         if cfg!(any(feature = "planted", debug_assertions)) && self.is_applying {
             let open = if let Lookup::End(txn) = lookup { Lookup::Open(txn) } else { lookup };
-            assert!(self.lookups.iter().any(|it| *it == lookup || *it == open), "{lookup:?} was not prefetched");
+            assert!(
+                self.lookups.iter().any(|prepared| *prepared == lookup || *prepared == open),
+                "{lookup:?} was not prefetched"
+            );
         }
     }
 
@@ -95,7 +100,7 @@ impl Prefetch {
 }
 
 impl History {
-    /// Makes memory fetch the data for looking up these ids, and collects the pages that must be read first.
+    /// Warms the CPU cache for looking up these ids, and collects the pages that must be read first.
     pub(crate) fn fetch(&mut self, txns: &[TxnId]) {
         self.posted.fetch(txns);
         self.outcomes.fetch(txns);
@@ -125,7 +130,8 @@ impl History {
         prepare(self, Lookup::Outcome(txn));
     }
 
-    /// Whether the entry has to wait for collected pages, or for a repair. [`next_task`](History::next_task) reads the pages.
+    /// Whether the entry has to wait for collected pages, or for a repair. [`next_task`](History::next_task) reads the
+    /// pages.
     #[inline]
     pub(crate) fn awaits_pages(&mut self) -> bool {
         (self.prefetch.lacks_pages() || self.prefetch.is_stale) && (self.prefetch.is_reading() || go_on(self))
@@ -166,6 +172,7 @@ fn go_on(history: &mut History) -> bool {
     for lookup in lookups {
         prepare(history, lookup);
     }
+
     let prefetch = &mut history.prefetch;
     if prefetch.hole.is_none() && !prefetch.wanted.is_empty() {
         // Read the others later, so that a waiting replica sees progress.
@@ -178,7 +185,8 @@ fn go_on(history: &mut History) -> bool {
     prefetch.lacks_pages()
 }
 
-/// Collects the pages that must be read before looking up how a pending transfer has ended. One that `is_open` needs none yet.
+/// Collects the pages that must be read before looking up how a pending transfer has ended. One that `is_open` needs
+/// none yet.
 pub(crate) fn end(history: &mut History, txn: TxnId, is_open: bool) {
     history.prefetch.lookups.push(if is_open { Lookup::Open(txn) } else { Lookup::End(txn) });
     if !is_open {
@@ -197,7 +205,7 @@ pub(crate) fn mark(history: &History) -> (usize, usize) {
     (history.prefetch.lookups.len(), history.prefetch.pins.len())
 }
 
-/// Releases those since a [`mark`].
+/// Releases the lookups and pinned pages since a [`mark`].
 #[inline]
 pub(crate) fn release(history: &mut History, (lookups, pins): (usize, usize)) {
     history.prefetch.lookups.truncate(lookups);

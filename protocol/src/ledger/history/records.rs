@@ -1,11 +1,11 @@
 //! The records of names.
 //!
-//! A record belongs to the row of its name's [outcome](super::outcomes) at the home, which has its position, its user and its
-//! timestamp. It counts, moves and is removed with that row, and memory keeps nothing for it. A participant's
-//! pinned row has no record, and never stands in for one (hazard B23).
+//! A record belongs to the row of its name's [outcome](super::outcomes) at the home, which has its position, its user
+//! and its timestamp. It counts, moves and is removed with that row, and memory keeps nothing for it. A participant's
+//! pinned row has no record, and never stands in for one.
 //!
-//! A record is stored in *fragments* of a few hundred bytes, one row each. So all limits on rows also limit bytes: those of a page,
-//! of the rows that wait to be flushed, and of a move's slice.
+//! A record is stored in *fragments* of a few hundred bytes, one row each. So all limits on rows also limit bytes:
+//! those of a page, of the rows that wait to be flushed, and of a move's slice.
 //!
 //! Each fragment has a [`Tagging`], by which lists find the record. Each replica derives it, also for a record
 //! that a move or a restore brings. Only a record that cannot be decoded has none.
@@ -40,7 +40,7 @@ const HEAD_ROWS: u64 = 2;
 pub(crate) struct Fragment {
     /// The home of the name.
     pub(super) home: AccountId,
-    /// The position and the stay of the outcome's row.
+    /// The position and the ownership period of the outcome's row.
     outcome: (u64, u64),
     /// Empty in a row that only has tags.
     bytes: Bytes,
@@ -49,7 +49,7 @@ pub(crate) struct Fragment {
 }
 wire_struct!(Fragment { home, outcome, bytes, is_last; tagging });
 
-/// What the index has of a row.
+/// The indexed fields of a fragment.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Tagging {
     /// When the name was decided.
@@ -71,26 +71,28 @@ impl Indexed for Fragment {
     const WEIGHT: usize = 8;
 
     fn attributes(&self) -> impl Iterator<Item = Attribute> {
-        let (tags, is_first, is_spread) =
-            self.tagging.as_ref().map_or((&[][..], false, false), |it| (&it.tags[..], it.is_first, it.is_spread));
+        let (tags, is_first, is_spread) = self
+            .tagging
+            .as_ref()
+            .map_or((&[][..], false, false), |tagging| (&tagging.tags[..], tagging.is_first, tagging.is_spread));
         let kinds = is_first.then_some(Attribute::Record).into_iter().chain(is_spread.then_some(Attribute::Spread));
         tags.iter().copied().map(Attribute::Tag).chain(kinds)
     }
 
     fn date(&self) -> Date {
-        self.tagging.as_ref().map_or(Date(0), |it| it.at.date)
+        self.tagging.as_ref().map_or(Date(0), |tagging| tagging.at.date)
     }
 
     fn effective(&self) -> Date {
-        self.tagging.as_ref().and_then(|it| it.effective_at).unwrap_or(self.date())
+        self.tagging.as_ref().and_then(|tagging| tagging.effective_at).unwrap_or(self.date())
     }
 
     fn timestamp(&self) -> Option<Timestamp> {
-        self.tagging.as_ref().map(|it| it.at.timestamp)
+        self.tagging.as_ref().map(|tagging| tagging.at.timestamp)
     }
 
     fn ledger(&self) -> u32 {
-        self.tagging.as_ref().map_or(0, |it| it.ledger)
+        self.tagging.as_ref().map_or(0, |tagging| tagging.ledger)
     }
 
     fn id_in(_: &[u8]) -> Option<TxnId> {
@@ -99,7 +101,7 @@ impl Indexed for Fragment {
 }
 
 impl Fragment {
-    /// That of its outcome.
+    /// The origin of its outcome's row, which decides whether the fragment counts.
     pub(super) fn origin(&self) -> Origin {
         Origin { log: Log::Ids, position: self.outcome.0, stay: self.outcome.1 }
     }
@@ -118,9 +120,9 @@ impl Fragment {
         (xxhash_rust::xxh3::xxh3_128(out), &out[start..])
     }
 
-    /// Whether no replica writes such a row.
+    /// Whether it exceeds the limits of a row, and so cannot come from a correct replica.
     pub(super) fn is_too_large(&self) -> bool {
-        self.bytes.len() > FRAGMENT || self.tagging.as_ref().is_some_and(|it| it.tags.len() > TAGS)
+        self.bytes.len() > FRAGMENT || self.tagging.as_ref().is_some_and(|tagging| tagging.tags.len() > TAGS)
     }
 
     /// The position of its outcome, and its tagging, if it has one.

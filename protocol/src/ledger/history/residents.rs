@@ -1,7 +1,9 @@
-//! Decides which rows of the history count for an account, on any thread (rule M5).
+//! Decides which rows of the history *count* for an account, and which are obsolete leftovers of a move. It can be used
+//! on any thread.
 //!
-//! **A row that has stopped counting never counts again**: a shard or an account that returns begins a new [`Stay`]. So the answer
-//! for an existing row may come from an older copy of [`Residents`], and the [clean-up](super::sweep) needs no entry in the log.
+//! **An obsolete row never counts again**, because a shard or an account that returns begins a new [`Stay`]. So it is
+//! safe to consult an older copy of [`Residents`] about an existing row, and [garbage collection](super::gc) needs no
+//! entry in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,19 +15,20 @@ use crate::placement::layout::Layout;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::wire_struct;
 
-/// What decides whether a row counts for an account.
+/// Where a row is, and how it got there.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
     pub(crate) log: Log,
     pub(crate) position: u64,
-    /// The number of the stay whose copy has brought it; 0 if it was written here.
+    /// The number of the ownership period that imported it; 0 if it was written here.
     pub(crate) stay: u64,
 }
 
 /// The time that a shard or an account spends in a group, from the beginning of its copy on.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Stay {
-    /// The number of its copy in this group, which the imported rows carry; 0 for what the group has had since its founding.
+    /// The number of its copy in this group, which the imported rows carry; 0 for data that has been here since the
+    /// bootstrap.
     pub(crate) number: u64,
     /// The end of the history when the copy began.
     pub(crate) since: HistoryCursor,
@@ -33,8 +36,8 @@ pub(crate) struct Stay {
 wire_struct!(Stay { number, since });
 
 impl Stay {
-    /// Whether a row belongs to it. The position alone does not tell: the pieces of a cancelled copy may still come after the
-    /// account has arrived by another move (hazard P3).
+    /// Whether a row belongs to this period. The position alone is not enough: pieces of a cancelled copy may still be
+    /// imported after the account has arrived by another move.
     pub(crate) fn has(self, at: Origin) -> bool {
         let since = match at.log {
             Log::Posted => self.since.posted,
@@ -47,22 +50,22 @@ impl Stay {
     }
 }
 
-/// The guests of a group's shards, and the accounts that have returned to their birth shards, each with its shard and stay. All
-/// other accounts have the stay of their birth shard.
+/// The accounts that have moved into a group's shards, including those that have returned to their birth shards, each
+/// with its shard and ownership period. All other accounts have the period of their birth shard.
 pub(crate) type Arrived = BTreeMap<AccountId, (ShardId, Stay)>;
 
-/// The stay of a shard, and the accounts that were born in it and have left.
+/// The ownership period of a shard, and the accounts that were born in it and have left.
 pub(crate) type Resident = (Stay, Arc<BTreeSet<AccountId>>);
 
-/// The shards and accounts whose rows a group needs: those that it has, and those that are arriving. Derived from the replicated
-/// state.
+/// The shards and accounts whose rows a group needs: those that it has, and those that are arriving. Derived from the
+/// replicated state.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Residents {
     pub(crate) layout: Layout,
     /// An item for each shard of the layout; `None` for those that are not here.
     pub(crate) shards: Vec<Option<Resident>>,
     pub(crate) arrived: Arc<Arrived>,
-    /// The copies in progress by the numbers of their stays, each with its shard unless it is one of accounts.
+    /// The copies in progress by the numbers of their periods, each with its shard unless it is an account move.
     pub(crate) copies: BTreeMap<u64, Option<ShardId>>,
 }
 
@@ -70,16 +73,16 @@ impl Residents {
     /// The shard of this group in which a row counts for an account, or for the home of its names.
     pub(crate) fn shard_of(&self, account: AccountId, at: Origin) -> Option<ShardId> {
         let anchor = account.anchor();
-        let (shard, stay) = self.arrived.get(&anchor).copied().or_else(|| {
+        let (shard, period) = self.arrived.get(&anchor).copied().or_else(|| {
             let shard = self.layout.shard_of(account)?;
-            let (stay, away) = self.shards[usize::from(shard.0)].as_ref()?;
-            (!away.contains(&anchor)).then_some((shard, *stay))
+            let (period, moved_out) = self.shards[usize::from(shard.0)].as_ref()?;
+            (!moved_out.contains(&anchor)).then_some((shard, *period))
         })?;
-        stay.has(at).then_some(shard)
+        period.has(at).then_some(shard)
     }
 
-    /// Whether a row counts for an account, or may once its copy has arrived. An id outside all ranges never moves, so its outcomes
-    /// stay.
+    /// Whether a row counts for an account, or may once its copy has arrived. An id outside all ranges never moves, so
+    /// its outcomes stay.
     pub(crate) fn needs(&self, account: AccountId, at: Origin) -> bool {
         self.shard_of(account, at).is_some()
             || self.copies.contains_key(&at.stay)
@@ -91,16 +94,18 @@ impl Residents {
         self.shards[usize::from(shard.0)].is_some() || self.copies.values().any(|copied| *copied == Some(shard))
     }
 
-    /// Whether some rows may be needed here that are not in `newer`.
+    /// Whether changing to `newer` may make some rows obsolete.
     pub(crate) fn exceeds(&self, newer: &Residents) -> bool {
         let has_lost = |(old, new): (&Option<Resident>, &Option<Resident>)| match (old, new) {
             (Some(old), Some(new)) => old.0 != new.0 || (!Arc::ptr_eq(&old.1, &new.1) && !new.1.is_subset(&old.1)),
             (old, _) => old.is_some(),
         };
-        let has_left = |(account, stay): (&AccountId, &(ShardId, Stay))| newer.arrived.get(account) != Some(stay);
-        let stays = || newer.shards.iter().flatten().map(|it| it.0).chain(newer.arrived.values().map(|it| it.1));
+        let has_left = |(account, period): (&AccountId, &(ShardId, Stay))| newer.arrived.get(account) != Some(period);
+        let stays = || {
+            newer.shards.iter().flatten().map(|shard| shard.0).chain(newer.arrived.values().map(|account| account.1))
+        };
         let is_dropped =
-            |number: &u64| !newer.copies.contains_key(number) && stays().all(|stay| stay.number != *number);
+            |number: &u64| !newer.copies.contains_key(number) && stays().all(|period| period.number != *number);
         self.shards.iter().zip(&newer.shards).any(has_lost)
             || (!Arc::ptr_eq(&self.arrived, &newer.arrived) && self.arrived.iter().any(has_left))
             || self.copies.keys().any(is_dropped)

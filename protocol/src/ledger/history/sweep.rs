@@ -1,8 +1,8 @@
-//! The clean-up: gives back the disk space of rows that count for no account of the group any more.
+//! Garbage collection: frees the disk space of rows that no longer count for any account of the group.
 //!
-//! Each replica sweeps its own history, at its own time. That is safe because nothing reads such a row: lookups, lists, exports and
-//! the audit all ask [`Residents`] first, and its answer is final. The digest keeps covering removed rows, by the sums in their
-//! [gaps](crate::lsm::row_log).
+//! Each replica collects its own history, at its own pace. That is safe because nothing reads such a row: lookups,
+//! lists, exports and the audit all consult [`Residents`] first, and an obsolete row never counts again. The digest
+//! still covers removed rows, through the sums in their [gaps](crate::lsm::row_log).
 
 use super::History;
 use super::balances::BalanceRow;
@@ -18,10 +18,10 @@ use crate::message::moves::HistoryCursor;
 use crate::model::Sides;
 use crate::planted::{Bug, planted};
 
-fn of_posted(residents: &Residents, position: u64, row: &PostedRow) -> Fate {
+fn of_posted(row_owners: &Residents, position: u64, row: &PostedRow) -> Fate {
     let transfer = &row.posted.transfer;
     let sides = row.posted.sides;
-    let counts = |account| residents.needs(account, row.origin(position));
+    let counts = |account| row_owners.needs(account, row.origin(position));
     let has_credit =
         || planted!(Bug::SweepDropsCredits => false, else sides != Sides::Debit && counts(transfer.credit));
     if row.is_pinned() || sides != Sides::Credit && counts(transfer.debit) {
@@ -33,35 +33,35 @@ fn of_posted(residents: &Residents, position: u64, row: &PostedRow) -> Fate {
     }
 }
 
-fn of_outcome(residents: &Residents, position: u64, (txn, row): &Named) -> Fate {
-    if row.is_record(*txn, position, residents) { Fate::Keep } else { Fate::Remove(hash(*txn, row)) }
+fn of_outcome(row_owners: &Residents, position: u64, (txn, row): &Named) -> Fate {
+    if row.is_record(*txn, position, row_owners) { Fate::Keep } else { Fate::Remove(hash(*txn, row)) }
 }
 
-fn of_balances(residents: &Residents, position: u64, row: &BalanceRow) -> Fate {
-    let counts = residents.needs(row.after.account, row.origin(position));
+fn of_balances(row_owners: &Residents, position: u64, row: &BalanceRow) -> Fate {
+    let counts = row_owners.needs(row.after.account, row.origin(position));
     if counts { Fate::Keep } else { Fate::Remove(row.digest(position)) }
 }
 
-fn of_transition(residents: &Residents, position: u64, row: &TransitionRow) -> Fate {
-    let counts = row.transition.among(|account| residents.needs(account, row.origin(position))).is_some();
+fn of_transition(row_owners: &Residents, position: u64, row: &TransitionRow) -> Fate {
+    let counts = row.transition.among(|account| row_owners.needs(account, row.origin(position))).is_some();
     if counts { Fate::Keep } else { Fate::Remove(row.digest(position)) }
 }
 
-fn of_fragment(residents: &Residents, position: u64, row: &Fragment) -> Fate {
-    if residents.needs(row.home, row.origin()) { Fate::Keep } else { Fate::Remove(row.digest(position)) }
+fn of_fragment(row_owners: &Residents, position: u64, row: &Fragment) -> Fate {
+    if row_owners.needs(row.home, row.origin()) { Fate::Keep } else { Fate::Remove(row.digest(position)) }
 }
 
 fn is_sweeping(history: &History) -> bool {
     Log::ALL.into_iter().any(|log| in_log!(history, log, rows => rows.is_sweeping()))
 }
 
-/// Whether a sweep is due, or in progress.
+/// Whether a collection is due or running.
 pub(crate) fn is_needed(history: &History) -> bool {
     history.is_stale || is_sweeping(history)
 }
 
-/// Begins a sweep of the rows before `end` if one is due, and none is in progress. A reader that needs rows by position although
-/// they no longer count holds the clean-up back by this limit.
+/// Begins to collect the rows before `end`, if a collection is due and none is running. The limit protects obsolete
+/// rows that a reader still needs by position.
 pub(crate) fn begin(history: &mut History, end: HistoryCursor) {
     if !is_sweeping(history) && std::mem::take(&mut history.is_stale) {
         history.posted.begin_sweep(end.posted);
@@ -72,25 +72,30 @@ pub(crate) fn begin(history: &mut History, end: HistoryCursor) {
     }
 }
 
-/// Continues the sweep, one log after the other; returns `None` if none is in progress. No file of more than `room` bytes is
-/// written.
-pub(crate) fn step(history: &mut History, applied: Slot, room: u64) -> Option<SweepStep> {
-    // Other replicas take gaps once they have applied the entry that allows them, so it must be complete here (hazard D3).
+/// Takes one step of the collection, which handles one log after the other. Returns `None` if none is running. Writes
+/// no file larger than `free_bytes`.
+pub(crate) fn step(history: &mut History, applied: Slot, free_bytes: u64) -> Option<SweepStep> {
+    // Wait until the entry that made the rows obsolete is fully applied. Other replicas accept this one's gaps once
+    // they reach its applied length, and must not mistake a gap for an unused id.
     if history.residents_since > applied && is_sweeping(history) {
         return Some(SweepStep::Wait);
     }
-    let step = step_of_any(history, room);
+    let step = step_of_any(history, free_bytes);
     if matches!(step, Some(SweepStep::Ended(_))) {
         history.prefetch.on_files_changed();
     }
     step
 }
 
-fn step_of_any(history: &mut History, room: u64) -> Option<SweepStep> {
-    let [one, two, three, four, five] = [(); 5].map(|()| history.residents.clone());
-    (history.posted.sweep(room, move |position, row| of_posted(&one, position, row)))
-        .or_else(|| history.outcomes.sweep(room, move |position, row| of_outcome(&two, position, row)))
-        .or_else(|| history.balances.sweep(room, move |position, row| of_balances(&three, position, row)))
-        .or_else(|| history.transitions.sweep(room, move |position, row| of_transition(&four, position, row)))
-        .or_else(|| history.records.sweep(room, move |position, row| of_fragment(&five, position, row)))
+fn step_of_any(history: &mut History, free_bytes: u64) -> Option<SweepStep> {
+    // Each closure may run on a background thread, and needs its own reference.
+    let [for_posted, for_outcomes, for_balances, for_transitions, for_records] =
+        [(); 5].map(|()| history.residents.clone());
+    (history.posted.sweep(free_bytes, move |position, row| of_posted(&for_posted, position, row)))
+        .or_else(|| history.outcomes.sweep(free_bytes, move |position, row| of_outcome(&for_outcomes, position, row)))
+        .or_else(|| history.balances.sweep(free_bytes, move |position, row| of_balances(&for_balances, position, row)))
+        .or_else(|| {
+            history.transitions.sweep(free_bytes, move |position, row| of_transition(&for_transitions, position, row))
+        })
+        .or_else(|| history.records.sweep(free_bytes, move |position, row| of_fragment(&for_records, position, row)))
 }

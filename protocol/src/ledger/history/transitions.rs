@@ -1,10 +1,10 @@
 //! The transitions of accounts and pending transfers: immutable rows in the order of the changes.
 //!
-//! A pending transfer has a row for its beginning and one for its end. Like a posting, a row has all sides that the group has, and a
-//! move parts them. The row of the end is all that remains to answer a second attempt to end it.
+//! A hold has one row for its creation and one for its end. Like a posting, a row has all sides that the group owns,
+//! and a move splits them. Once a hold has ended, only that row remains to answer a second attempt to end it.
 //!
-//! Rows are found by id: a creation by its account under the id 0, which no pending transfer has, and an end by the identity of its
-//! pending transfer.
+//! Rows are found by id: a creation by its account under the id 0, which no pending transfer has, and an end by the
+//! identity of its pending transfer.
 
 use super::attribute::Attribute;
 use super::linked::Log;
@@ -23,7 +23,8 @@ use crate::wire::codec::{to_vec, wire_struct};
 pub(crate) struct TransitionRow {
     pub(crate) transition: Transition,
     pub(crate) stamp: Stamp,
-    /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
+    /// The number of the [ownership period](super::row_owners::OwnershipPeriod) that imported it; 0 if it was written
+    /// here.
     pub(crate) stay: u64,
 }
 wire_struct!(TransitionRow { transition, stamp, stay });
@@ -82,9 +83,9 @@ impl TransitionRow {
         Origin { log: Log::Transitions, position, stay: self.stay }
     }
 
-    /// The part of the transition that counts (hazard G24).
-    pub(crate) fn counted(&self, position: u64, residents: &Residents) -> Option<Transition> {
-        self.transition.among(|account| residents.shard_of(account, self.origin(position)).is_some())
+    /// The transition with only the sides that count.
+    pub(crate) fn counted(&self, position: u64, row_owners: &Residents) -> Option<Transition> {
+        self.transition.among(|account| row_owners.shard_of(account, self.origin(position)).is_some())
     }
 
     pub(super) fn digest(&self, position: u64) -> u128 {
@@ -99,7 +100,8 @@ impl History {
     }
 }
 
-/// How a pending transfer has ended at an account of this group that satisfies `is_wanted`. It has the row's sides that count.
+/// How a pending transfer has ended at an account of this group that satisfies `is_wanted`. It has the row's sides that
+/// count.
 pub(crate) fn ended(history: &History, txn: TxnId, is_wanted: impl Fn(AccountId) -> bool) -> Option<PendingTransfer> {
     history.prefetch.check(Lookup::End(txn));
     history.transitions.find_map(txn, |position, row| match row.counted(position, &history.residents)? {

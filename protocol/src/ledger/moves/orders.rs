@@ -1,6 +1,7 @@
-//! The source's records of orders for accounts: which accounts move, and which were skipped and why.
+//! The source's records of account moves: which accounts move, and which were skipped and why.
 //!
-//! A record outlives its move, so that a repeated order starts no second one, and an operator can read the result after a failover.
+//! A record outlives its move, so that a repeated order starts no second one, and an operator can read the result after
+//! a failover.
 
 use std::collections::VecDeque;
 
@@ -15,7 +16,7 @@ pub(crate) struct Order {
     pub(crate) target: GroupId,
     /// The accounts that move, sorted. Empty once the move is decided.
     pub(crate) accounts: Vec<AccountMove>,
-    /// Their number, which stays.
+    /// The number of these accounts, which is kept after the decision.
     pub(crate) count: u64,
     pub(crate) skipped: Vec<(AccountId, Skip)>,
     /// The decision, once the target has acknowledged it. Until then the move has a departure.
@@ -24,10 +25,14 @@ pub(crate) struct Order {
 wire_struct!(Order { id, target, accounts, count, skipped, end });
 
 impl Order {
-    /// Takes out the accounts for which `why` has a reason. Returns whether there were any.
-    pub(crate) fn skip(&mut self, mut why: impl FnMut(&AccountMove) -> Option<Skip>) -> bool {
+    /// Removes the accounts for which `skip_reason` returns a reason. Returns whether there were any.
+    pub(crate) fn skip(&mut self, mut skip_reason: impl FnMut(&AccountMove) -> Option<Skip>) -> bool {
         let before = self.skipped.len();
-        self.accounts.retain(|it| why(it).map(|why| self.skipped.push((it.account, why))).is_none());
+        self.accounts.retain(|moving| {
+            let Some(reason) = skip_reason(moving) else { return true };
+            self.skipped.push((moving.account, reason));
+            false
+        });
         self.count = self.accounts.len() as u64;
         self.skipped.len() > before
     }
@@ -54,12 +59,12 @@ impl Orders {
 
     /// Whether an account is in an undecided move.
     pub(crate) fn has_account(&self, account: AccountId) -> bool {
-        self.0.iter().any(|order| order.accounts.binary_search_by_key(&account, |it| it.account).is_ok())
+        self.0.iter().any(|order| order.accounts.binary_search_by_key(&account, |moving| moving.account).is_ok())
     }
 
     /// Whether an account of a shard is in an undecided move.
     pub(crate) fn has_shard(&self, shard: ShardId) -> bool {
-        self.0.iter().flat_map(|order| &order.accounts).any(|it| it.from == shard)
+        self.0.iter().flat_map(|order| &order.accounts).any(|moving| moving.from == shard)
     }
 
     /// Adds an order, and forgets the oldest one that has ended if there are too many.

@@ -1,8 +1,9 @@
 //! Answers the [calls of the change stream](crate::message::changes) from the applied state.
 //!
-//! The logs of the history are only roughly in the order of timestamps: decisions arrive late, and a move appends old rows. So a page
-//! examines all runs of rows whose timestamps overlap the window. It begins at the reader's *bookmark*, before which every row is below
-//! `since`, whether it counts or not. That stays true whatever moves later, so a reader at the end only examines new rows.
+//! The logs of the history are only roughly in the order of timestamps: decisions arrive late, and a move appends old
+//! rows. So a page examines all runs of rows whose timestamps overlap the window. It begins at the reader's *bookmark*,
+//! before which every row is below `since`, whether it counts or not. That stays true whatever moves later, so a reader
+//! at the end only examines new rows.
 
 use std::ops::Range;
 
@@ -39,12 +40,12 @@ use crate::wire::codec::{Decode, Encode, from_slice, wire_struct};
 /// Runs of rows that can be skipped in the time of one examined row.
 const RUNS_PER_ROW: usize = 16;
 
-/// How far the logs of the history are read.
+/// A scan of the history's logs for the rows in a range of timestamps.
 #[derive(Clone)]
 pub(super) struct Reading {
     /// The timestamps of the rows that are wanted.
     pub(super) wanted: Range<Timestamp>,
-    /// Every row before it is below them.
+    /// Every row before this position has a timestamp below `wanted`.
     pub(super) bookmark: HistoryCursor,
     pub(super) next: HistoryCursor,
     pub(super) end: HistoryCursor,
@@ -109,19 +110,19 @@ impl Reading {
     pub(super) fn go_on(&mut self, state: &LedgerState, budget: &mut Budget, rows: &mut Vec<Change>) -> bool {
         let Reading { wanted, bookmark, next, end } = self;
         let history = &state.history;
-        let residents = history.residents();
+        let row_owners = history.residents();
         let at = (&mut bookmark.posted, &mut next.posted, end.posted);
         read(history.posted(), at, wanted, budget, rows, |position, row| {
-            Some(of_posted(state, &row, row.counted(position, residents)?))
+            Some(of_posted(state, &row, row.counted(position, row_owners)?))
         });
         let at = (&mut bookmark.transitions, &mut next.transitions, end.transitions);
         read(history.transitions(), at, wanted, budget, rows, |position, row| {
-            Some(of_transition(state, &row, row.counted(position, residents)?))
+            Some(of_transition(state, &row, row.counted(position, row_owners)?))
         });
         let at = (&mut bookmark.outcomes, &mut next.outcomes, end.outcomes);
         read(history.outcomes(), at, wanted, budget, rows, |position, (id, row)| {
-            // A pinned row is a participant's note. The id's own group has the outcome.
-            let shard = residents.shard_of(id.first, row.origin(position));
+            // A pinned row is only a participant's copy. The id's own group reports the outcome.
+            let shard = row_owners.shard_of(id.first, row.origin(position));
             planted!(Bug::DepartedRowsRead => Some(ShardId(0)), else shard).filter(|_| !row.is_pinned)?;
             Some(of_outcome(state, position, id, &row))
         });
@@ -129,6 +130,8 @@ impl Reading {
     }
 }
 
+/// Scans one log from `next` to `end`, as far as the budget allows. The bookmark follows for as long as all rows are
+/// below `wanted`.
 fn read<T: Clone + Decode + Encode + Indexed>(
     log: &RowLog<T>,
     (bookmark, next, end): (&mut u64, &mut u64, u64),
@@ -142,18 +145,21 @@ fn read<T: Clone + Decode + Encode + Indexed>(
         let (run_end, spans) = log.index().timestamps(*next);
         let run_end = run_end.min(end);
         budget.spend(1, 0);
+
+        // Skip a whole run if it has no wanted timestamp.
         if !spans.overlap(wanted) {
             if *bookmark == *next && !spans.overlap(&(wanted.start..Timestamp(u64::MAX))) {
                 *bookmark = run_end;
             }
             *next = run_end;
         }
+
         while *next < run_end && !budget.is_spent() {
             let row = scan.once(*next);
             let timestamp = row.as_ref().and_then(Indexed::timestamp);
             let is_passed = planted!(Bug::BookmarkSkips => true, else timestamp < Some(wanted.start));
             *bookmark += u64::from(*bookmark == *next && is_passed);
-            let timestamp = timestamp.filter(|it| wanted.contains(it));
+            let timestamp = timestamp.filter(|timestamp| wanted.contains(timestamp));
             let found = row.filter(|_| timestamp.is_some()).and_then(|row| convert(*next, row));
             let [any, counted] = [timestamp, timestamp.filter(|_| found.is_some())].map(Option::unwrap_or_default);
             budget.examined = (budget.examined.0.max(any), budget.examined.1.max(counted));
@@ -190,7 +196,7 @@ impl Ledger {
         genesis: &Genesis,
         rows: usize,
     ) -> Result<ChangesAnswer, Why> {
-        assert!(!self.is_busy(), "a mark is only valid between two entries");
+        assert!(!self.is_busy(), "a watermark is only valid between two entries");
         let map = self.state.shards.map();
         let timeline = self.timeline();
         Ok(match call {
@@ -235,30 +241,34 @@ impl Ledger {
 /// Checks that a replica is in an epoch, and has all rows below a timestamp.
 fn check_reached(ledger: &Ledger, wanted: Epoch, until: Timestamp) -> Result<(), Why> {
     let epoch = planted!(Bug::RowsOfAnyEpoch => wanted, else ledger.state.shards.map().epoch);
-    let mark = planted!(Bug::RowsBeyondMark => until, else ledger.timeline().mark().timestamp);
+    let watermark = planted!(Bug::RowsBeyondMark => until, else ledger.timeline().mark().timestamp);
     if wanted < epoch {
         Err(Why::Moved)
-    } else if wanted > epoch || until > mark {
+    } else if wanted > epoch || until > watermark {
         Err(Why::Lagging)
     } else {
         Ok(())
     }
 }
 
+/// The next page of the stream: first the rows of the history, then the changes of keys, queue by queue.
 fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Budget) -> Result<RowsPage, Why> {
-    let position = question.position.as_ref().map(|it| from_slice::<Position>(it.as_bytes()));
+    let position = question.position.as_ref().map(|encoded| from_slice::<Position>(encoded.as_bytes()));
     let Position { bookmark, next, queue } = position.transpose().map_err(|_| Why::Malformed)?.unwrap_or_default();
     let (next, shard, mut number) = next.unwrap_or((bookmark, ShardId(0), 0));
     let wanted = question.since..question.until;
     let filter = &question.filter;
     let mut place = (shard, UserNumber(queue));
     let mut reading = Reading { wanted: wanted.clone(), bookmark, next, end: state.history.end() };
+
     // Rows are large, so growing the page would cost as much as encoding it.
     let most = (budget.steps / RUNS_PER_ROW).min(PAGE_BYTES.div_ceil(size_of::<Change>()));
     let mut rows = Vec::with_capacity(most);
     let mut trimmed = None;
     let mut lost = None::<KeyParts>;
     let mut is_last = reading.go_on(state, &mut budget, &mut rows);
+
+    // Once the history is exhausted, continue with the key changes, and note any that were dropped.
     let shards = key_changes::all(&state.shards).take_while(|_| filter.keys.is_some());
     for (at, changes) in shards.flat_map(|(id, all)| all.queues().map(move |(user, queue)| ((id, user), queue))) {
         if !is_last || at < place {
@@ -269,7 +279,9 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
             trimmed = trimmed.max(Some(changes.dropped()));
             lost.get_or_insert_with(|| changes.lost().clone()).add(changes.lost(), KeyParts::LIMIT);
         }
-        (place, number) = (at, changes.first_from(wanted.start).max(if at == place { number } else { 0 }));
+        let resume_at = if at == place { number } else { 0 };
+        number = changes.first_from(wanted.start).max(resume_at);
+        place = at;
         while let Some(found) = changes.get(number).filter(|_| !budget.is_spent()) {
             let found = wanted.contains(&found.stamp.timestamp).then(|| of_key(state, found));
             budget.spend(found.as_ref().map_or(1, |_| RUNS_PER_ROW), found.as_ref().map_or(0, Change::bytes));
@@ -278,22 +290,26 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
         }
         is_last = number >= changes.numbers().end;
     }
-    // Only the reader can tell whether a commit belongs to a selected row, which may be in another group.
-    let is_commit = |row: &Changed| matches!(row, Changed::Outcome(it) if it.outcome == Outcome::Committed);
+
+    // Apply the filter and the user's rights. Commits pass the filter, because they may belong to a selected row in
+    // another group.
+    let is_commit = |row: &Changed| matches!(row, Changed::Outcome(decided) if decided.outcome == Outcome::Committed);
     rows.retain(|row| filter.selects(&row.what) || is_commit(&row.what));
     if !by.reads_everything() {
         rows.retain(|row| may_read(state, by, &row.what));
-        let hides_author = |row: &&mut Change| !row.what.updated().is_some_and(|it| it.shows_author_to(by));
+        let hides_author = |row: &&mut Change| !row.what.updated().is_some_and(|updated| updated.shows_author_to(by));
         for row in rows.iter_mut().filter(hides_author) {
             row.by = None;
         }
         lost = None;
     }
+
     let (next, queue) = if is_last { (None, 0) } else { (Some((reading.next, place.0, number)), place.1.0) };
     let position = cursor(&Position { bookmark: reading.bookmark, next, queue });
     let trimmed = planted!(Bug::TrimNotPassedOn => None, else trimmed);
-    // Cursors rest on this timestamp, so its row must survive moves and restores. But an old cursor may rest on
-    // any row, such as a rejection outside all ranges, and its proof must find that.
+    // A reader anchors its cursor at this timestamp, so the row must survive moves and restores. But an old cursor may
+    // be anchored at any row, such as a rejection outside all ranges, and the request that verifies it must find that
+    // row.
     let is_proof = *filter == ChangeFilter::NONE && wanted.end == wanted.start.next();
     let examined = if is_proof { budget.examined.0 } else { budget.examined.1 };
     Ok(RowsPage { rows, position, is_last, trimmed, examined, lost: lost.unwrap_or_default() })
@@ -318,7 +334,7 @@ fn misses(state: &LedgerState, (shard, lost): (ShardId, &KeyParts), prefix: &[u8
     }
 }
 
-/// A user gets the rows that lists and lookups would show (hazard B26).
+/// Whether a user may see a row. The stream reveals no more than lists and lookups would.
 fn may_read(state: &LedgerState, by: &Grant, row: &Changed) -> bool {
     let reads = |ledger| by.has_in_ledger(UserRole::Reader, ledger);
     match row {

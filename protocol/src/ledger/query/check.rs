@@ -1,5 +1,5 @@
-//! Computes a group's part of a [`Check`]: the digests of its live state, less the rows that are not below the cut. It works in slices
-//! on frozen tables, like the [sums](super::sums) of a trial balance.
+//! Computes a group's part of a [`Check`]: the digests of its current state, minus the rows at or above the cut. It
+//! works in slices on frozen tables, like the [sums](super::sums) of a trial balance.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,14 +23,15 @@ use crate::time::Timestamp;
 pub(crate) struct Checking {
     check: Check,
     epoch: Epoch,
-    /// The part of the history that is not taken back yet.
+    /// The part of the history that has yet to be subtracted.
     reading: Option<Reading>,
     accounts: AccountsSnapshot,
     holds: PendingSnapshot,
 }
 
 impl Checking {
-    /// Freezes the tables. The group's mark must have reached the cut, and all rows before `from` must be below it.
+    /// Freezes the tables. The group's watermark must have reached the cut, and all rows before `from` must be below
+    /// it.
     ///
     /// # Panics
     /// If an entry is partly applied.
@@ -65,16 +66,17 @@ impl Checking {
             }
             return Ok(None);
         }
+
         while rows > 0 {
-            let done = if let Some((_, first, accounts, terms)) = self.accounts.pop() {
+            let done = if let Some((_, first, accounts, controls)) = self.accounts.pop() {
                 let here = accounts.iter().zip(first..).filter(|(row, _)| row.residence != Residence::Departed);
                 for (row, position) in here {
-                    sums.add_account(&row.account(terms.get(position)));
+                    sums.add_account(&row.account(controls.get(position)));
                 }
                 accounts.len()
             } else if let Some(holds) = self.holds.pop() {
-                for it in holds.iter().flatten() {
-                    sums.add_hold(&it.row().pending);
+                for hold in holds.iter().flatten() {
+                    sums.add_hold(&hold.row().pending);
                 }
                 holds.len()
             } else {
@@ -86,16 +88,17 @@ impl Checking {
     }
 }
 
-/// Old values are not kept, so the keys that have changed since the cut are left out, and named.
+/// The digest of the keys at the cut. Old values are not kept, so the keys that have changed since are left out and
+/// listed. `None` if that list is incomplete or too long.
 fn keys_at(shards: &Shards, cut: Timestamp) -> Option<KeysCheck> {
     let mut changed = BTreeSet::new();
-    let mut room = CHANGED_KEYS_BYTES;
+    let mut budget = CHANGED_KEYS_BYTES;
     for (_, changes) in key_changes::all(shards).flat_map(|(_, all)| all.queues()) {
         if changes.dropped() >= cut {
             return None;
         }
         for change in (changes.first_from(cut)..).map_while(|number| changes.get(number)) {
-            room = room.checked_sub(ROW_BYTES + change.key.as_bytes().len())?;
+            budget = budget.checked_sub(ROW_BYTES + change.key.as_bytes().len())?;
             changed.extend((change.stamp.timestamp >= cut).then(|| change.key.clone()));
         }
     }

@@ -1,8 +1,8 @@
-//! Pages of an account's history, with cursors that stay valid when it or its shard moves (hazard G28).
+//! Pages of an account's history, with cursors that stay valid when the account or its shard moves.
 //!
-//! A position only means something in one group. So a cursor also names the shard's term, and has a fingerprint of the last
-//! row that was returned. In another term, the list is searched for that row, and continues after it: a move keeps the order
-//! of an account's rows.
+//! A position only means something in one group. So a cursor also has the shard's generation, and a fingerprint of the
+//! last row returned. In another generation, the list is searched for that row and continues after it. This works
+//! because a move keeps the order of an account's rows.
 
 use std::ops::Range;
 
@@ -50,7 +50,7 @@ pub(super) type Page = (ListedRows, Option<Cursor>, Vec<UserNumber>);
 #[derive(Clone, Copy)]
 pub(super) struct Owner {
     pub(super) account: AccountId,
-    /// The term of its shard.
+    /// The generation of its shard.
     pub(super) term: Term,
     pub(super) stay: Stay,
 }
@@ -77,7 +77,7 @@ pub(super) fn cursor(content: &impl Encode) -> Cursor {
 /// A place in the rows of an account.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
-    /// The shard's term, in which the position is valid.
+    /// The shard's generation, in which the position is valid.
     pub(super) term: Term,
     pub(super) position: u64,
     /// Whether the search for the last row continues at the position.
@@ -112,10 +112,10 @@ pub(super) struct AccountRows<'a, T> {
     pub(super) index: &'a AttributeIndex,
     /// The positions at which it may have rows.
     pub(super) all: Range<u64>,
-    /// The row at a position, unless it is from another stay.
+    /// The row at a position, unless it is from another ownership period.
     pub(super) row: &'a dyn Fn(u64) -> Option<T>,
     pub(super) of: Attribute,
-    /// The term of the account's shard. It grows with each move of the account (rule M2).
+    /// The generation of the account's shard. It grows with each move of the account.
     pub(super) term: Term,
     pub(super) fingerprint: fn(&T) -> u64,
 }
@@ -131,23 +131,26 @@ impl<T: Indexed<Attribute = Attribute>> AccountRows<'_, T> {
         list: &List,
         from: Option<Place>,
         is_wanted: impl Fn(&T) -> bool,
-        looks: &mut usize,
+        row_budget: &mut usize,
     ) -> (Vec<T>, Option<Place>) {
-        let AccountRows { index, of, term, fingerprint, .. } = *self;
-        let own = from.filter(|from| from.term == term);
+        let AccountRows { index, of, term: generation, fingerprint, .. } = *self;
+        let own = from.filter(|from| from.term == generation);
         let last = from.map_or(0, |from| from.last);
         let mut search = wanted(list, of, self.all.clone(), own.map(|own| own.position));
         let row = |position| self.at(position);
-        let next = |position, is_seeking, last| Place { term, position, is_seeking, last };
+        let next = |position, is_seeking, last| Place { term: generation, position, is_seeking, last };
+
+        // After a move the position is meaningless, so find the last returned row first.
         if last != 0 && own.is_none_or(|own| own.is_seeking) {
-            let found = index.find(Wanted { limit: LIST_LIMIT as usize, ..search.clone() }, looks, row);
+            let found = index.find(Wanted { limit: LIST_LIMIT as usize, ..search.clone() }, row_budget, row);
             match found.rows.iter().find(|at| fingerprint(&at.row) == last) {
                 Some(last) if list.newest => search.positions.end = last.position,
                 Some(last) => search.positions.start = last.position + 1,
                 None => return (Vec::new(), found.next.map(|position| next(position, true, last))),
             }
         }
-        let found = index.find_where(search, looks, row, |at| is_wanted(&at.row));
+
+        let found = index.find_where(search, row_budget, row, |at| is_wanted(&at.row));
         let last = found.rows.last().map_or(last, |at| fingerprint(&at.row));
         (found.rows.into_iter().map(|at| at.row).collect(), found.next.map(|position| next(position, false, last)))
     }

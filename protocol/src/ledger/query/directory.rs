@@ -1,6 +1,7 @@
 //! Lists the accounts of a ledger, and the defined ledgers, by the rows of their creations.
 //!
-//! The index leads to the rows of one ledger, so a page costs nothing for the accounts of others, and tells nothing about them.
+//! The index leads to the rows of one ledger, so a page neither pays for the accounts of other ledgers nor reveals
+//! anything about them.
 
 use super::cursor::{ForeignCursor, Page, content, cursor, readable, wanted};
 use crate::ids::AccountId;
@@ -31,15 +32,16 @@ fn creations(
     state: &LedgerState,
     (of, ledgers): (Attribute, Option<Vec<u32>>),
     (list, from): (&List, Option<u64>),
-    looks: &mut usize,
+    row_budget: &mut usize,
 ) -> Found<(NewAccount, Option<Label>)> {
     let log = state.history.transitions();
-    let residents = state.history.residents();
+    let row_owners = state.history.residents();
     let list = List { newest: false, since: None, until: None, from: None, ..*list };
     let search = Wanted { ledgers, ..wanted(&list, of, 0..log.len(), from) };
-    let row = |position| log.at(position).filter(|row: &TransitionRow| row.counted(position, residents).is_some());
-    let Found { rows, next } = log.index().find(search, looks, row);
-    let created = |row: TransitionRow| if let Transition::Created(it) = row.transition { Some(it) } else { None };
+    let row = |position| log.at(position).filter(|row: &TransitionRow| row.counted(position, row_owners).is_some());
+    let Found { rows, next } = log.index().find(search, row_budget, row);
+    let created =
+        |row: TransitionRow| if let Transition::Created(creation) = row.transition { Some(creation) } else { None };
     Found { rows: rows.into_iter().filter_map(created).collect(), next }
 }
 
@@ -48,7 +50,7 @@ pub(super) fn accounts(
     state: &LedgerState,
     list: &List,
     (ledger, code): (u32, Option<u16>),
-    looks: &mut usize,
+    row_budget: &mut usize,
 ) -> Result<Page, ForeignCursor> {
     let limit = list.limit.min(LIST_LIMIT);
     let mut rows = Vec::new();
@@ -56,7 +58,7 @@ pub(super) fn accounts(
         Next::Opening(first) if (ledger, code.unwrap_or(OPENING.1)) == OPENING => {
             // Account 0 may be of any ledger, and a cursor may be forged.
             for id in first.max(1)..=accounts::opening(&state.shards) {
-                let found = look(looks, || live(state, AccountId(id.into())));
+                let found = look(row_budget, || live(state, AccountId(id.into())));
                 match found.filter(|found| found.is_none() || rows.len() < limit as usize) {
                     Some(found) => rows.extend(found.map(|account| (account, None))),
                     None => return Ok((ListedRows::Accounts(rows), Some(cursor(&Next::Opening(id))), Vec::new())),
@@ -69,14 +71,19 @@ pub(super) fn accounts(
     };
     let rest = List { limit: limit - rows.len() as u32, from: None, ..*list };
     let of = code.map_or(Attribute::Creation, Attribute::Code);
-    let found = creations(state, (of, Some(vec![ledger])), (&rest, from), looks);
+    let found = creations(state, (of, Some(vec![ledger])), (&rest, from), row_budget);
     rows.extend(found.rows.into_iter().filter_map(|(new, label)| Some((live(state, new.id)?, label))));
     Ok((ListedRows::Accounts(rows), found.next.map(|position| cursor(&Next::Row(position))), Vec::new()))
 }
 
 /// A page of the ledgers that the user may read, and whose definitions by number are in this group.
-pub(super) fn ledgers(state: &LedgerState, list: &List, by: &Grant, looks: &mut usize) -> Result<Page, ForeignCursor> {
-    let found = creations(state, (Attribute::Definition, readable(by)), (list, content(list)?), looks);
+pub(super) fn ledgers(
+    state: &LedgerState,
+    list: &List,
+    by: &Grant,
+    row_budget: &mut usize,
+) -> Result<Page, ForeignCursor> {
+    let found = creations(state, (Attribute::Definition, readable(by)), (list, content(list)?), row_budget);
     let defined = |(_, label)| if let Some(Label::Ledger(definition)) = label { Some(definition) } else { None };
     let rows = found.rows.into_iter().filter_map(defined).collect();
     Ok((ListedRows::Ledgers(rows), found.next.as_ref().map(cursor), Vec::new()))

@@ -1,7 +1,8 @@
 //! Exports a moving shard, or moving accounts, in rounds and pieces, while the ledger keeps applying entries.
 //!
-//! A round has the rows that the history has got since the last one, and the rows of the tables that have changed. So a
-//! round that begins while the shard is frozen completes the copy. The [pass](super::pass) reads the history for all exports.
+//! A round has the history rows added since the previous round, and the table rows that have changed. So a round that
+//! begins while the shard is frozen completes the copy. A [shared scan](super::shared_scan) reads the history for all
+//! exports.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,7 +30,8 @@ const SMALLEST_PIECE: usize = 1024;
 /// Rows after which a piece is sent even if it is not full, so that the target's log shows the progress.
 const EXAMINED_LIMIT: u64 = 256 * 1024;
 
-/// What has been in doubt for this long may wait for a group that is down, so an attempt would stop writes in vain.
+/// A transaction that is in doubt for this long may be waiting for a group that is down. A handover would then disturb
+/// clients without being able to finish.
 const LONG_IN_DOUBT: Span = Span::from_millis(1_000);
 
 /// Makes the pieces of one stream.
@@ -56,7 +58,7 @@ pub struct Export {
 pub(crate) enum Unfinished {
     /// It needs more steps.
     Steps,
-    /// It waits for the pass.
+    /// It waits for rows from the shared scan.
     Rows,
 }
 
@@ -95,7 +97,7 @@ impl Export {
         self.stream
     }
 
-    /// Its rows of the history, for the pass.
+    /// Its unsent history rows, which the shared scan fills.
     pub(crate) fn backlog(&mut self) -> &mut Backlog {
         &mut self.backlog
     }
@@ -112,27 +114,30 @@ impl Export {
 
     pub(crate) fn begin_round(&mut self, state: &mut LedgerState) {
         assert!(self.round.is_none() && self.is_wanted(state), "a round follows the last one, while the shard is here");
-        let cargo = state.moves.cargo(self.stream.id);
-        if let Cargo::Accounts(all) = cargo {
-            self.backlog.select(all.iter().map(|it| it.account));
+        let payload = state.moves.cargo(self.stream.id);
+        if let Cargo::Accounts(all) = payload {
+            self.backlog.select(all.iter().map(|moving| moving.account));
         }
-        self.history = self.history.latest(tenants::since(&state.shards, cargo));
+        self.history = self.history.latest(tenants::since(&state.shards, payload));
+
         let frozen = match state.moves.departures[&self.stream.id].phase {
             DeparturePhase::Frozen(attempt) => Some(attempt),
             _ => None,
         };
-        if let Some(manifest) = self.changes.begin(&mut state.shards, cargo, frozen.is_some()) {
+        if let Some(manifest) = self.changes.begin(&mut state.shards, payload, frozen.is_some()) {
             ShardRow::Table(manifest).encode(&mut self.rows);
         }
         self.backlog.begin_round(self.history, state.history.end(), frozen.is_some());
+
         let date = state.clock.date;
-        let oldest = state.commits.in_progress_at(&state.shards, cargo).min();
+        let oldest = state.commits.in_progress_at(&state.shards, payload).min();
         let waits_for = oldest.filter(|(since, _)| date.since(*since) > LONG_IN_DOUBT).map(|(_, group)| group);
         self.round =
             Some(Round { history: state.history.end(), replies: state.replies.end(), frozen, date, waits_for });
     }
 
-    /// Reads about `rows` more rows without a pass, on this thread. Returns the next piece once it is complete.
+    /// Reads about `rows` more rows on this thread, without the shared scan. Returns the next piece once it is
+    /// complete.
     ///
     /// # Panics
     /// If no round has begun.
@@ -141,7 +146,8 @@ impl Export {
         self.next_piece(state, rows).ok()
     }
 
-    /// Takes at most `steps` steps towards the next piece, and returns it once it is complete. May be called within an entry.
+    /// Takes at most `steps` steps towards the next piece, and returns it once it is complete. May be called within an
+    /// entry.
     pub(crate) fn next_piece(&mut self, state: &LedgerState, mut steps: usize) -> Result<Pulled, Unfinished> {
         let round = self.round.expect("pieces belong to a round");
         let mut is_done = false;
@@ -153,6 +159,8 @@ impl Export {
                 is_done = !self.step(state, &round);
             }
         }
+
+        // Only the last piece of a round that began frozen has a seal, because only then is the copy final.
         let seal = round.frozen.filter(|_| is_done);
         let fences = || state.admission.fences.all();
         let seal =
@@ -160,7 +168,8 @@ impl Export {
         let rows = std::mem::take(&mut self.rows).into();
         let piece =
             Piece { stream: self.stream, number: self.number, rows, history: self.history, seal: seal.map(Box::new) };
-        self.number = self.number + 1;
+
+        self.number += 1;
         self.examined = 0;
         self.round = Some(round).filter(|_| !is_done);
         self.users.clear();
@@ -168,7 +177,8 @@ impl Export {
         Ok(Pulled { piece, rows_left, waits_for: round.waits_for })
     }
 
-    /// Adds the next rows of the history. They may be newer than the round, which does no harm: a frozen shard has none.
+    /// Adds the next rows of the history. They may be newer than the round, which does no harm: a frozen shard has
+    /// none.
     fn next_segment(&mut self, state: &LedgerState) -> Result<(), Unfinished> {
         let segment = self.backlog.pop().ok_or(Unfinished::Rows)?;
         for user in segment.users {
@@ -191,7 +201,7 @@ impl Export {
         } else if self.changes.rows_left() == 0 {
             return false;
         } else if let Some(mut row) = self.changes.step() {
-            for by in row.user_mut() {
+            if let Some(by) = row.user_mut() {
                 self.name(state, *by);
             }
             ShardRow::Table(row).encode(&mut self.rows);

@@ -1,4 +1,4 @@
-//! Queries about accounts that move: guests, orders, and what keeps an account from moving.
+//! Queries about account moves: where accounts are, how far their orders are, and what keeps them from moving.
 
 use crate::ids::{AccountId, MoveId, ShardId};
 use crate::ledger::Ledger;
@@ -12,17 +12,17 @@ use crate::message::operator::{
 };
 use crate::placement::guests::GuestList;
 
-/// Number of guests after which a page takes no further list. With that list, it has at most 350 KB.
+/// The number of accounts after which a page takes no further shard. A page then has at most 350 KB.
 const PAGE_LIMIT: usize = 16_384;
 
-/// Tells where a group has accounts, and which of them move.
+/// Answers where a group's accounts are, and which of them are moving.
 #[derive(Clone, Copy)]
 pub struct Tenancy<'a> {
     state: &'a LedgerState,
 }
 
 impl Ledger {
-    /// The accounts that have moved, or do.
+    /// The locations of accounts that have moved or are moving.
     pub fn tenancy(&self) -> Tenancy<'_> {
         Tenancy { state: &self.state }
     }
@@ -34,7 +34,8 @@ impl<'a> Tenancy<'a> {
         self.state.shards.locate(account)
     }
 
-    /// The guests of the group's shards that have any, from a shard on.
+    /// The accounts that have moved into each of the group's shards, starting at `from`. Shards without any are left
+    /// out.
     pub fn guest_lists(self, from: ShardId) -> impl Iterator<Item = GuestList> + use<'a> {
         let shards = (from.0..self.state.shards.map().owners.len() as u16).map(ShardId);
         shards
@@ -47,15 +48,15 @@ impl<'a> Tenancy<'a> {
         self.state.moves.cargo(id).has(&self.state.shards, account)
     }
 
-    /// A page of the group's guests.
+    /// A page of the accounts that have moved into the group's shards.
     pub fn guests_page(self, call: GuestsCall) -> GuestsPage {
         let mut page = GuestsPage { lists: Vec::new(), next: None, epoch: self.state.shards.map().epoch };
-        let mut guests = 0;
+        let mut count = 0;
         for list in self.guest_lists(call.from) {
-            if guests >= PAGE_LIMIT {
+            if count >= PAGE_LIMIT {
                 return GuestsPage { next: Some(list.of.shard), ..page };
             }
-            guests += list.accounts.len();
+            count += list.accounts.len();
             page.lists.push(list);
         }
         page

@@ -52,7 +52,7 @@ impl Indexed for Shown {
     }
 }
 
-/// What the row at a position begins at an account of this group that satisfies `is_wanted`.
+/// The hold that the row at a position creates, if it involves a local account that satisfies `is_wanted`.
 fn begun(state: &LedgerState, position: u64, is_wanted: impl Fn(AccountId) -> bool) -> Option<Shown> {
     let row: TransitionRow = state.history.transitions().at(position)?;
     let Transition::Hold(hold) = row.counted(position, state.history.residents())?.among(&is_wanted)? else {
@@ -71,7 +71,12 @@ fn page(rows: impl Iterator<Item = Shown>, next: Option<Cursor>) -> Page {
 }
 
 /// A page of all pending transfers of an account, in the order of their beginnings.
-pub(super) fn all(state: &LedgerState, list: &List, owner: Owner, looks: &mut usize) -> Result<Page, ForeignCursor> {
+pub(super) fn all(
+    state: &LedgerState,
+    list: &List,
+    owner: Owner,
+    row_budget: &mut usize,
+) -> Result<Page, ForeignCursor> {
     let log = state.history.transitions();
     let all = AccountRows {
         index: log.index(),
@@ -81,11 +86,12 @@ pub(super) fn all(state: &LedgerState, list: &List, owner: Owner, looks: &mut us
         term: owner.term,
         fingerprint: |row: &Shown| fingerprint(&TxnId::from(&row.0.transfer)),
     };
-    let (rows, next) = all.page(list, content(list)?, |_| true, looks);
+    let (rows, next) = all.page(list, content(list)?, |_| true, row_budget);
     Ok(page(rows.into_iter(), next.as_ref().map(cursor)))
 }
 
-/// A page of the open pending transfers of an account. Its cursor is the rank of the next one, which a move does not change.
+/// A page of the open pending transfers of an account. Its cursor is the rank of the next one, which a move does not
+/// change.
 pub(super) fn open(state: &LedgerState, list: &List, account: AccountId) -> Result<Page, ForeignCursor> {
     let (mut first, mut last) = ALL_RANKS.into_inner();
     first.0 = list.since.unwrap_or_default();
@@ -112,13 +118,13 @@ pub(super) fn with_data(
     state: &LedgerState,
     (list, data): (&List, u128),
     by: &Grant,
-    looks: &mut usize,
+    row_budget: &mut usize,
 ) -> Result<Page, ForeignCursor> {
     let log = state.history.transitions();
     let search =
         Wanted { ledgers: readable(by), ..wanted(list, Attribute::Data128(data), 0..log.len(), content(list)?) };
     let found =
-        log.index().find(search, looks, |position| Some(At { position, row: begun(state, position, |_| true)? }));
+        log.index().find(search, row_budget, |position| Some(At { position, row: begun(state, position, |_| true)? }));
     Ok(page(found.rows.into_iter().map(|at| at.row), found.next.as_ref().map(cursor)))
 }
 
@@ -148,7 +154,8 @@ impl View<'_> {
         all
     }
 
-    /// All transitions that count, with their sides that do, in the order of writing or copying. For tests and checkers.
+    /// All transitions that count, with their sides that do, in the order of writing or copying. For tests and
+    /// checkers.
     pub fn transitions(self) -> impl Iterator<Item = Transition> {
         let history = &self.state.history;
         history.transitions().rows(0..u64::MAX).filter_map(|(position, row)| row.counted(position, history.residents()))

@@ -1,4 +1,5 @@
-//! Lists: pages of rows, found by [`crate::lsm::attribute_index`]. This file has those of postings, and decides when a list waits.
+//! Lists: pages of rows, found by [`crate::lsm::attribute_index`]. This file has those of postings, and decides when a
+//! list waits.
 
 use super::cursor::{AccountRows, At, ForeignCursor, Owner, Page, content, cursor, fingerprint, readable, wanted};
 use super::{directory, holds, statement, updates};
@@ -42,23 +43,23 @@ fn belongs(list: &List, transfer: &Transfer) -> bool {
 }
 
 /// A page of the postings of an account.
-fn of_account(state: &LedgerState, list: &List, owner: Owner, looks: &mut usize) -> Result<Page, ForeignCursor> {
+fn of_account(state: &LedgerState, list: &List, owner: Owner, row_budget: &mut usize) -> Result<Page, ForeignCursor> {
     // Not the sides, which a move changes.
     let fingerprint =
         |row: &PostedRow| fingerprint(&(row.posted.transfer, row.posted.posted_at, row.posted.transaction));
     let log = state.history.posted();
-    let stay = planted!(Bug::DepartedRowsCount => None, else Some(owner.stay));
-    let row = &|at| log.at(at).filter(|row| stay.is_none_or(|stay| stay.has(row.origin(at))));
-    let all = stay.map_or(0, |stay| stay.since.posted)..log.len();
+    let period = planted!(Bug::DepartedRowsCount => None, else Some(owner.stay));
+    let row = &|at| log.at(at).filter(|row| period.is_none_or(|period| period.has(row.origin(at))));
+    let all = period.map_or(0, |period| period.since.posted)..log.len();
     let of = Attribute::Account(owner.account);
     let all = AccountRows { index: log.index(), all, row, of, term: owner.term, fingerprint };
-    let (rows, next) = all.page(list, content(list)?, |row| belongs(list, &row.posted.transfer), looks);
+    let (rows, next) = all.page(list, content(list)?, |row| belongs(list, &row.posted.transfer), row_budget);
     let (rows, users) = rows.iter().map(|row| (row.posted, row.by)).unzip();
     Ok((ListedRows::Posted(rows), next.as_ref().map(cursor), users))
 }
 
 /// A page of the transfers with an attribute that are posted in the shards of this group, and that the user may see.
-fn of_group(state: &LedgerState, list: &List, by: &Grant, looks: &mut usize) -> Result<Page, ForeignCursor> {
+fn of_group(state: &LedgerState, list: &List, by: &Grant, row_budget: &mut usize) -> Result<Page, ForeignCursor> {
     let log = state.history.posted();
     let ledgers = match list.of {
         ListOf::Matching(Filter { ledger: Some(ledger), .. })
@@ -69,37 +70,39 @@ fn of_group(state: &LedgerState, list: &List, by: &Grant, looks: &mut usize) -> 
     };
     let search = Wanted { ledgers, ..wanted(list, attribute(list.of), 0..log.len(), content(list)?) };
     let row = |position| Some(At { position, row: log.at(position)? });
-    let found = log.index().find_where(search, looks, row, |at| belongs(list, &at.row.posted.transfer));
+    let found = log.index().find_where(search, row_budget, row, |at| belongs(list, &at.row.posted.transfer));
     let counted = |at: &At<PostedRow>| Some((at.row.counted(at.position, state.history.residents())?, at.row.by));
     let (rows, users) = found.rows.iter().filter_map(counted).unzip();
     Ok((ListedRows::Posted(rows), found.next.as_ref().map(cursor), users))
 }
 
 /// A page of any list but that of an id.
-fn page(state: &LedgerState, list: &List, by: &Grant, looks: &mut usize) -> Result<Page, ForeignCursor> {
+fn page(state: &LedgerState, list: &List, by: &Grant, row_budget: &mut usize) -> Result<Page, ForeignCursor> {
     let Some(account) = list.of.account() else {
         return match list.of {
-            ListOf::PendingWith(data) => holds::with_data(state, (list, data), by, looks),
-            ListOf::Accounts(of) => directory::accounts(state, list, of, looks),
-            ListOf::Ledgers(_) => directory::ledgers(state, list, by, looks),
-            _ => of_group(state, list, by, looks),
+            ListOf::PendingWith(data) => holds::with_data(state, (list, data), by, row_budget),
+            ListOf::Accounts(of) => directory::accounts(state, list, of, row_budget),
+            ListOf::Ledgers(_) => directory::ledgers(state, list, by, row_budget),
+            _ => of_group(state, list, by, row_budget),
         };
     };
-    let here = |(shard, stay)| Some(Owner { account, term: moves::term(&state.shards, shard)?, stay });
+    let here = |(shard, period)| Some(Owner { account, term: moves::term(&state.shards, shard)?, stay: period });
     let Some(owner) = tenants::stay_of(&state.shards, account).and_then(here) else {
         return Ok((list.of.no_rows(), None, Vec::new()));
     };
     match list.of {
-        ListOf::Pending(_) => holds::all(state, list, owner, looks),
+        ListOf::Pending(_) => holds::all(state, list, owner, row_budget),
         ListOf::Open(_) => holds::open(state, list, account),
-        ListOf::Updates(_) => updates::page(state, (list, owner), by, looks),
-        ListOf::Balances(_) | ListOf::Entries(_) | ListOf::BalanceAt(_) => statement::page(state, list, owner, looks),
-        _ => of_account(state, list, owner, looks),
+        ListOf::Updates(_) => updates::page(state, (list, owner), by, row_budget),
+        ListOf::Balances(_) | ListOf::Entries(_) | ListOf::BalanceAt(_) => {
+            statement::page(state, list, owner, row_budget)
+        }
+        _ => of_account(state, list, owner, row_budget),
     }
 }
 
-/// Whether a transaction in doubt that had voted by `asked` may still add a record of an id that the user may see.
-fn awaits_id(state: &LedgerState, id: TransferId, sees: impl Fn(u32) -> bool, asked: Date) -> bool {
+/// Whether a transaction that was prepared by `requested_at` may still add a record of an id that the user may see.
+fn awaits_id(state: &LedgerState, id: TransferId, sees: impl Fn(u32) -> bool, requested_at: Date) -> bool {
     // Clients know the result of a bundle before it ends, at its home, too.
     let commits = &state.commits;
     let here = state.shards.group();
@@ -107,28 +110,30 @@ fn awaits_id(state: &LedgerState, id: TransferId, sees: impl Fn(u32) -> bool, as
         let effects = held.needs.effects.as_slice();
         effects.is_empty() || effects.iter().any(|effect| sees(state.shards.row(effect.place).ledger))
     };
-    commits.is_any_held(None, asked, |held| held.withholds(id, here) && is_seen(held))
-        || commits.bundles.is_any_held(None, asked, |it| it.transfer.id == id && sees(it.transfer.ledger))
+    commits.is_any_held(None, requested_at, |held| held.withholds(id, here) && is_seen(held))
+        || commits
+            .bundles
+            .is_any_held(None, requested_at, |bundled| bundled.transfer.id == id && sees(bundled.transfer.ledger))
 }
 
 /// The same for a change of an account in a ledger, or its creation.
-fn awaits_ledger(state: &LedgerState, ledger: u32, asked: Date) -> bool {
+fn awaits_ledger(state: &LedgerState, ledger: u32, requested_at: Date) -> bool {
     let changes = |held: &Participation| {
         let mut created = held.action.transaction().into_iter().flat_map(|transaction| transaction.creations());
         held.needs.effects.as_slice().iter().any(|effect| state.shards.row(effect.place).ledger == ledger)
             || created.any(|new| new.ledger == ledger)
     };
-    state.commits.is_any_held(None, asked, changes)
-        || state.commits.bundles.is_any_held(None, asked, |it| it.transfer.ledger == ledger)
+    state.commits.is_any_held(None, requested_at, changes)
+        || state.commits.bundles.is_any_held(None, requested_at, |bundled| bundled.transfer.ledger == ledger)
 }
 
 /// Whether an operation of a transaction in doubt may change the rows of a list without an account.
 fn changes(state: &LedgerState, list: &List, operation: &Operation, has: impl Fn(&Transfer) -> bool) -> bool {
     let reserved = |named| state.shards.scope(None).pending(named).map(|row| row.pending.transfer);
     let transfer = match (list.of, operation) {
-        (ListOf::PendingWith(_), Operation::Pend(pend)) => Some(pend.transfer),
+        (ListOf::PendingWith(_), Operation::Pend(hold)) => Some(hold.transfer),
         (ListOf::PendingWith(_), Operation::Post(post)) => reserved(post.named()),
-        (ListOf::PendingWith(_), Operation::Void(void)) => reserved(void.named()),
+        (ListOf::PendingWith(_), Operation::Void(release)) => reserved(release.named()),
         (ListOf::PendingWith(_), _) => None,
         (_, Operation::Transfer(transfer)) => Some(*transfer),
         (_, Operation::Post(post)) => reserved(post.named()).map(|reserved| post.posted(&reserved)),
@@ -138,65 +143,71 @@ fn changes(state: &LedgerState, list: &List, operation: &Operation, has: impl Fn
 }
 
 impl View<'_> {
-    /// A page of a list. Transactions in doubt are not included. `looks` is the budget for examining rows, shared with
-    /// subsequent lists. The transfers of ledgers that the user may not read affect neither the rows nor the cursor.
-    /// Returns `None` if the cursor is not one of this kind of list.
-    pub(crate) fn list(self, list: &List, by: &Grant, looks: &mut usize) -> Option<Listed> {
+    /// A page of a list. Transactions in doubt are not included. `row_budget` limits the rows examined, and is shared
+    /// with subsequent lists. The transfers of ledgers that the user may not read affect neither the rows nor the
+    /// cursor. Returns `None` if the cursor is not one of this kind of list.
+    pub(crate) fn list(self, list: &List, by: &Grant, row_budget: &mut usize) -> Option<Listed> {
         if let ListOf::Id(id) = list.of {
-            return Some(super::recorded::all(self, id, list.limit, content(list).ok()?, by, looks));
+            return Some(super::recorded::all(self, id, list.limit, content(list).ok()?, by, row_budget));
         }
-        let (rows, next, users) = page(self.state, list, by, looks).ok()?;
+        let (rows, next, users) = page(self.state, list, by, row_budget).ok()?;
         let is_shown = by.has(UserRole::Operator) && users.iter().any(|user| *user != UserNumber::NONE);
         let names = users.into_iter().map(|user| self.state.users.name(user).cloned());
         Some(Listed { rows, next, by: if is_shown { names.collect() } else { Vec::new() } })
     }
 
     /// Whether one of these lists has to wait: see [`Ledger::query_as_of`](crate::ledger::Ledger::query_as_of).
-    pub fn lacks(self, operations: &[Operation], by: &Grant, asked: Date) -> bool {
+    pub fn lacks(self, operations: &[Operation], by: &Grant, requested_at: Date) -> bool {
         operations
             .iter()
-            .any(|operation| matches!(operation, Operation::List(list) if awaits(self.state, list, by, asked)))
+            .any(|operation| matches!(operation, Operation::List(list) if awaits(self.state, list, by, requested_at)))
     }
 }
 
-/// Whether a transaction in doubt that had voted by `asked` may still add rows to a list. Later votes are ignored,
-/// so waiting terminates under any load. No transaction is dated before its vote, so a list up to a past date is
-/// complete. Waiting for another ledger's transfer would reveal it.
-pub(super) fn awaits(state: &LedgerState, list: &List, by: &Grant, asked: Date) -> bool {
-    // An effective date may be long before the vote.
+/// Whether a transaction that was prepared by `requested_at` may still add rows to a list.
+///
+/// Later votes are ignored, so the wait ends under any load. No transaction is dated before its vote, so a list up to a
+/// past date is complete. Transfers that the user may not read are ignored, because waiting would reveal them.
+pub(super) fn awaits(state: &LedgerState, list: &List, by: &Grant, requested_at: Date) -> bool {
     let commits = &state.commits;
+    // An effective date may be long before the vote.
     let until = list.until.filter(|_| list.of.dated() == Dated::Posted);
     if let Some(account) = list.of.account() {
         return match super::read::lookup(state, by, account) {
             Lookup::Local(place) => {
-                let touches = |held: &Participation| held.needs.effects.as_slice().iter().any(|e| e.place == place);
-                let bundled = |it: &BundledTransfer| it.place == Some(place);
+                let touches =
+                    |held: &Participation| held.needs.effects.as_slice().iter().any(|effect| effect.place == place);
+                let bundled = |bundled: &BundledTransfer| bundled.place == Some(place);
                 state.is_in_doubt(place)
-                    && (commits.is_any_held(until, asked, touches)
-                        || commits.bundles.is_any_held(until, asked, bundled))
+                    && (commits.is_any_held(until, requested_at, touches)
+                        || commits.bundles.is_any_held(until, requested_at, bundled))
             }
             Lookup::NotFound => state.is_being_created(account),
             _ => false,
         };
     }
+
     let sees = |ledger| by.has_in_ledger(UserRole::Reader, ledger);
     let of = match list.of {
-        ListOf::Id(id) => return awaits_id(state, id, sees, asked),
-        ListOf::Accounts((ledger, _)) => return awaits_ledger(state, ledger, asked),
+        ListOf::Id(id) => return awaits_id(state, id, sees, requested_at),
+        ListOf::Accounts((ledger, _)) => return awaits_ledger(state, ledger, requested_at),
         ListOf::Ledgers(_) => {
             let defines = |new: &NewAccount| new.id.is_definition() && sees(new.ledger);
-            let is = |held: &Participation| held.action.transaction().is_some_and(|it| it.creations().any(defines));
-            return commits.is_any_held(None, asked, is);
+            let defines_ledger = |held: &Participation| {
+                held.action.transaction().is_some_and(|transaction| transaction.creations().any(defines))
+            };
+            return commits.is_any_held(None, requested_at, defines_ledger);
         }
         of => attribute(of),
     };
+
     let has = |transfer: &Transfer| {
-        let posted = Posted { transfer: *transfer, sides: Sides::Both, posted_at: asked, transaction: None };
-        sees(transfer.ledger) && belongs(list, transfer) && posted.attributes().any(|mark| mark == of)
+        let posted = Posted { transfer: *transfer, sides: Sides::Both, posted_at: requested_at, transaction: None };
+        sees(transfer.ledger) && belongs(list, transfer) && posted.attributes().any(|indexed| indexed == of)
     };
     let changes = |operation: &Operation| changes(state, list, operation, has);
-    commits.bundles.is_any_held(until, asked, |it| changes(&Operation::Transfer(it.transfer)))
-        || commits.is_any_held(until, asked, |held| match &held.action {
+    commits.bundles.is_any_held(until, requested_at, |bundled| changes(&Operation::Transfer(bundled.transfer)))
+        || commits.is_any_held(until, requested_at, |held| match &held.action {
             Action::Transfer(transfer) => changes(&Operation::Transfer(**transfer)),
             Action::Expire(_) => false,
             Action::Transaction(transaction) => transaction.operations.iter().any(changes),

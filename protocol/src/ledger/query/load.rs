@@ -29,7 +29,8 @@ impl Ledger {
             other => shards.map().shard_of(account).map(|shard| Place { shard, is_local: other == Lookup::NotFound }),
         };
         let mut measurement = self.state.history.meter.take(now, locate);
-        let size = |it: &ShardStatus| ShardSize { shard: it.shard, term: it.term, bytes: it.disk_bytes };
+        let size =
+            |status: &ShardStatus| ShardSize { shard: status.shard, term: status.term, bytes: status.disk_bytes };
         measurement.load.shards = self.view().shards_page().shards.iter().map(size).collect();
         measurement
     }

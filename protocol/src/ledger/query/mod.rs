@@ -65,8 +65,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The shard map according to the log: exact for the shards of this group. Its epoch changes whenever the group gets
-    /// or loses a shard or an account.
+    /// The shard map according to the log: exact for the shards of this group. Its epoch changes whenever the group
+    /// gets or loses a shard or an account.
     pub fn map(self) -> &'a ShardMap {
         self.state.shards.map()
     }
@@ -101,7 +101,7 @@ impl<'a> View<'a> {
         self.state.clock.leader
     }
 
-    /// The Lamport clock that assigns ages to transactions (hazard L6).
+    /// The Lamport clock that assigns ages to transactions.
     pub fn counter(self) -> u64 {
         self.state.clock.ages
     }

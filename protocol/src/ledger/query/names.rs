@@ -1,7 +1,8 @@
 //! The names of a ledger's accounts in memory, for reports and sorted lists. They are not part of the replicated state.
 //!
-//! A table has the labels of the ledger's creation rows, in the order of their log, whether the rows count or not. A name hashes to its
-//! account, so it stays true whatever moves, and an arriving account brings its row to the end of the log.
+//! A table has the labels of the ledger's creation rows, in the order of their log, whether the rows count or not. A
+//! name hashes to its account, so it stays true whatever moves, and an arriving account brings its row to the end of
+//! the log.
 
 use std::fmt;
 
@@ -82,7 +83,8 @@ impl Names {
     /// Reads about `rows` more creations. Returns whether it has all names now.
     ///
     /// # Errors
-    /// `Lagging` at a hole. The table is then unchanged, so it never lacks a name (hazard R32).
+    /// `Lagging` at a hole. The table is then unchanged: skipping a name would put its money on the wrong line of a
+    /// report.
     pub(crate) fn load(&mut self, state: &LedgerState, rows: usize) -> Result<bool, Why> {
         let log = state.history.transitions();
         let wanted = Wanted {
@@ -123,20 +125,21 @@ impl Names {
         self.bytes += OVERHEAD + name.len();
     }
 
-    /// The name of a named account; an empty one if a recovery by 0.3.0 has created the account again without knowing its name.
+    /// The name of a named account; an empty one if a recovery by 0.3.0 has created the account again without knowing
+    /// its name.
     pub(super) fn get(&self, account: AccountId) -> Option<&str> {
         let hash = hash(account);
         let place = |number: u64| (&self.chunks[number as usize / CHUNK], number as usize % CHUNK);
-        let is = |number| {
+        let is_match = |number| {
             let (chunk, at) = place(number);
             chunk.entries[at].0 == hash
         };
-        let (chunk, at) = place(self.index.find(&hash, is)?);
+        let (chunk, at) = place(self.index.find(&hash, is_match)?);
         Some(chunk.name(at))
     }
 
-    /// The chunks with the names of all rows from a position on. Positions are the same on all replicas, but chunks are not, because
-    /// a clean-up may have removed rows before they were loaded.
+    /// The chunks with the names of all rows from a position on. Positions are the same on all replicas, but chunks are
+    /// not, because garbage collection may have removed rows before they were loaded.
     pub(super) fn from(&self, position: u64) -> &[Chunk] {
         &self.chunks[self.chunks.partition_point(|chunk| chunk.first <= position).saturating_sub(1)..]
     }

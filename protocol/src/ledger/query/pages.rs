@@ -34,7 +34,8 @@ const ACTIONS_LIMIT: usize = 100;
 /// A position of an account has its shard in the upper bits, and the position within the shard below.
 const SHARD_SHIFT: u32 = 32;
 
-/// The postings that count among those at a page's positions, each with its position and user; and the next page's position.
+/// The postings that count among those at a page's positions, each with its position and user; and the next page's
+/// position.
 fn postings(history: &History, call: &PageCall) -> (impl Iterator<Item = (u64, Posted, UserNumber)>, u64) {
     let log = history.posted();
     let next = call.from.saturating_add(u64::from(call.limit).min(PAGE_LIMIT as u64)).min(log.len()).max(call.from);
@@ -79,13 +80,13 @@ impl View<'_> {
         let shards = &self.state.shards;
         let map = self.map().clone();
         let status = |shard: ShardId| {
-            let term = moves::term(shards, shard)?;
+            let generation = moves::term(shards, shard)?;
             let (size, keys) = shards.own().size(shard)?;
             let rows = self.state.history.rows_of(shard);
             let Capacity { accounts, key_bytes, .. } = size;
             let disk_bytes = size.disk_bytes().saturating_add(rows.saturating_mul(ROW_DISK_BYTES));
             let key_bytes = key_bytes - keys * keys::KEY_OVERHEAD as u64;
-            Some(ShardStatus { shard, term, accounts, keys, key_bytes, rows, disk_bytes })
+            Some(ShardStatus { shard, term: generation, accounts, keys, key_bytes, rows, disk_bytes })
         };
         let shards = map.shards_of(shards.group()).into_iter().filter_map(status).collect();
         ShardsPage { map, shards, applied: self.state.clock.applied }
@@ -102,7 +103,8 @@ impl View<'_> {
         OutcomesPage { outcomes, applied: state.applied(), by }
     }
 
-    /// A digest of the postings that count in a range of at most [`BATCH_LIMIT`] positions; `rows` is the number of positions.
+    /// A digest of the postings that count in a range of at most [`BATCH_LIMIT`] positions; `rows` is the number of
+    /// positions.
     pub fn posted_digest(self, call: &PageCall) -> PostedDigest {
         let mut hash = Xxh3::new();
         let mut bytes = Vec::new();
@@ -139,35 +141,39 @@ impl View<'_> {
     /// Transactions that are in doubt or wait to be prepared: at most 1,000, the oldest first.
     pub fn pending_page(self) -> InDoubtPage {
         let mut held: Vec<_> = self.state.commits.participations().collect();
-        held.sort_by_key(|it| it.since.date);
-        let held = held.into_iter().take(PENDING_LIMIT).map(|it| InDoubtRow {
-            txn: it.txn,
-            attempt: it.attempt,
-            since: it.since.date,
-            waiting: it.waiting.is_some(),
-            groups: it.participants.groups().collect(),
-            action: Some(it.action.clone()),
+        held.sort_by_key(|held| held.since.date);
+        let held = held.into_iter().take(PENDING_LIMIT).map(|held| InDoubtRow {
+            txn: held.txn,
+            attempt: held.attempt,
+            since: held.since.date,
+            waiting: held.waiting.is_some(),
+            groups: held.participants.groups().collect(),
+            action: Some(held.action.clone()),
         });
         let bundles = &self.state.commits.bundles;
-        let bundled = bundles.transfers().take(PENDING_LIMIT).map(|(id, since, it)| InDoubtRow {
-            txn: TxnId::from(&it.transfer),
+        let bundled = bundles.transfers().take(PENDING_LIMIT).map(|(id, since, bundled)| InDoubtRow {
+            txn: TxnId::from(&bundled.transfer),
             attempt: id.as_attempt(),
             since,
             waiting: false,
             groups: vec![id.as_attempt().home, self.state.shards.group()],
-            action: Some(Action::Transfer(it.transfer.into())),
+            action: Some(Action::Transfer(bundled.transfer.into())),
         });
+
         let mut rows: Vec<InDoubtRow> = held.chain(bundled).collect();
         rows.sort_by_key(|row| row.since);
         rows.truncate(PENDING_LIMIT);
-        let mut room = IN_DOUBT_BYTES;
+
+        // Drop the actions that do not fit into the response.
+        let mut budget = IN_DOUBT_BYTES;
         for (at, row) in rows.iter_mut().enumerate() {
             let wanted = row.action.as_ref().filter(|_| at < ACTIONS_LIMIT);
-            match wanted.and_then(|action| room.checked_sub(action.encoded_len())) {
-                Some(left) => room = left,
+            match wanted.and_then(|action| budget.checked_sub(action.encoded_len())) {
+                Some(left) => budget = left,
                 None => row.action = None,
             }
         }
+
         InDoubtPage {
             rows,
             total: (self.state.commits.held_len() + bundles.counts().0) as u64,
@@ -198,8 +204,8 @@ impl View<'_> {
         self.state.users.digest(sum);
         self.state.sessions.digest(sum);
         self.state.commits.digest(sum);
-        for (turn, waiter) in self.state.admission.queue().iter() {
-            waiter.digest(*turn, sum);
+        for (position, waiter) in self.state.admission.queue().iter() {
+            waiter.digest(*position, sum);
         }
         for fence in self.state.admission.fences.all().iter() {
             Row::digest(fence, sum);

@@ -1,15 +1,16 @@
-//! Reads the history once for all moves of a group, and deals its rows to their exports.
+//! A shared scan: reads the history once for all moves of a group, and distributes its rows to their exports.
 //!
-//! Each export has a [`Backlog`] of rows that are dealt but not sent. A slice is read from the lowest cursor among the exports that
-//! wait for rows, and every export with room gets the rows from its own cursor on. So a move that begins later catches up with the
-//! others, and from then on they share each slice.
+//! Each export has a [`Backlog`] of rows that are read but not sent. A slice is read from the lowest cursor among the
+//! exports that wait for rows, and every export with free space gets the rows from its own cursor on. So a move that
+//! begins later catches up with the others, and from then on they share each slice.
 //!
-//! - **Far from the end** of the history a storage task reads the slices, at most [`RATE`] bytes of files per second. The pass waits
-//!   for an export whose backlog is full, or the moves would drift apart. After [`PATIENCE`] it goes on without it: a slow or paused
-//!   move falls out, and gets a later pass.
-//! - **Near the end**, the thread that applies entries reads them from memory, so that the last round waits for no other thread.
+//! - **Far from the end** of the history, a storage task reads the slices, at most [`RATE`] bytes per second. The scan
+//!   waits for an export whose backlog is full, or the moves would drift apart. After [`PATIENCE`] it continues without
+//!   that export, which is served by a later scan.
+//! - **Near the end**, the thread that applies entries reads from memory, so that the last round waits for no other
+//!   thread.
 //!
-//! A slice with a hole is dealt to no export, and read again until the hole is repaired.
+//! A slice with a hole is discarded, and read again until the hole is repaired.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -38,19 +39,20 @@ use crate::planted::{Bug, planted};
 use crate::time::{Span, Time};
 use crate::wire::codec::Encode;
 
-/// Maximum bytes per second that a group reads from files for its moves. Twice the rows that it writes meanwhile are free, so
-/// that the pass outruns any load (hazard G22).
+/// Maximum bytes per second that a group reads from files for its moves. Two rows are exempt for each row written
+/// meanwhile, so that the scan catches up under any load.
 const RATE: u64 = 64 << 20;
 /// Rows per task, with the default number of parts; and the least with fewer parts.
 const TASK_ROWS: usize = 16 * 1024;
 const SMALLEST_TASK: usize = 64;
 /// An export with at most this many rows to go is near the end, if they are in memory.
 const NEAR: u64 = 16 * 1024;
-/// Rows that are read near the end in one turn, in addition to twice those that the history has got since the last turn.
+/// Rows that are read near the end in one turn, in addition to twice those that the history has got since the last
+/// turn.
 const TURN_ROWS: u64 = 1024;
-/// The bytes at which a backlog is full, with the default number of parts. It has room again at half of that.
+/// The bytes at which a backlog is full, with the default number of parts. It accepts rows again at half of that.
 const BACKLOG_BYTES: usize = 256 * 1024;
-/// How long the pass waits for a full backlog, in addition to twice the time that the group's rate needs for all backlogs.
+/// How long the scan waits for a full backlog, in addition to twice the time that sending all backlogs should take.
 const PATIENCE: Span = Span::from_millis(2_000);
 /// The pause after a slice with a hole.
 const HOLE_PAUSE: Span = Span::from_millis(100);
@@ -59,12 +61,12 @@ const HOLE_PAUSE: Span = Span::from_millis(100);
 #[derive(Clone)]
 pub(super) enum Selection {
     Shard(ShardId),
-    /// Sorted. Rows that were dealt before an account was skipped are ignored by the target.
+    /// Sorted. The target ignores rows that were read before their account was skipped.
     Accounts(Arc<[AccountId]>),
 }
 
 impl Selection {
-    /// Whether a row belongs to the move that counts for `account` in `shard`.
+    /// Whether the move includes the rows that count for `account` in `shard`.
     fn has(&self, account: AccountId, shard: ShardId) -> bool {
         match self {
             Selection::Shard(own) => *own == shard,
@@ -75,8 +77,8 @@ impl Selection {
     }
 }
 
-/// Encoded rows of one move. The postings and outcomes of a transaction are never split, because a search for its id expects them
-/// side by side.
+/// Encoded rows of one move. The postings and outcomes of a transaction are never split, because a search for its id
+/// expects them side by side.
 #[derive(Clone, Default)]
 pub(super) struct Segment {
     pub(super) rows: Vec<u8>,
@@ -86,7 +88,7 @@ pub(super) struct Segment {
     pub(super) end: HistoryCursor,
 }
 
-/// The rows that an export has been dealt, and has not sent.
+/// The rows that were read for an export, and are not yet sent.
 #[derive(Clone)]
 pub(crate) struct Backlog {
     stream: StreamId,
@@ -100,7 +102,7 @@ pub(crate) struct Backlog {
     /// The bytes of a full backlog, and of a full segment.
     limits: (usize, usize),
     is_full: bool,
-    /// When the pass has first seen it full.
+    /// When the scan first found it full.
     full_since: Option<Time>,
     /// Whether its next rows have a hole.
     is_stalled: bool,
@@ -174,7 +176,9 @@ impl Backlog {
 
     /// Adds its share of a slice, if there is one that continues its rows.
     fn take(&mut self, shares: &[Share]) {
-        let Some(share) = shares.iter().find(|it| (it.stream, it.from) == (self.stream, self.read)) else { return };
+        let Some(share) = shares.iter().find(|share| (share.stream, share.from) == (self.stream, self.read)) else {
+            return;
+        };
         self.is_stalled = false;
         for segment in &share.segments {
             self.read = segment.end;
@@ -193,8 +197,8 @@ impl Backlog {
     /// Reads about `rows` rows for this backlog alone, on this thread, if it lacks any.
     pub(super) fn read_alone(&mut self, history: &History, rows: u64) {
         if self.lacks_rows() {
-            let dealt = deal(history.stored(), history.residents(), vec![self.share()], rows);
-            self.take(&dealt.shares);
+            let slice = deal(history.stored(), history.residents(), vec![self.share()], rows);
+            self.take(&slice.shares);
         }
     }
 }
@@ -234,7 +238,7 @@ impl Share {
     }
 }
 
-/// A slice that has been dealt.
+/// A slice of the history, divided among the exports.
 struct Dealt {
     shares: Vec<Share>,
     /// The rows that were read, and their bytes in files.
@@ -242,9 +246,9 @@ struct Dealt {
     bytes: u64,
 }
 
-/// Reads about `rows` postings, outcomes and fragments of records, and as many balances and transitions, from the lowest cursor of
-/// the shares on.
-fn deal(logs: [&StoredRows; 5], residents: &Residents, shares: Vec<Share>, rows: u64) -> Dealt {
+/// Reads about `rows` postings, outcomes and fragments of records, and as many balances and transitions, from the
+/// lowest cursor of the shares on.
+fn deal(logs: [&StoredRows; 5], row_owners: &Residents, shares: Vec<Share>, rows: u64) -> Dealt {
     let start = shares.iter().map(|share| share.from).reduce(HistoryCursor::earliest).unwrap_or_default();
     let [posted, outcomes, balances, transitions, records] = logs;
     let posted = Scan::new(posted);
@@ -252,18 +256,30 @@ fn deal(logs: [&StoredRows; 5], residents: &Residents, shares: Vec<Share>, rows:
     let balances = Scan::new(balances);
     let transitions = Scan::new(transitions);
     let records = Scan::new(records);
-    let mut dealer =
-        Dealer { posted, outcomes, balances, transitions, records, fragments: 0, residents, shares, at: start };
-    while start.rows_until(dealer.at) + dealer.fragments < rows && (dealer.next_outcome() || dealer.next_postings()) {
-        dealer.end_full_segments();
+    let mut scanner = Dealer {
+        posted,
+        outcomes,
+        balances,
+        transitions,
+        records,
+        fragments: 0,
+        residents: row_owners,
+        shares,
+        at: start,
+    };
+
+    while start.rows_until(scanner.at) + scanner.fragments < rows && (scanner.next_outcome() || scanner.next_postings())
+    {
+        scanner.end_full_segments();
     }
-    while dealer.at.balances - start.balances < rows && dealer.next_balances() {
-        dealer.end_full_segments();
+    while scanner.at.balances - start.balances < rows && scanner.next_balances() {
+        scanner.end_full_segments();
     }
-    while dealer.at.transitions - start.transitions < rows && dealer.next_transition() {
-        dealer.end_full_segments();
+    while scanner.at.transitions - start.transitions < rows && scanner.next_transition() {
+        scanner.end_full_segments();
     }
-    let Dealer { posted, outcomes, balances, transitions, records, fragments, mut shares, at, .. } = dealer;
+
+    let Dealer { posted, outcomes, balances, transitions, records, fragments, mut shares, at, .. } = scanner;
     for share in shares.iter_mut() {
         share.end_segment(at);
     }
@@ -292,7 +308,7 @@ impl Dealer<'_> {
         }
     }
 
-    /// Deals a row of one account to the shares that lack it. `from` selects its log in a cursor.
+    /// Adds a row of one account to the shares that lack it. `from` selects its log in a cursor.
     fn give(&mut self, account: AccountId, origin: Origin, from: fn(HistoryCursor) -> u64, row: &ShardRow) {
         let Some(shard) = self.residents.shard_of(account, origin) else { return };
         let lacks = |share: &&mut Share| from(share.from) <= origin.position && share.selection.has(account, shard);
@@ -301,7 +317,7 @@ impl Dealer<'_> {
         }
     }
 
-    /// Deals the next outcome, if it was recorded before the next posted transfer. Returns whether there was one.
+    /// Distributes the next outcome, if it was recorded before the next posted transfer. Returns whether there was one.
     fn next_outcome(&mut self) -> bool {
         let position = self.at.outcomes;
         if position >= self.outcomes.len() {
@@ -332,7 +348,8 @@ impl Dealer<'_> {
         records::gather((position, row), len, fragment).map(Bytes::from)
     }
 
-    /// Deals the next posted transfer, the others of its transaction, and their outcomes. Returns whether there was one.
+    /// Distributes the next posted transfer, the others of its transaction, and their outcomes. Returns whether there
+    /// was one.
     fn next_postings(&mut self) -> bool {
         if self.at.posted >= self.posted.len() {
             return false;
@@ -346,9 +363,14 @@ impl Dealer<'_> {
             }
             self.next_posting();
         }
+
         // A record comes with the last outcome of its transaction. More of them might not fit a piece.
         let fragments = self.fragments;
-        (0..=OPERATIONS_LIMIT).find(|_| !self.next_outcome() || self.fragments > fragments);
+        for _ in 0..=OPERATIONS_LIMIT {
+            if !self.next_outcome() || self.fragments > fragments {
+                break;
+            }
+        }
         true
     }
 
@@ -360,8 +382,9 @@ impl Dealer<'_> {
         let credit = row.posted.transfer.credit;
         let shards = [debit, credit].map(|account| self.residents.shard_of(account, row.origin(position)));
         for share in self.shares.iter_mut().filter(|share| share.from.posted <= position) {
-            let has =
-                |account| shards[usize::from(account != debit)].is_some_and(|it| share.selection.has(account, it));
+            let has = |account| {
+                shards[usize::from(account != debit)].is_some_and(|shard| share.selection.has(account, shard))
+            };
             if let Some(posted) = with_sides(row.posted, has) {
                 share.add(&ShardRow::Posted(PostedRow { posted, ..row }));
             }
@@ -392,7 +415,7 @@ impl Dealer<'_> {
         let shards = accounts.map(|account| self.residents.shard_of(account, row.origin(position)));
         for share in self.shares.iter_mut().filter(|share| share.from.transitions <= position) {
             let has = |account| {
-                shards[usize::from(account != accounts[0])].is_some_and(|it| share.selection.has(account, it))
+                shards[usize::from(account != accounts[0])].is_some_and(|shard| share.selection.has(account, shard))
             };
             planted!(Bug::HoldsStay => if share.stream.id.is_of_accounts() { continue }, else {});
             if let Some(transition) = row.transition.among(has) {
@@ -403,16 +426,18 @@ impl Dealer<'_> {
     }
 }
 
-/// The shares of the next slice, and where that begins; `None` if no export waits for rows. One for which writes wait comes first.
+/// The shares of the next slice, and where it begins; `None` if no export waits for rows. Exports of frozen data come
+/// first, because writes wait for them.
 fn next_shares(backlogs: &[&mut Backlog]) -> Option<(Vec<Share>, u64)> {
     let lacking = backlogs.iter().filter(|backlog| backlog.lacks_rows());
     let (_, front) = lacking.map(|backlog| (!backlog.is_urgent(), backlog.read.rows())).min()?;
-    let has_room = |it: &Backlog| planted!(Bug::PassSkipsSlowExport => it.goal.is_some(), else it.has_room());
-    let takers = backlogs.iter().filter(|backlog| has_room(backlog) && backlog.read.rows() >= front);
+    let has_space =
+        |backlog: &Backlog| planted!(Bug::PassSkipsSlowExport => backlog.goal.is_some(), else backlog.has_room());
+    let takers = backlogs.iter().filter(|backlog| has_space(backlog) && backlog.read.rows() >= front);
     Some((takers.map(|backlog| backlog.share()).collect(), front))
 }
 
-/// The pass of a group's leader.
+/// The shared scan of a group's leader.
 #[derive(Clone, Default)]
 pub(crate) struct Pass {
     /// The task in progress, and when it was started.
@@ -434,7 +459,8 @@ impl Pass {
         self.running.is_some()
     }
 
-    /// Deals the slice of a finished task, and one near the end. The history has `grown` by these rows since the last call.
+    /// Distributes the slice of a finished task, and reads one near the end. The history has `grown` by this many rows
+    /// since the last call.
     pub(crate) fn deal<'a>(
         &mut self,
         state: &LedgerState,
@@ -445,36 +471,36 @@ impl Pass {
         let history = &state.history;
         let mut backlogs = backlogs.collect::<Vec<_>>();
         if let Some((result, started)) = self.running.take_if(|(result, _)| result.get().is_some()) {
-            let Some(Ok(dealt)) = result.get() else {
+            let Some(Ok(slice)) = result.get() else {
                 self.next = started + HOLE_PAUSE;
                 return;
             };
             for backlog in backlogs.iter_mut() {
-                backlog.take(&dealt.shares);
+                backlog.take(&slice.shares);
             }
             let free = 2 * std::mem::take(&mut self.grown);
-            let bytes = dealt.bytes * dealt.rows.saturating_sub(free) / dealt.rows.max(1);
+            let bytes = slice.bytes * slice.rows.saturating_sub(free) / slice.rows.max(1);
             self.next = started + Span(bytes * 1_000_000 / RATE);
-            self.rows_read += dealt.rows;
+            self.rows_read += slice.rows;
         }
+
         backlogs.retain(|backlog| backlog.is_near(state));
         let Some((shares, _)) = next_shares(&backlogs) else { return };
         // The records of these rows may be in files.
-        let Ok(dealt) = readable(|| deal(history.stored(), history.residents(), shares, TURN_ROWS + 2 * grown)) else {
-            return {
-                for backlog in backlogs.iter_mut() {
-                    backlog.is_stalled = true;
-                }
-            };
+        let Ok(slice) = readable(|| deal(history.stored(), history.residents(), shares, TURN_ROWS + 2 * grown)) else {
+            for backlog in &mut backlogs {
+                backlog.is_stalled = true;
+            }
+            return;
         };
         for backlog in backlogs.iter_mut() {
-            backlog.take(&dealt.shares);
+            backlog.take(&slice.shares);
         }
-        self.rows_read += dealt.rows;
+        self.rows_read += slice.rows;
     }
 
-    /// The task of reading the next slice far from the end, if one is wanted. The error is the time to ask again. `parts` is that
-    /// of the ledger's tables.
+    /// The task of reading the next slice far from the end, if one is wanted. The error is the time to ask again.
+    /// `parts` is that of the ledger's tables.
     pub(crate) fn next_task<'a>(
         &mut self,
         state: &LedgerState,
@@ -490,22 +516,26 @@ impl Pass {
         }
         let next = if self.running.is_none() { next_shares(&backlogs) } else { None };
         let Some((shares, front)) = next else { return Ok(None) };
+
+        // Wait for full backlogs just behind the front, unless writes are waiting for an export.
         let mut at = self.next;
         if planted!(Bug::PassSkipsSlowExport => false, else !backlogs.iter().any(|backlog| backlog.is_urgent())) {
             let rate = state.moves.undecided().map(|departure| departure.to.bytes_per_second).max().unwrap_or(0);
             let bytes = backlogs.iter().map(|backlog| backlog.bytes as u64).sum::<u64>();
-            let patience = Span(PATIENCE.0 + 2 * bytes * 1_000_000 / rate.max(1));
-            let beside =
-                backlogs.iter().filter(|it| (front.saturating_sub(2 * rows)..=front).contains(&it.read.rows()));
-            at = beside.filter_map(|backlog| backlog.full_since).map(|since| since + patience).fold(at, Time::max);
+            let timeout = Span(PATIENCE.0 + 2 * bytes * 1_000_000 / rate.max(1));
+            let beside = backlogs
+                .iter()
+                .filter(|backlog| (front.saturating_sub(2 * rows)..=front).contains(&backlog.read.rows()));
+            at = beside.filter_map(|backlog| backlog.full_since).map(|since| since + timeout).fold(at, Time::max);
         }
         if now < at {
             return Err(at);
         }
+
         let logs = history.stored().map(StoredRows::clone);
-        let residents = history.residents().clone();
+        let row_owners = history.residents().clone();
         let (task, result) =
-            StorageTask::scan(Priority::Scan, move || deal(logs.each_ref(), &residents, shares.clone(), rows));
+            StorageTask::scan(Priority::Scan, move || deal(logs.each_ref(), &row_owners, shares.clone(), rows));
         self.running = Some((result, now));
         Ok(Some(task))
     }

@@ -66,15 +66,17 @@ impl View<'_> {
         }
     }
 
-    /// Reads several keys and accounts. Without `asked`, ignores transactions in doubt. With it, refuses if one affects
-    /// the result; for lists, only if it was in doubt by then. The user's rights must be checked before.
-    pub(crate) fn look(self, operations: &[Operation], by: &Grant, asked: Option<Date>) -> QueryState {
-        let settled = asked.is_some();
+    /// Reads several keys and accounts. The caller must have checked the user's rights.
+    ///
+    /// Without `requested_at`, in-doubt transactions are ignored. With it, the query is refused if one affects the
+    /// result. For lists, only those count that were prepared by then.
+    pub(crate) fn look(self, operations: &[Operation], by: &Grant, requested_at: Option<Date>) -> QueryState {
+        let settled = requested_at.is_some();
         let mut compared = 0;
         let mut is_locked = |lock: Lock| settled && is_locked(self.state, &lock, &mut compared);
         let mut found = Vec::with_capacity(operations.len());
         let mut bytes = 0;
-        let mut looks = LOOKS;
+        let mut row_budget = LOOKS;
         for operation in operations {
             let one = match operation {
                 Operation::Get(key) if self.state.shards.owns(key) && !is_locked(Lock::Shared(key.clone())) => Found {
@@ -97,21 +99,23 @@ impl View<'_> {
                     Lookup::NotFound | Lookup::Unowned => Found { reply: Reply::Done(Nothing {}), version: Slot(0) },
                     Lookup::Remote => return QueryState::Moved,
                 },
-                Operation::List(list) => match page(self, list, (by, asked), &mut looks) {
+                Operation::List(list) => match page(self, list, (by, requested_at), &mut row_budget) {
                     Ok(found) => found,
                     Err(state) => return state,
                 },
                 // Rows never change, and a pending transfer never returns to a state, so the reply is its own version.
-                _ if operation.is_query_only() => match rows::read(self, operation, (by, settled), (&mut looks, bytes))
-                {
-                    Ok(reply) => Found { reply, version: Slot(0) },
-                    Err(state) => return state,
-                },
+                _ if operation.is_query_only() => {
+                    match rows::read(self, operation, (by, settled), (&mut row_budget, bytes)) {
+                        Ok(reply) => Found { reply, version: Slot(0) },
+                        Err(state) => return state,
+                    }
+                }
                 Operation::Get(key) | Operation::Scan(Scan { from: key, .. }) if self.state.shards.owns(key) => {
                     return QueryState::InDoubt;
                 }
                 _ => return QueryState::Moved,
             };
+
             let size = one.reply.bytes();
             effort::spend(effort::ROW + size);
             bytes += size;
@@ -186,13 +190,13 @@ pub(super) fn lookup(state: &LedgerState, by: &Grant, account: AccountId) -> Loo
 fn page(
     view: View<'_>,
     list: &List,
-    (by, asked): (&Grant, Option<Date>),
-    looks: &mut usize,
+    (by, requested_at): (&Grant, Option<Date>),
+    row_budget: &mut usize,
 ) -> Result<Found, QueryState> {
     let state = view.state;
     match list.of.account().map(|account| (account, lookup(state, by, account))) {
         Some((_, Lookup::Remote)) => Err(QueryState::Moved),
-        Some((account, Lookup::NotFound)) if asked.is_some() && state.is_being_created(account) => {
+        Some((account, Lookup::NotFound)) if requested_at.is_some() && state.is_being_created(account) => {
             Err(QueryState::InDoubt)
         }
         // Return `Done`, because an empty page would mean that the account exists.
@@ -202,15 +206,18 @@ fn page(
             let reply = Reply::Account(state.shards.scope(None).account(place));
             Ok(Found { reply, version: state.shards.row(place).version })
         }
-        _ if asked.is_some_and(|asked| lists::awaits(view.state, list, by, asked)) => Err(QueryState::InDoubt),
+        _ if requested_at.is_some_and(|requested_at| lists::awaits(view.state, list, by, requested_at)) => {
+            Err(QueryState::InDoubt)
+        }
         _ => {
-            let page = view.list(list, by, looks).ok_or(QueryState::BadCursor)?;
+            let page = view.list(list, by, row_budget).ok_or(QueryState::BadCursor)?;
             Ok(Found { reply: Reply::Listed(page), version: state.applied() })
         }
     }
 }
 
-/// Adds the term of the shard to a version, in its upper 16 bits, because two groups may have the same slots (hazard G15).
+/// Puts the shard's generation into the upper 16 bits of a version. Otherwise a value that has moved and changed could
+/// have the same slot, and so the same version, in its new group.
 fn in_term(found: Found, operation: &Operation, shards: &Shards) -> Found {
     let map = shards.map();
     if map.epoch == Epoch(1) {
@@ -222,7 +229,7 @@ fn in_term(found: Found, operation: &Operation, shards: &Shards) -> Found {
         Operation::List(list) => list.of.account().and_then(|account| shards.locate(account)),
         _ => None,
     };
-    let moves = shard.and_then(|shard| map.ownership(shard)).map_or(0, |it| it.term.0 - 1);
+    let moves = shard.and_then(|shard| map.ownership(shard)).map_or(0, |ownership| ownership.term.0 - 1);
     Found { version: Slot(moves << 48 | found.version.0), ..found }
 }
 

@@ -25,29 +25,29 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    /// Adds records from a log, starting at a position. `tell` converts the row at a position to records, and counts the rows
-    /// that it examines. Returns where to continue, if there may be more.
+    /// Adds records from a log, starting at a position. `convert` turns the row at a position into records, and counts
+    /// the rows that it examines. Returns where to continue, if there may be more.
     fn add<T: Encode + Decode + Indexed>(
         &mut self,
         log: &RowLog<T>,
         mut from: u64,
-        tell: impl Fn(u64, &T, &mut usize) -> Vec<Recorded>,
+        convert: impl Fn(u64, &T, &mut usize) -> Vec<Recorded>,
     ) -> Option<u64> {
         loop {
             let (found, next) = log.with_id(self.id, from, self.looks);
             for position in found {
-                // Only the row tells whose budget it takes.
+                // Which budget pays is only known after reading the row.
                 let mut left = usize::MAX;
                 let row = look(&mut left, || log.at(position)).flatten();
-                let mut told = row.map(|row| tell(position, &row, &mut left)).unwrap_or_default();
+                let mut records = row.map(|row| convert(position, &row, &mut left)).unwrap_or_default();
                 // An id may have a pinned row, and one that has arrived with its account.
-                told.retain(|record| self.access.sees(record) && !self.rows.contains(record));
-                let budget = if told.is_empty() { &mut self.hidden_looks } else { &mut *self.looks };
-                if *budget == 0 || !told.is_empty() && self.rows.len() >= self.limit {
+                records.retain(|record| self.access.sees(record) && !self.rows.contains(record));
+                let budget = if records.is_empty() { &mut self.hidden_looks } else { &mut *self.looks };
+                if *budget == 0 || !records.is_empty() && self.rows.len() >= self.limit {
                     return Some(position);
                 }
                 *budget = budget.saturating_sub(usize::MAX - left);
-                self.rows.extend(told);
+                self.rows.extend(records);
             }
             match next {
                 Some(next) if next > from => from = next,
@@ -58,10 +58,10 @@ impl Page<'_> {
 }
 
 /// The first record of an id whose account is here.
-pub(super) fn one(view: View<'_>, txn: TxnId, looks: &mut usize) -> Option<Recorded> {
+pub(super) fn one(view: View<'_>, txn: TxnId, row_budget: &mut usize) -> Option<Recorded> {
     match view.state.history.find(txn)? {
         Record::Posted(row) => Some(recorded(txn, &row.posted)),
-        Record::Row(row) => told_by(view, txn, &row, looks).first().copied(),
+        Record::Row(row) => told_by(view, txn, &row, row_budget).first().copied(),
     }
 }
 
@@ -73,17 +73,18 @@ pub(super) fn all(
     limit: u32,
     from: Option<u64>,
     by: &Grant,
-    looks: &mut usize,
+    row_budget: &mut usize,
 ) -> Listed {
     let limit = limit.min(LIST_LIMIT) as usize;
     let access = Access::whole(view.state, by);
-    let hidden_looks = if *looks > 0 { LOOKS } else { 0 };
-    let mut page = Page { id, limit, access, looks, hidden_looks, rows: Vec::new() };
+    let hidden_budget = if *row_budget > 0 { LOOKS } else { 0 };
+    let mut page = Page { id, limit, access, looks: row_budget, hidden_looks: hidden_budget, rows: Vec::new() };
     let from = from.unwrap_or(0);
-    let residents = view.state.history.residents();
+    let row_owners = view.state.history.residents();
+
     let posted = if from.is_multiple_of(2) {
         page.add(view.state.history.posted(), from / 2, |at, row, _| {
-            row.is_record(at, residents)
+            row.is_record(at, row_owners)
                 .then(|| recorded(TxnId::from(&row.posted.transfer), &row.posted))
                 .into_iter()
                 .collect::<Vec<_>>()
@@ -95,20 +96,21 @@ pub(super) fn all(
         Some(position) => Some(position * 2),
         None => {
             let from = if from.is_multiple_of(2) { 0 } else { from / 2 };
-            let next = page.add(view.state.history.outcomes(), from, |at, (txn, row), looks| {
-                if row.is_record(*txn, at, residents) { told_by(view, *txn, row, looks) } else { Vec::new() }
+            let next = page.add(view.state.history.outcomes(), from, |at, (txn, row), row_budget| {
+                if row.is_record(*txn, at, row_owners) { told_by(view, *txn, row, row_budget) } else { Vec::new() }
             });
             next.map(|position| position * 2 + 1)
         }
     };
-    // So a query has the second budget only once.
-    let spent = if by.has_everywhere(UserRole::Reader) { hidden_looks - page.hidden_looks } else { usize::MAX };
+
+    // Charge the main budget, so that the lists of one query cannot each use the hidden budget anew.
+    let spent = if by.has_everywhere(UserRole::Reader) { hidden_budget - page.hidden_looks } else { usize::MAX };
     *page.looks = page.looks.saturating_sub(spent);
     Listed { rows: ListedRows::Recorded(page.rows), next: next.as_ref().map(cursor), by: Vec::new() }
 }
 
 /// The record for an outcome, with the transfer that was reserved or posted under it.
-fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> Vec<Recorded> {
+fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, row_budget: &mut usize) -> Vec<Recorded> {
     let outcome = row.outcome;
     let at = row.at.date;
     let alone = Recorded { txn, outcome, at, transfer: None, state: None, blame: row.blame, transaction: row.within };
@@ -120,11 +122,12 @@ fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> V
         let state = Some(pending.state);
         return vec![Recorded { at: pending.made_at, transfer, state, ..alone }];
     }
-    let mut told = Vec::new();
+
+    let mut records = Vec::new();
     let mut transaction = None;
     let mut skipped = 0;
     for position in (0..row.posted.min(view.state.history.posted().len())).rev() {
-        let Some(found) = look(looks, || view.state.history.posted().at(position)) else { break };
+        let Some(found) = look(row_budget, || view.state.history.posted().at(position)) else { break };
         // A row that no longer counts may have been removed, so it must not matter what it was.
         let Some(posted) = found.and_then(|row| row.counted(position, view.state.history.residents())) else {
             skipped += 1;
@@ -134,26 +137,28 @@ fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> V
         if transaction.is_some() && posted.transaction != transaction {
             break;
         }
-        // Another transaction may have derived the same id (hazard B28).
+        // Compare the transaction, too: another one may have derived the same id for a posting.
         let is_own = TxnId::from(&posted.transfer) == txn && posted.transaction == row.within;
         if posted.transaction == Some(txn) || is_own {
-            told.push(recorded(txn, &posted));
+            records.push(recorded(txn, &posted));
         }
         if posted.transaction.is_none() {
             break;
         }
         transaction = posted.transaction;
     }
-    told.reverse();
-    // In rows of an old backup, so may its own transaction.
-    let has_content = |it: &&Recorded| it.transfer.is_some_and(|transfer| transfer.digest() == row.digest);
+    records.reverse();
+
+    // In rows from an old backup, even its own transaction may have derived that id. The content then identifies
+    // the right posting.
+    let has_content = |record: &&Recorded| record.transfer.is_some_and(|transfer| transfer.digest() == row.digest);
     if row.within.is_some()
-        && told.len() > 1
-        && let Some(own) = told.iter().find(has_content)
+        && records.len() > 1
+        && let Some(own) = records.iter().find(has_content)
     {
         return vec![*own];
     }
-    if told.is_empty() { vec![alone] } else { told }
+    if records.is_empty() { vec![alone] } else { records }
 }
 
 fn recorded(txn: TxnId, posted: &Posted) -> Recorded {

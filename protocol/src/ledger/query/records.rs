@@ -1,8 +1,8 @@
 //! Finds the candidates of a list of transactions, from the newest timestamp down.
 //!
-//! Positions say little about timestamps, because a move appends old records behind new ones (hazard R1). So the search goes through
-//! *windows* of timestamps, each of which covers the next few runs of rows. Within a window it goes by position, which is the same
-//! on all replicas. Records are found by the index of their log.
+//! Positions say little about timestamps, because a move appends old records after new ones. So the search goes through
+//! *windows* of timestamps, each of which covers the next few runs of rows. Within a window it goes by position, which
+//! is the same on all replicas. Records are found by the index of their log.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -47,7 +47,7 @@ struct Window {
 }
 wire_struct!(Window { since, until, runs, tagged });
 
-/// What a page may still take.
+/// The remaining budget of a page.
 struct Room {
     steps: usize,
     bytes: usize,
@@ -79,7 +79,8 @@ struct Search<'a> {
     history: &'a History,
     filter: &'a RecordFilter,
     by: &'a Grant,
-    /// The ledgers under which the user's records are indexed; `None` for all (hazard R3).
+    /// The ledgers under which the user's records are indexed; `None` for all. Searching only these keeps the progress
+    /// of a search from revealing other ledgers' records.
     ledgers: Option<Vec<u32>>,
     /// The filter's tags, and that of rejections if it wants only those.
     tags: Vec<Tag>,
@@ -93,17 +94,19 @@ struct Search<'a> {
 /// Answers after the work of about `rows` rows of the change stream.
 pub(super) fn page(history: &History, question: &RecordsQuestion, by: &Grant, rows: usize) -> Result<RecordsPage, Why> {
     let RecordsQuestion { since, until, ref filter, limit, ref position, .. } = *question;
-    let position = position.as_ref().map(|it| from_slice::<Window>(it.as_bytes()));
+    let position = position.as_ref().map(|encoded| from_slice::<Window>(encoded.as_bytes()));
     let position = position.transpose().map_err(|_| Why::Malformed)?;
     if filter.tags.len() > RecordFilter::TAGS_LIMIT {
         return Err(Why::Malformed);
     }
+
     let steps = rows.saturating_mul(STEPS_PER_ROW);
-    let room = Room { steps, bytes: PAGE_BYTES, rows: (limit as usize).max(1) };
-    let mut search = Search::new(history, filter, by, room);
+    let budget = Room { steps, bytes: PAGE_BYTES, rows: (limit as usize).max(1) };
+    let mut search = Search::new(history, filter, by, budget);
     let mut window = position.unwrap_or_else(|| search.window(until, FIRST_RUNS));
     window.until = window.until.min(until);
     window.tagged = window.tagged.min(history.records().len());
+
     let mut is_begun_here = position.is_none();
     while window.until > since && !search.room.is_spent() {
         let wanted = window.since.max(since)..window.until;
@@ -116,14 +119,16 @@ pub(super) fn page(history: &History, question: &RecordsQuestion, by: &Grant, ro
             search.room.spend((1 + history.records().index().run_count() / ENTRIES_PER_STEP).min(steps.div_ceil(4)));
         }
     }
+
     let position = (window.until > since).then(|| cursor(&window));
     Ok(RecordsPage { rows: search.found, searched: window.until.max(since).min(until), position })
 }
 
 impl<'a> Search<'a> {
-    fn new(history: &'a History, filter: &'a RecordFilter, by: &'a Grant, room: Room) -> Search<'a> {
+    fn new(history: &'a History, filter: &'a RecordFilter, by: &'a Grant, budget: Room) -> Search<'a> {
         let own = by.ledgers().filter(|_| !by.has_in_all_ledgers(UserRole::Reader));
-        // Records without a ledger are indexed under 0 (hazard R29).
+        // Records without a ledger are indexed under 0. A user with limited ledgers gets them only through a name
+        // prefix, or it could search everybody's.
         let ledgers = own.map(|own| own.iter().copied().chain((!by.sees_all_names()).then_some(0)).collect());
         let rejected = (filter.is_committed == Some(false)).then_some(Tag::REJECTED);
         Search {
@@ -135,7 +140,7 @@ impl<'a> Search<'a> {
             dates: filter.since.unwrap_or_default()..=filter.until.unwrap_or(Date(u64::MAX)),
             fragments: Scan::new(history.records().stored()),
             outcomes: Scan::new(history.outcomes().stored()),
-            room,
+            room: budget,
             found: Vec::new(),
         }
     }
@@ -182,14 +187,14 @@ impl<'a> Search<'a> {
     fn candidates(&mut self, first: u64) -> Vec<u64> {
         let index = self.history.records().index();
         let ledgers = self.ledgers.as_deref();
-        let room = &mut self.room;
+        let budget = &mut self.room;
         let mut rows = match (self.tags.first(), self.filter.ledger) {
-            (Some(tag), _) => room.look_up(index, first, Attribute::Tag(*tag), ledgers),
-            (None, None) => room.look_up(index, first, Attribute::Record, ledgers),
+            (Some(tag), _) => budget.look_up(index, first, Attribute::Tag(*tag), ledgers),
+            (None, None) => budget.look_up(index, first, Attribute::Record, ledgers),
             (None, Some(ledger)) if !self.by.has_in_ledger(UserRole::Reader, ledger) => Vec::new(),
             (None, Some(ledger)) => {
-                let mut rows = room.look_up(index, first, Attribute::Record, Some(&[ledger][..]));
-                rows.extend(room.look_up(index, first, Attribute::Tag(Tag::of_ledger(ledger)), ledgers));
+                let mut rows = budget.look_up(index, first, Attribute::Record, Some(&[ledger][..]));
+                rows.extend(budget.look_up(index, first, Attribute::Tag(Tag::of_ledger(ledger)), ledgers));
                 rows.sort_unstable();
                 rows
             }
@@ -198,7 +203,7 @@ impl<'a> Search<'a> {
             if rows.len() > FEW_ROWS {
                 // A record with many tags may have the others in another row, even in another run.
                 let others =
-                    [Attribute::Tag(*tag), Attribute::Spread].map(|of| room.look_up(index, first, of, ledgers));
+                    [Attribute::Tag(*tag), Attribute::Spread].map(|of| budget.look_up(index, first, of, ledgers));
                 rows.retain(|row| others.iter().any(|others| others.binary_search(row).is_ok()));
             }
         }
@@ -209,7 +214,8 @@ impl<'a> Search<'a> {
         (self.fragments.bytes + self.outcomes.bytes) as usize
     }
 
-    /// Adds the record of the outcome at a position, if it is wanted. The work does not tell whether a hidden one matches.
+    /// Adds the record of the outcome at a position, if it is wanted. It is charged first, so that the cost does not
+    /// reveal whether a hidden record matches.
     fn examine(&mut self, position: u64) {
         let before = self.bytes_read();
         let found = self.record(position);
@@ -229,7 +235,7 @@ impl<'a> Search<'a> {
     fn record(&mut self, position: u64) -> Option<(Timestamp, TxnId, Vec<u8>)> {
         let (txn, row) = (position < self.outcomes.len()).then(|| self.outcomes.once(position)).flatten()?;
         self.history.residents().shard_of(txn.first, row.origin(position)).filter(|_| !row.is_pinned)?;
-        if self.filter.is_committed.is_some_and(|it| it != (row.outcome == Outcome::Committed)) {
+        if self.filter.is_committed.is_some_and(|wanted| wanted != (row.outcome == Outcome::Committed)) {
             return None;
         }
         let len = self.fragments.len();
@@ -238,10 +244,10 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Where a window that ends at `until` begins, given the newest timestamp below that of each run. It covers the runs that reach its
-/// end, and the next few.
+/// Where a window that ends at `until` begins, given the newest timestamp below that of each run. It covers the runs
+/// that reach its end, and the next few.
 fn start(mut newest: Vec<Timestamp>, until: Timestamp, runs: u32) -> Timestamp {
-    newest.retain(|it| it.next() < until);
+    newest.retain(|timestamp| timestamp.next() < until);
     match newest.len().checked_sub((runs as usize).saturating_add(1)) {
         Some(index) => newest.select_nth_unstable(index).1.next(),
         None => Timestamp(0),

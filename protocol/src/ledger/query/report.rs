@@ -1,8 +1,8 @@
 //! Answers the [calls of reports](crate::message::report) from the applied state, a page at a time.
 //!
-//! Nothing is frozen for a reader. A page of accounts says how long the log of postings was when it was read. So a later page can
-//! take back exactly those postings beyond the cut that each account had then. Accounts and rows have the same positions on all
-//! replicas, so each page may come from another one.
+//! Nothing is frozen for a reader. Instead, each page of accounts reports the length of the log of postings when it was
+//! read. So a later page can subtract exactly those postings beyond the cut that each account included then. Accounts
+//! and rows have the same positions on all replicas, so each page may come from a different replica.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -28,7 +28,8 @@ use crate::planted::{Bug, planted};
 use crate::time::{Date, Dated, Timestamp};
 use crate::wire::codec::{Nothing, from_slice};
 
-/// The steps of a page, for each row that it may read. A step takes about as long as skipping an account, a name, or a run of rows.
+/// The steps of a page, for each row that it may read. A step takes about as long as skipping an account, a name, or a
+/// run of rows.
 const STEPS_PER_ROW: usize = 24;
 /// The steps for decoding a row, for finding an account or its name, and for a new line or account in the answer.
 const DECODE: usize = 12;
@@ -51,7 +52,7 @@ pub(crate) fn answer_report(
     mut names: Option<&mut Names>,
     rows: usize,
 ) -> Result<ReportAnswer, Why> {
-    assert!(!ledger.is_busy(), "a mark is only valid between two entries");
+    assert!(!ledger.is_busy(), "a watermark is only valid between two entries");
     let state = &ledger.state;
     let question =
         if let ReportCall::Page(question) = call { Some((question, end_at(ledger, question)?)) } else { None };
@@ -61,6 +62,7 @@ pub(crate) fn answer_report(
         return Ok(ReportAnswer::Loading(Nothing {}));
     }
     let Some((question, bookmark)) = question else { return Ok(ReportAnswer::Loaded(Nothing {})) };
+
     let names = names.as_deref();
     let steps = rows.saturating_mul(STEPS_PER_ROW);
     let page = |grouping| Page::new(state, question, names, grouping, steps);
@@ -90,7 +92,8 @@ pub(crate) fn answer_report(
     Ok(next.map_or_else(ReportAnswer::Missing, |next| page.end(next)))
 }
 
-/// Where the history ended at the bookmark, if this replica has the same shards and accounts, and all their rows below the cut.
+/// Where the history ended at the bookmark, if this replica has the same shards and accounts, and all their rows below
+/// the cut.
 fn end_at(ledger: &Ledger, question: &ReportQuestion) -> Result<HistoryCursor, Why> {
     let (epoch, end): (Epoch, HistoryCursor) = from_slice(question.bookmark.as_bytes()).map_err(|_| Why::Malformed)?;
     let own = planted!(Bug::ReportOfAnyEpoch => epoch, else ledger.view().map().epoch);
@@ -132,7 +135,7 @@ impl<'a> Page<'a> {
         grouping: &'a Grouping,
         steps: usize,
     ) -> Page<'a> {
-        let needs_codes = grouping.by == By::Code || grouping.chart.iter().any(|it| it.code.is_some());
+        let needs_codes = grouping.by == By::Code || grouping.chart.iter().any(|selector| selector.code.is_some());
         Page { state, question, names, grouping, needs_codes, lines: BTreeMap::new(), steps }
     }
 
@@ -162,6 +165,7 @@ impl<'a> Page<'a> {
         Ok(())
     }
 
+    /// Sums the current posted balances of the ledger's accounts.
     fn accounts(&mut self) -> Next {
         let state = self.state;
         for (place, row) in state.shards.accounts_from(AccountRef::of_number(self.question.from)) {
@@ -179,6 +183,7 @@ impl<'a> Page<'a> {
         Ok(None)
     }
 
+    /// Sums the postings at or above the cut that the pages of accounts have included.
     fn beyond(&mut self, pass: &BeyondPass, positions: Range<u64>) -> Next {
         let timestamps = self.question.cut..Timestamp(u64::MAX);
         let dates = Date(0)..=Date(u64::MAX);
@@ -194,6 +199,7 @@ impl<'a> Page<'a> {
         })
     }
 
+    /// Sums the postings below the cut that have the requested dates.
     fn postings(&mut self, pass: &PostingsPass) -> Next {
         let last = pass.until.filter(|_| !pass.with_later).map_or(u64::MAX, |until| until.0.saturating_sub(1));
         let window = Window {
@@ -212,13 +218,13 @@ impl<'a> Page<'a> {
         })
     }
 
-    /// Passes on the ledger's postings in a window, with their positions and the sides that count. No position tells a date, so it
-    /// examines all runs (hazard R6).
+    /// Calls `each` for the ledger's postings in a window, with their positions and the sides that count. It considers
+    /// all runs, because any position can have any date.
     fn read(&mut self, window: &Window, each: &dyn Fn(&mut Self, u64, &Posted) -> Result<(), AccountId>) -> Next {
         let state = self.state;
         let Range { start: mut next, end } = window.positions.clone();
         let log = state.history.posted();
-        let residents = state.history.residents();
+        let row_owners = state.history.residents();
         let mut scan = Scan::<PostedRow>::new(log.stored());
         let by = planted!(Bug::RunsByPostingDate => Dated::Posted, else window.dated);
         while next < end && self.steps > 0 {
@@ -234,7 +240,7 @@ impl<'a> Page<'a> {
                         if window.timestamps.contains(&row.moment().timestamp)
                             && window.dates.contains(&date(&row.posted, window.dated)) =>
                     {
-                        row.counted(next, residents).map_or(Ok(()), |posted| each(self, next, &posted))?;
+                        row.counted(next, row_owners).map_or(Ok(()), |posted| each(self, next, &posted))?;
                     }
                     _ => {}
                 }

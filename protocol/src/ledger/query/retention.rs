@@ -7,22 +7,24 @@ use crate::time::Date;
 /// A quiet group logs at most one entry for erasure in this many microseconds.
 const GRAIN: u64 = 1_000_000;
 
-/// The date at which an entry is needed, so that a change of a key or a stored reply is dropped (hazard R23).
+/// The date at which a key change or stored reply expires. An idle group must log an entry then, or it would keep
+/// deleted values forever.
 pub(crate) fn next_erasure(View { state }: View<'_>) -> Option<Date> {
     let period = state.capacity.retention()?;
     let oldest = key_changes::oldest(&state.shards).into_iter().chain(state.replies.oldest()).min()?;
     (oldest + period).0.checked_next_multiple_of(GRAIN).map(Date)
 }
 
-/// A date before which no value in the state was overwritten or deleted, and the data that has it. `None` if there is no such data.
-/// Examines every transaction in progress.
+/// A date before which no value in the state was overwritten or deleted, and the data that has it. `None` if there is
+/// no such data. Examines every transaction in progress.
 pub fn retained_since(View { state }: View<'_>) -> Option<(Date, &'static str)> {
-    let held = state.commits.participations().map(|it| it.since.date);
+    let held = state.commits.participations().map(|held| held.since.date);
     // A record has its operations until every participant has acknowledged the decision.
-    let decided = state.commits.all_coordinated().filter(|it| it.verdict.is_some()).map(|it| it.at.date);
+    let decided =
+        state.commits.all_coordinated().filter(|record| record.verdict.is_some()).map(|record| record.at.date);
     // A copy has the changes that its source kept when it was begun.
     let period = state.capacity.retention().unwrap_or_default();
-    let copies = state.moves.arrivals.values().map(|it| Date(it.begun.0.saturating_sub(period.0)));
+    let copies = state.moves.arrivals.values().map(|arrival| Date(arrival.begun.0.saturating_sub(period.0)));
     let all = [
         (key_changes::oldest(&state.shards), "a change of a key"),
         (state.replies.oldest(), "a stored reply"),

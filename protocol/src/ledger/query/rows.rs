@@ -1,7 +1,7 @@
 //! Reads single rows of the history: records, labels, pending transfers and outcomes.
 //!
-//! Each may need pages from the disk, and a record may be large. So a query has a budget, and the reads beyond it are answered with
-//! `Later`.
+//! Each may need pages from the disk, and a record may be large. So a query has a budget, and the reads beyond it are
+//! answered with `Later`.
 
 use super::holds;
 use super::read::{QueryState, lookup};
@@ -20,7 +20,8 @@ use crate::wire::codec::Nothing;
 const FULL: usize = REPLIES_LIMIT / 2;
 const _: () = assert!(2 * RECORD_LIMIT < FULL);
 
-/// Whether a decision that is on its way may change the answer. That on a name is taken here, so no client knows it yet.
+/// Whether an in-doubt transaction may change the answer. Records of names never wait: this group decides them, so no
+/// client can know more.
 fn is_in_doubt(state: &LedgerState, operation: &Operation) -> bool {
     let is_locked = |txn: &TxnId| state.admission.is_locked(&Lock::Pending(*txn));
     match operation {
@@ -36,7 +37,7 @@ pub(super) fn read(
     view: View<'_>,
     operation: &Operation,
     (by, settled): (&Grant, bool),
-    (looks, bytes): (&mut usize, usize),
+    (row_budget, bytes): (&mut usize, usize),
 ) -> Result<Reply, QueryState> {
     let state = view.state;
     let account = operation.subjects()[0].and_then(Subject::account).unwrap_or(AccountId(0));
@@ -56,13 +57,15 @@ pub(super) fn read(
         }),
         Operation::Hold(txn) => Reply::Hold(holds::current(state, txn, txn.first).map(Box::new)),
         Operation::Outcome(txn) => Reply::Recorded(
-            super::recorded::one(view, txn, &mut left).filter(|it| Access::whole(state, by).sees(it)).map(Box::new),
+            super::recorded::one(view, txn, &mut left)
+                .filter(|record| Access::whole(state, by).sees(record))
+                .map(Box::new),
         ),
         _ if found == Lookup::NotFound => Reply::Label(None),
         _ => Reply::Label(account.needs_label().then(|| transitions::label(&state.history, account)).flatten()),
     };
-    let reply = if bytes < FULL { look(looks, read) } else { None };
-    *looks = looks.saturating_sub(usize::MAX - left);
+    let reply = if bytes < FULL { look(row_budget, read) } else { None };
+    *row_budget = row_budget.saturating_sub(usize::MAX - left);
     Ok(reply.unwrap_or(Reply::Later(Nothing {})))
 }
 

@@ -1,15 +1,15 @@
 //! Computes account statements for a period.
 //!
-//! Rows are in the order of posting, and a transfer across groups is posted some time after its date. So a stored balance
-//! may include a transfer with a later date, and lack one with an earlier date. A statement therefore computes the balance
-//! at one end of its period, and adds up the listed changes from there.
+//! Rows are in the order of posting, and a transfer across groups is posted some time after its date. So a stored
+//! balance may include a transfer with a later date, and lack one with an earlier date. A statement therefore computes
+//! the balance at one end of its period, and adds up the listed changes from there.
 //!
-//! **The balance at a date** is the stored one before the account's first row of that date or later, plus the later rows
-//! with earlier dates. The index skips the runs without such dates, so only rows near the date are read. If that takes
-//! more than one request, the cursor carries the sum. The same works with effective dates.
+//! **The balance at a date** is the stored one before the account's first row of that date or later, plus the later
+//! rows with earlier dates. The index skips the runs without such dates, so only rows near the date are read. If that
+//! takes more than one request, the cursor carries the sum. The same works with effective dates.
 //!
-//! **An account that does not store its balances** has its postings instead. Its balance at a date is the present one, less the
-//! postings of that date or later.
+//! **An account that does not store its balances** has its postings instead. Its balance at a date is the present one,
+//! less the postings of that date or later.
 
 use super::cursor::{AccountRows, ForeignCursor, Owner, Page, Place, content, cursor, fingerprint, wanted};
 use crate::ids::{AccountId, TransferId};
@@ -75,46 +75,59 @@ fn entry(BalanceRow { after, change, cause, .. }: &BalanceRow) -> Entry {
 }
 
 /// A page of an account's balances or entries, or its balance at a date.
-pub(super) fn page(state: &LedgerState, list: &List, owner: Owner, looks: &mut usize) -> Result<Page, ForeignCursor> {
-    let Owner { account, term, stay } = owner;
+pub(super) fn page(
+    state: &LedgerState,
+    list: &List,
+    owner: Owner,
+    row_budget: &mut usize,
+) -> Result<Page, ForeignCursor> {
+    let Owner { account, term: generation, stay: period } = owner;
     let Lookup::Local(place) = state.shards.lookup(account) else { return Ok((list.of.no_rows(), None, Vec::new())) };
+
+    // Read the stored balances if the account has them, and otherwise derive rows from its postings.
     let live = state.shards.row(place);
     let balances = state.history.balances();
     let posted = state.history.posted();
-    let stored = |at| balances.at(at).filter(|row| stay.has(row.origin(at)));
-    let derived = |at| change_by(&posted.at(at).filter(|row| stay.has(row.origin(at)))?, account);
+    let stored = |at| balances.at(at).filter(|row| period.has(row.origin(at)));
+    let derived = |at| change_by(&posted.at(at).filter(|row| period.has(row.origin(at)))?, account);
     let of = Attribute::Account(account);
     let fingerprint = |row: &BalanceRow| fingerprint(&(row.after, row.change, row.cause));
     let is_stored = live.flags.has(Flags::HISTORY) || matches!(list.of, ListOf::Balances(_));
     let (index, all, row): (_, _, &dyn Fn(u64) -> Option<BalanceRow>) = if is_stored {
-        (balances.index(), stay.since.balances..balances.len(), &stored)
+        (balances.index(), period.since.balances..balances.len(), &stored)
     } else {
-        (posted.index(), stay.since.posted..posted.len(), &derived)
+        (posted.index(), period.since.posted..posted.len(), &derived)
     };
-    let rows = AccountRows { index, all, row, of, term, fingerprint };
+    let rows = AccountRows { index, all, row, of, term: generation, fingerprint };
+
+    // Without a period, the stored balances can be listed as they are.
     if matches!(list.of, ListOf::Balances(_)) && list.since.is_none() && list.until.is_none() {
-        let (rows, next) = rows.page(list, content(list)?, |_| true, looks);
+        let (rows, next) = rows.page(list, content(list)?, |_| true, row_budget);
         let rows = rows.iter().map(|row| row.after).collect();
         return Ok((ListedRows::Balances(rows), next.as_ref().map(cursor), Vec::new()));
     }
+
     let newest = rows.all.end.saturating_sub(1);
     let (step, position, totals) = if is_stored {
         (Step::FindFirst, rows.all.start, AccountTotals::default())
     } else {
         (Step::TakeLater, newest, AccountTotals::posted(live.balances.debits_posted, live.balances.credits_posted))
     };
-    let start = Progress { step, place: Place { term, position, is_seeking: false, last: 0 }, totals, newest };
+    let start =
+        Progress { step, place: Place { term: generation, position, is_seeking: false, last: 0 }, totals, newest };
     // Before the first row was returned, a move makes the statement begin again.
-    let from = content::<Progress>(list)?.filter(|from| from.place.term == term || from.place.last != 0);
+    let from = content::<Progress>(list)?.filter(|from| from.place.term == generation || from.place.last != 0);
     let (rows, next) = match list.of {
         ListOf::BalanceAt(_) => {
             let at = blank(account, TransferId(0), list.until.unwrap_or(state.clock.date));
-            match open(&rows, &List { newest: true, from: None, ..*list }, from.unwrap_or(start), looks) {
-                Ok(found) => (ListedRows::Balances(vec![found.map_or(at, |it| it.totals.in_row(at))]), None),
+            match open(&rows, &List { newest: true, from: None, ..*list }, from.unwrap_or(start), row_budget) {
+                Ok(found) => {
+                    (ListedRows::Balances(vec![found.map_or(at, |progress| progress.totals.in_row(at))]), None)
+                }
                 Err(next) => (list.of.no_rows(), Some(next)),
             }
         }
-        _ => listed(&rows, list, from.unwrap_or(start), looks),
+        _ => listed(&rows, list, from.unwrap_or(start), row_budget),
     };
     Ok((rows, next.as_ref().map(cursor), Vec::new()))
 }
@@ -124,14 +137,15 @@ fn listed(
     rows: &AccountRows<'_, BalanceRow>,
     list: &List,
     from: Progress,
-    looks: &mut usize,
+    row_budget: &mut usize,
 ) -> (ListedRows, Option<Progress>) {
-    let mut progress = match open(rows, list, from, looks) {
+    let mut progress = match open(rows, list, from, row_budget) {
         Ok(Some(progress)) => progress,
         ended => return (list.of.no_rows(), ended.err()),
     };
     let are_entries = matches!(list.of, ListOf::Entries(_));
-    let (mut found, next) = rows.page(list, Some(progress.place), |row| !are_entries || row.change.posted > 0, looks);
+    let (mut found, next) =
+        rows.page(list, Some(progress.place), |row| !are_entries || row.change.posted > 0, row_budget);
     let totals = &mut progress.totals;
     for row in &mut found {
         let after = if list.newest { *totals } else { totals.with(&row.change) };
@@ -146,16 +160,16 @@ fn listed(
     (shown, next.map(|place| Progress { place, ..progress }))
 }
 
-/// Computes the balance at the date where the list begins; `None` if there is no row on the listed side of that date. The error
-/// is where to continue after the budget has ended.
+/// Computes the balance at the date where the list begins; `None` if there is no row on the listed side of that date.
+/// The error is where to continue after the budget has ended.
 fn open(
     rows: &AccountRows<'_, BalanceRow>,
     list: &List,
     mut progress: Progress,
-    looks: &mut usize,
+    row_budget: &mut usize,
 ) -> Result<Option<Progress>, Progress> {
     while progress.step != Step::List {
-        let Some(next) = search(rows, list, progress, looks) else { return Ok(None) };
+        let Some(next) = search(rows, list, progress, row_budget) else { return Ok(None) };
         if next.step == progress.step {
             return Err(next);
         }
@@ -165,7 +179,7 @@ fn open(
 }
 
 /// Continues a step of [`open`]. Stays at it if the budget ends.
-fn search(rows: &AccountRows<'_, BalanceRow>, list: &List, from: Progress, looks: &mut usize) -> Option<Progress> {
+fn search(rows: &AccountRows<'_, BalanceRow>, list: &List, from: Progress, row_budget: &mut usize) -> Option<Progress> {
     let all = rows.all.clone();
     let position = from.place.position;
     let date = if list.newest { list.until.unwrap_or(Date(u64::MAX)) } else { list.since.unwrap_or_default() };
@@ -181,12 +195,13 @@ fn search(rows: &AccountRows<'_, BalanceRow>, list: &List, from: Progress, looks
     if since.is_some() && list.newest && list.until.is_none() {
         search.positions = 0..0;
     }
+
     let at = |step, position, totals| Some(Progress { step, place: Place { position, ..from.place }, totals, ..from });
     if let Step::AddLate | Step::TakeLater = from.step {
-        let found = rows.index.find(search, looks, |position| rows.at(position));
-        let totals = found.rows.iter().fold(from.totals, |totals, it| match from.step {
-            Step::AddLate => planted!(Bug::LateEntriesLeftOut => totals, else totals.with(&it.row.change)),
-            _ => totals.without(&it.row.change),
+        let found = rows.index.find(search, row_budget, |position| rows.at(position));
+        let totals = found.rows.iter().fold(from.totals, |totals, found| match from.step {
+            Step::AddLate => planted!(Bug::LateEntriesLeftOut => totals, else totals.with(&found.row.change)),
+            _ => totals.without(&found.row.change),
         });
         // Newer rows are not in the sum, so a list of the newest rows must not see them.
         let newest = if from.step == Step::AddLate { all.end.saturating_sub(1) } else { from.newest };
@@ -195,7 +210,8 @@ fn search(rows: &AccountRows<'_, BalanceRow>, list: &List, from: Progress, looks
             None => at(Step::List, if list.newest { newest } else { all.start }, totals),
         };
     }
-    match (rows.index.first(search, looks, |position| rows.at(position)), from.step) {
+
+    match (rows.index.first(search, row_budget, |position| rows.at(position)), from.step) {
         (Err(next), step) => at(step, next, from.totals),
         (Ok(Some(first)), Step::FindFirst) => {
             at(Step::AddLate, first.position, AccountTotals::of(&first.row.after).without(&first.row.change))

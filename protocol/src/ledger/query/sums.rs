@@ -1,8 +1,9 @@
 //! Computes a group's part of a trial balance: the sums of a ledger's accounts at a cut, by code.
 //!
-//! Once the group's mark has reached the cut, its accounts have every change below the cut, and some beyond it. These are all behind
-//! the reader's bookmark, because the cut is above everything that the group had applied then. So the sums are those of a frozen copy
-//! of the accounts, less the rows since the bookmark that are not below the cut. Both are read in slices, while the ledger continues.
+//! Once the group's watermark has reached the cut, its accounts include every change below the cut, and some above it.
+//! The latter all come after the reader's bookmark, because the cut is above everything that the group had applied
+//! then. So the sums are those of a frozen copy of the accounts, minus the rows since the bookmark that are at or above
+//! the cut. Both are read in slices, while the ledger continues.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,8 +47,8 @@ pub(crate) struct Summing {
 /// Where the history ended at a bookmark.
 ///
 /// # Errors
-/// If the bookmark is not one, the group has got or lost data since, or more than `rows` would have to be read. A client can make up
-/// a bookmark, so only this limit bounds the work.
+/// If the bookmark is not one, the group has got or lost data since, or more than `rows` would have to be read. A
+/// client can make up a bookmark, so only this limit bounds the work.
 pub(crate) fn since_bookmark(ledger: &Ledger, bookmark: &Cursor, rows: u64) -> Result<HistoryCursor, Why> {
     let (epoch, from): (Epoch, HistoryCursor) = from_slice(bookmark.as_bytes()).map_err(|_| Why::Malformed)?;
     let behind = HistoryCursor { balances: u64::MAX, ..from }.rows_until(ledger.timeline().end());
@@ -55,7 +56,7 @@ pub(crate) fn since_bookmark(ledger: &Ledger, bookmark: &Cursor, rows: u64) -> R
 }
 
 impl Summing {
-    /// Freezes the accounts. The group's mark must have reached the cut.
+    /// Freezes the accounts. The group's watermark must have reached the cut.
     ///
     /// # Panics
     /// If an entry is partly applied.
@@ -70,7 +71,8 @@ impl Summing {
         Summing { ledger, cut, epoch, next: from.earliest(end), end, accounts, codes }
     }
 
-    /// Does about as much as reading `rows` rows of the history. Returns the result once it is complete. May be called within an entry.
+    /// Does about as much as reading `rows` rows of the history. Returns the result once it is complete. May be called
+    /// within an entry.
     ///
     /// # Errors
     /// If something moves before the history is read, because other rows count then.
@@ -83,6 +85,7 @@ impl Summing {
             self.take_back_creations(state, rows as u64);
             return Ok(None);
         }
+
         let mut left = rows * ACCOUNTS_PER_ROW;
         while left > 0 {
             let Some((_, _, accounts, _)) = self.accounts.pop() else { return Ok(Some(self.result())) };
@@ -141,7 +144,11 @@ impl Summing {
             let accounts = u64::try_from(sum.accounts).unwrap_or_default();
             CodeTotals { code: *code, accounts, debits: sum.debits, credits: sum.credits }
         };
-        let codes = self.codes.iter().map(row).filter(|it| it.accounts > 0 || it.debits.max(it.credits) > Total::ZERO);
+        let codes = self
+            .codes
+            .iter()
+            .map(row)
+            .filter(|totals| totals.accounts > 0 || totals.debits.max(totals.credits) > Total::ZERO);
         TrialBalance { cut: self.cut, codes: codes.collect() }
     }
 }

@@ -1,4 +1,5 @@
-//! A group's changes in the order of all changes of the cluster, and its mark. `docs/internals/cut.md` has the rules, C1 to C5.
+//! A group's changes in the cluster-wide order of timestamps, and its watermark. `docs/internals/change-stream.md`
+//! explains how timestamps are assigned.
 
 use std::ops::Range;
 
@@ -19,7 +20,7 @@ use crate::placement::map::Ownership;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
 
-/// Tells which changes a group has, and which it may still get.
+/// Answers which changes a group has, and which it may still get.
 #[derive(Clone, Copy)]
 pub struct Timeline<'a> {
     state: &'a LedgerState,
@@ -43,9 +44,12 @@ impl<'a> Timeline<'a> {
         self.state.clock.next()
     }
 
-    /// The mark: the shards and accounts that are here will never get another row with a lower timestamp, or with an earlier date,
-    /// in this group or a later one. It is a function of the applied entries, so it is true on any replica, however stale. Only
-    /// valid between two entries.
+    /// The watermark: the shards and accounts that are here will never get another row with a lower timestamp or an
+    /// earlier date, in this group or a later one.
+    ///
+    /// A future row comes either from a new operation, which takes at least the next moment, or from the decision on an
+    /// open vote, which is not below that vote. Both bounds follow from applied entries, so the watermark is true on
+    /// any replica, however stale. It is only valid between two entries.
     pub fn mark(self) -> Moment {
         self.state.commits.earliest_vote().into_iter().fold(self.next(), Moment::earliest)
     }
@@ -55,7 +59,7 @@ impl<'a> Timeline<'a> {
         self.state.history.end()
     }
 
-    /// The shards for which the mark speaks.
+    /// The shards that the watermark covers.
     pub(super) fn shards(self) -> Vec<Ownership> {
         let map = self.state.shards.map();
         let group = self.state.shards.group();
@@ -67,7 +71,7 @@ impl<'a> Timeline<'a> {
         self.state.shards.map().owners.contains(&GroupId::NONE)
     }
 
-    /// How far the group is.
+    /// The group's latest timestamp, its shards, and a bookmark at the end of its history.
     pub fn now(self) -> GroupNow {
         let map = self.state.shards.map();
         let shards = self.shards();
@@ -75,8 +79,8 @@ impl<'a> Timeline<'a> {
         GroupNow { last, shards, bookmark: cursor(&(map.epoch, self.end())) }
     }
 
-    /// Whether an account will never get another row that is dated before `until`. This is the mark of one account: what is in doubt
-    /// at others does not matter.
+    /// Whether an account will never get another row that is dated before `until`. Unlike the watermark, this ignores
+    /// transactions that are in doubt at other accounts.
     ///
     /// # Errors
     /// If the account belongs to another group, or the user may not read it.
@@ -93,9 +97,13 @@ impl<'a> Timeline<'a> {
         Access::whole(state, by).subject(UserRole::Reader, Subject::Account(account))?;
         let is_in_doubt = match found {
             Lookup::Local(place) => {
-                let touches = |held: &Participation| held.needs.effects.as_slice().iter().any(|it| it.place == place);
+                let touches =
+                    |held: &Participation| held.needs.effects.as_slice().iter().any(|effect| effect.place == place);
                 state.commits.is_any_held(Some(until), Date(u64::MAX), touches)
-                    || state.commits.bundles.is_any_held(Some(until), Date(u64::MAX), |it| it.place == Some(place))
+                    || state
+                        .commits
+                        .bundles
+                        .is_any_held(Some(until), Date(u64::MAX), |bundled| bundled.place == Some(place))
             }
             _ => state.is_being_created(account),
         };
@@ -107,8 +115,9 @@ impl<'a> Timeline<'a> {
         self.state.admission.fences.of(ledger)
     }
 
-    /// Whether the shards that are here will never admit another transfer that counts before a fence, in this group or a later one.
-    /// A frozen shard may have been sealed before the fence was set, and would leave without it (hazard R10).
+    /// Whether the shards that are here will never admit another transfer that counts before a fence, in this group or
+    /// a later one. That is false while a shard is frozen: it may have been sealed before the fence was set, and would
+    /// leave without it.
     ///
     /// # Errors
     /// If the group cannot take the fence.
@@ -117,7 +126,7 @@ impl<'a> Timeline<'a> {
         if !admission.fences.has_room_for(&[fence]) {
             return Err(Unfenced::Full);
         }
-        let is_sealed = moves.undecided().any(|it| matches!(it.phase, DeparturePhase::Frozen(_)));
+        let is_sealed = moves.undecided().any(|departure| matches!(departure.phase, DeparturePhase::Frozen(_)));
         Ok(fence.before == Date(0) || (fence.before <= self.fence(fence.ledger).min(clock.date) && !is_sealed))
     }
 

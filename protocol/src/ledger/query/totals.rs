@@ -76,7 +76,7 @@ impl RunningTotals {
         }
     }
 
-    fn add(&mut self, shard: ShardId, position: u32, row: &AccountRow, terms: Terms) {
+    fn add(&mut self, shard: ShardId, position: u32, row: &AccountRow, controls: Terms) {
         if row.id == ShardMap::reserved(shard) && row.has_moved() {
             self.totals.reserved_moved += 1;
         }
@@ -85,7 +85,7 @@ impl RunningTotals {
         totals.credits = totals.credits.wrapping_add(row.balances.credits_posted);
         totals.debits_pending = totals.debits_pending.wrapping_add(row.balances.debits_pending);
         totals.credits_pending = totals.credits_pending.wrapping_add(row.balances.credits_pending);
-        accounts::digest(shard, position, &(row.account(terms), row.standing()), &mut self.sum);
+        accounts::digest(shard, position, &(row.account(controls), row.standing()), &mut self.sum);
     }
 
     /// Checks and returns the totals after the last account.
@@ -119,9 +119,9 @@ impl TotalsScan {
     pub fn go_on(mut self, accounts: usize) -> Result<Totals, Box<TotalsScan>> {
         let mut looked_at = 0;
         while looked_at < accounts {
-            let Some((shard, first, rows, terms)) = self.accounts.pop() else { return Ok(self.running.end()) };
+            let Some((shard, first, rows, controls)) = self.accounts.pop() else { return Ok(self.running.end()) };
             for (row, position) in rows.iter().zip(first as u32..) {
-                self.running.add(shard, position, row, terms.get(position as usize));
+                self.running.add(shard, position, row, controls.get(position as usize));
             }
             looked_at += rows.len();
         }
@@ -168,7 +168,7 @@ impl LedgerState {
     /// Flips a bit of the first account's balance, like faulty memory: for tests of the checks that must detect it.
     pub(crate) fn damage(&mut self) {
         let first = self.shards.accounts_from(AccountRef::default()).next().map(|(place, _)| place);
-        for place in first {
+        if let Some(place) = first {
             self.shards.row_mut(place).balances.credits_posted ^= 1;
         }
     }

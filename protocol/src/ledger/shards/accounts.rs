@@ -23,7 +23,7 @@ pub(crate) enum Lookup {
     Local(AccountRef),
     /// The id belongs to this group, but there is no such account.
     NotFound,
-    /// The id belongs to another group: its birth shard does, or the account has left it (rule M1).
+    /// The id belongs to another group: either its birth shard is there, or the account has moved there.
     Remote,
     /// The id is outside all ranges, so the account can never exist.
     Unowned,
@@ -89,7 +89,7 @@ pub(crate) enum Residence {
     Departed,
 }
 
-/// What snapshots and copies say about a row besides its account.
+/// The status that snapshots and copies store with each account.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Standing {
     /// No transfer was posted to the account.
@@ -106,7 +106,8 @@ wire_tags!(Standing { 1 => Unused, 2 => Posted, 3 => Departed });
 #[repr(C, packed(4))]
 struct UserData(u128, u64, u32);
 
-/// An account with the data that the group stores with it, except for its [terms](super::terms). It fits two cache lines.
+/// An account and the group's bookkeeping for it, except for its [controls](super::controls). It fits in two cache
+/// lines.
 #[derive(Clone)]
 #[repr(align(64))]
 pub(crate) struct AccountRow {
@@ -121,7 +122,8 @@ pub(crate) struct AccountRow {
     /// Whether any transfer was posted here since the account was opened.
     pub(crate) has_posted: bool,
     pub(crate) residence: Residence,
-    /// False only if the account has no terms, and is not overdrawn. Not part of the replicated state: it only saves lookups.
+    /// False only if the account has no controls and is not overdrawn. It saves lookups, and is not part of the
+    /// replicated state.
     pub(crate) is_updated: bool,
     /// The slot of the last change ([`versions`](super::versions)). Not part of the replicated state.
     pub(crate) version: Slot,
@@ -156,15 +158,15 @@ impl AccountRow {
     pub(super) fn stored(
         map: &ShardMap,
         shard: ShardId,
-        (account, standing): (Account, Standing),
+        (account, status): (Account, Standing),
         version: Slot,
     ) -> AccountRow {
-        let residence = match standing {
+        let residence = match status {
             Standing::Departed => Residence::Departed,
             _ if map.shard_of(account.id) == Some(shard) => Residence::Native,
             _ => Residence::Guest,
         };
-        AccountRow { has_posted: standing == Standing::Posted, residence, ..AccountRow::new(account, version) }
+        AccountRow { has_posted: status == Standing::Posted, residence, ..AccountRow::new(account, version) }
     }
 
     /// The row that the account leaves behind.
@@ -181,7 +183,7 @@ impl AccountRow {
         }
     }
 
-    /// Whether a row from outside can be in a shard: only ordinary accounts move, and they take their money along.
+    /// Validates a row from a snapshot or a copy: only ordinary accounts move, and they leave no balance behind.
     pub(super) fn is_possible(&self, map: &ShardMap) -> bool {
         let can_move = || map.shard_of(self.id).is_some() && !map.layout.is_reserved(self.id);
         match self.residence {
@@ -196,8 +198,8 @@ impl AccountRow {
         self.id == account && self.residence != Residence::Departed
     }
 
-    /// The account, if it has these terms.
-    pub(crate) fn account(&self, terms: Terms) -> Account {
+    /// The account as clients see it, with these controls.
+    pub(crate) fn account(&self, controls: Terms) -> Account {
         let AccountRow { id, ledger, code, flags, .. } = *self;
         let UserData(user_data_128, user_data_64, user_data_32) = self.user_data;
         let Balances { debits_pending, debits_posted, credits_pending, credits_posted } = self.balances;
@@ -213,7 +215,7 @@ impl AccountRow {
             debits_posted,
             credits_pending,
             credits_posted,
-            terms,
+            terms: controls,
         }
     }
 
@@ -263,8 +265,8 @@ impl AccountRow {
 }
 
 /// Adds the row at a position to a digest, except for derived data.
-pub(crate) fn digest(shard: ShardId, position: u32, (account, standing): &(Account, Standing), sum: &mut DigestSum) {
-    sum.row(b'a', &[account, &shard, &position, standing]);
+pub(crate) fn digest(shard: ShardId, position: u32, (account, status): &(Account, Standing), sum: &mut DigestSum) {
+    sum.row(b'a', &[account, &shard, &position, status]);
 }
 
 /// Accounts per chunk, the unit of packing after a snapshot. Smaller chunks make changes cheaper, larger ones
@@ -272,22 +274,28 @@ pub(crate) fn digest(shard: ShardId, position: u32, (account, standing): &(Accou
 pub(super) const CHUNK: usize = 32;
 
 impl Shards {
-    /// Creates an account whose id is [`NotFound`](Lookup::NotFound), in the entry at `slot`.
+    /// Creates an account whose id is [`NotFound`](AccountLookup::NotFound), in the entry at `slot`.
     pub(crate) fn create(&mut self, account: Account, slot: Slot) {
         let shard = self.map.shard_of(account.id).expect("an id that was not found belongs to a shard of this group");
         self.add_ledger(account.ledger);
         insert(self, shard, account, slot.next());
     }
 
-    /// Looks up pairs of accounts. Makes memory fetch the data for all of them at the same time.
+    /// Looks up pairs of accounts. It makes several passes over them, so that their cache misses overlap.
     pub(crate) fn lookup_all(&self, pairs: &[[AccountId; 2]], found: &mut Vec<[Lookup; 2]>) {
         let accounts = pairs.as_flattened();
+
+        // Load the index buckets, and find the likely row of each account without reading it.
         black_box(accounts.iter().fold(0, |all, account| all | self.index.peek(account)));
         let mut likely: SmallVec<[Option<AccountRef>; 64]> = SmallVec::new();
         let is_here = |number| self.has(AccountRef::of_number(number));
         likely.extend(accounts.iter().map(|account| self.index.find(account, is_here).map(AccountRef::of_number)));
-        let ends = |row: &AccountRow| row.balances.debits_pending as u64 | u64::from(row.busy); // One in each cache line.
+
+        // Load these rows, by reading one field in each of their cache lines.
+        let ends = |row: &AccountRow| row.balances.debits_pending as u64 | u64::from(row.busy);
         black_box(likely.iter().flatten().fold(0, |all, place| all | ends(self.row(*place))));
+
+        // Confirm each guess, or fall back to a full lookup.
         let lookup = |at: usize| match likely[at] {
             Some(place) if self.row(place).is_live(accounts[at]) => Lookup::Local(place),
             _ => self.lookup(accounts[at]),
@@ -297,16 +305,17 @@ impl Shards {
 
     pub(super) fn place(&self, account: AccountId) -> Option<AccountRef> {
         // The index also has departed rows, and the accounts of shards that have left, or are arriving.
-        let is = |number| {
+        let is_match = |number| {
             let place = AccountRef::of_number(number);
             self.own.get(place.shard).and_then(|shard| shard.at(place.position)).is_some_and(|row| row.is_live(account))
         };
-        self.index.find(&account, is).map(AccountRef::of_number)
+        self.index.find(&account, is_match).map(AccountRef::of_number)
     }
 
-    /// Looks up an id. Reserved accounts, such as homes of names, are [`NotFound`](Lookup::NotFound) in their group.
+    /// Looks up an id. Reserved accounts, such as homes of names, are [`NotFound`](AccountLookup::NotFound) in their
+    /// group.
     pub(crate) fn lookup(&self, account: AccountId) -> Lookup {
-        // No home of names is in the index, and searching for one would wait for memory.
+        // Homes of names are never in the index, so avoid the cache miss.
         if !account.is_name_home()
             && let Some(place) = self.place(account)
         {
@@ -317,6 +326,8 @@ impl Shards {
         if anchor != account && self.place(anchor).is_some() {
             return Lookup::NotFound;
         }
+
+        // An account that has moved away must not look missing, or it could be created a second time.
         let anchor = planted!(Bug::HomeAtBirthShard => account, else anchor);
         let has_left =
             |shard: &Shard| planted!(Bug::DepartedIsMissing => false, else shard.tenants.away.contains(&anchor));
@@ -371,7 +382,7 @@ fn insert(shards: &mut Shards, id: ShardId, account: Account, version: Slot) {
 }
 
 /// Appends a row to a shard that has none of its account.
-pub(super) fn push(shards: &mut Shards, id: ShardId, row: AccountRow, terms: Terms) -> AccountRef {
+pub(super) fn push(shards: &mut Shards, id: ShardId, row: AccountRow, controls: Terms) -> AccountRef {
     let account = row.id;
     let is_reserved = shards.is_reserved(row.id);
     let shard = shards.own.get_mut(id).expect("accounts are created in the shards of this group");
@@ -383,7 +394,7 @@ pub(super) fn push(shards: &mut Shards, id: ShardId, row: AccountRow, terms: Ter
     }
     shard.tenants.add(&shards.map, id, &row);
     let position = u32::try_from(shard.accounts.push(row)).expect("a shard has fewer than 2^32 accounts");
-    shard.terms.set(position as usize, terms);
+    shard.terms.set(position as usize, controls);
     shard.is_opened |= is_reserved;
     let place = AccountRef { shard: id, position };
     if !is_reserved {
@@ -395,11 +406,11 @@ pub(super) fn push(shards: &mut Shards, id: ShardId, row: AccountRow, terms: Ter
 /// The row of an account in a shard of this group, even if the account has left.
 pub(super) fn row_in(shards: &Shards, id: ShardId, account: AccountId) -> Option<AccountRef> {
     let shard = shards.own.get(id)?;
-    let is = |number| {
+    let is_match = |number| {
         let place = AccountRef::of_number(number);
         place.shard == id && shard.has_at(place.position, account)
     };
-    shards.index.find(&account, is).map(AccountRef::of_number)
+    shards.index.find(&account, is_match).map(AccountRef::of_number)
 }
 
 impl Shard {
@@ -443,8 +454,7 @@ pub(super) fn row_mut(shards: &mut [Option<Shard>], place: AccountRef) -> &mut A
     shard.accounts.at_mut(position)
 }
 
-/// A row of a snapshot: the shard, the account, and its standing. Within a shard, rows are in
-/// the order of creation.
+/// A row of a snapshot: the shard, the account, and its status. Within a shard, rows are in the order of creation.
 pub(crate) type SnapshotRow = (ShardId, Account, Standing);
 
 impl Shards {
@@ -464,7 +474,7 @@ pub(crate) fn opening(shards: &Shards) -> u64 {
     shards.accounts.opening
 }
 
-/// Takes the number of opening accounts from the founding, because no snapshot has it.
+/// Takes the number of opening accounts from the genesis, because snapshots do not store it.
 pub(crate) fn set_opening(shards: &mut Shards, genesis: &Genesis) {
     shards.accounts.opening = genesis.accounts;
 }
@@ -496,6 +506,8 @@ pub(super) fn open(shards: &mut Shards, genesis: &Genesis) {
             }
         }
     }
+
+    // Each shard's reserved account takes the matching debits, so that the books balance.
     for shard in genesis.map.shards_of(genesis.group) {
         let id = ShardMap::reserved(shard);
         let accounts = shards.own.get(shard).map_or(0, |shard| shard.accounts.len()) as u128;
@@ -507,16 +519,16 @@ pub(super) fn open(shards: &mut Shards, genesis: &Genesis) {
 
 /// Loads the next row of a snapshot, taken before `slot`, and adds it to a digest.
 pub(crate) fn load(shards: &mut Shards, row: SnapshotRow, slot: Slot, sum: &mut DigestSum) -> Result<(), Fault> {
-    let (shard, account, standing) = row;
+    let (shard, account, status) = row;
     if !shards.own().has(shard) {
         return Err("an account in a shard of another group");
     }
-    let row = AccountRow::stored(&shards.map, shard, (account, standing), slot);
-    let is_twice = standing != Standing::Departed && has_id(shards, shard, account.id);
+    let row = AccountRow::stored(&shards.map, shard, (account, status), slot);
+    let is_twice = status != Standing::Departed && has_id(shards, shard, account.id);
     if !row.is_possible(&shards.map) || is_twice || row_in(shards, shard, account.id).is_some() {
         return Err("an account in a shard that cannot have it, or twice");
     }
     let place = push(shards, shard, row, account.terms);
-    digest(shard, place.position, &(account, standing), sum);
+    digest(shard, place.position, &(account, status), sum);
     Ok(())
 }

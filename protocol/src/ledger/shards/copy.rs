@@ -1,12 +1,13 @@
 //! Copies a shard's accounts, keys and pending transfers while they keep changing.
 //!
-//! The source copies in rounds, like the memory of a virtual machine that migrates (Clark et al., "Live Migration of Virtual
-//! Machines", 2005). For each round it takes an [`Image`], which shares its chunks with the shard. What has changed since the
-//! round before is in the chunks that the two images do not share. So finding it takes a comparison of pointers, and
-//! requests only pay for copying a chunk at its first change (hazard G21).
+//! The source copies in rounds, like the memory of a virtual machine that migrates (Clark et al., "Live Migration of
+//! Virtual Machines", 2005). For each round it takes an [`Image`], which shares its chunks with the shard. What has
+//! changed since the round before is in the chunks that the two images do not share. So finding it takes a comparison
+//! of pointers, and requests only pay for copying a chunk at its first change. The last round, during which the shard
+//! is frozen, is short even for a large shard.
 //!
-//! The accounts of an account move, with their pending transfers, are few. They are gathered into a shard of their own once they
-//! are frozen, which is then copied in the same way.
+//! The accounts of an account move, with their pending transfers, are few. They are gathered into a shard of their own
+//! once they are frozen, which is then copied in the same way.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -43,13 +44,14 @@ const SKIP: usize = 64;
 /// The new state of a row.
 #[derive(Clone)]
 pub(crate) enum TableRow {
-    /// The position of an account, the account, and its standing.
+    /// The position of an account, the account, and its status.
     Account((u32, Account, Standing)),
     /// A key that was written or deleted.
     Key(KeyRow),
     /// A position among the open pending transfers, and its row unless it is vacant.
     Pending((u64, Option<PendingRow>)),
-    /// Comes before all other rows, including those of the history. In a move of accounts it may come again, and empties the tables.
+    /// Comes before all other rows, including those of the history. In a move of accounts it may come again, and
+    /// empties the tables.
     Manifest(Manifest),
     /// A recent change of a key, or how many were dropped.
     KeyChange(KeyChangeRow),
@@ -67,33 +69,35 @@ pub(crate) struct KeyRow {
 }
 wire_struct!(KeyRow { key, value; by });
 
-/// What the layout does not tell about the contents of a move. It is not sent for a shard without moved accounts.
+/// The accounts of a move that are not in their birth shards, and so cannot be derived from the layout. It is not sent
+/// for a shard without moved accounts.
 #[derive(Clone, Default, Eq, PartialEq)]
 pub(crate) struct Manifest {
-    /// The accounts of an account move, or the guests of a shard; sorted, each with its shard at the target.
+    /// The accounts of an account move, or those that have moved into a shard; sorted, each with its shard at the
+    /// target.
     hosts: Vec<(AccountId, ShardId)>,
-    /// The crossings of a shard.
+    /// The shard's checksum of the accounts that have moved in and out.
     pub(super) crossings: u64,
 }
 wire_struct!(Manifest { hosts, crossings });
 
 impl Manifest {
-    fn of(shards: &Shards, cargo: Cargo<'_>) -> Manifest {
-        match cargo {
+    fn of(shards: &Shards, payload: Cargo<'_>) -> Manifest {
+        match payload {
             Cargo::Shard(id) => {
                 let list = tenants::guests(shards, id).expect("only the group of a shard copies it");
                 Manifest {
-                    hosts: list.accounts.iter().map(|guest| (*guest, id)).collect(),
+                    hosts: list.accounts.iter().map(|moved_account| (*moved_account, id)).collect(),
                     crossings: list.of.guests.crossings,
                 }
             }
             Cargo::Accounts(all) => {
-                Manifest { hosts: all.iter().map(|it| (it.account, it.host)).collect(), crossings: 0 }
+                Manifest { hosts: all.iter().map(|moving| (moving.account, moving.host)).collect(), crossings: 0 }
             }
         }
     }
 
-    /// Whether it can be that of the copy of shard `id`, or of accounts.
+    /// Whether it is valid for a copy of shard `id`, or of accounts.
     fn is_possible(&self, map: &ShardMap, id: ShardId) -> bool {
         let is_of_accounts = id == ShardId::NONE;
         let can_move = |(account, host): &(AccountId, ShardId)| {
@@ -121,8 +125,8 @@ impl TableRow {
         TableRow::Key(KeyRow { key: key.clone(), value: value.cloned(), by })
     }
 
-    fn account(position: usize, (account, standing): (Account, Standing)) -> TableRow {
-        TableRow::Account((position as u32, account, standing))
+    fn account(position: usize, (account, status): (Account, Standing)) -> TableRow {
+        TableRow::Account((position as u32, account, status))
     }
 }
 
@@ -156,7 +160,7 @@ impl Sums {
     /// Leaves out the user, whose number differs between groups.
     fn replace_pending(&mut self, position: u64, old: Option<&PendingRow>, new: Option<&PendingRow>) {
         for (sum, row) in [(&mut self.removed, old), (&mut self.added, new)] {
-            for row in row {
+            if let Some(row) = row {
                 sum.row(b'u', &[&position, &row.pending, &row.look_at]);
             }
         }
@@ -197,7 +201,7 @@ impl Image {
     fn of(shard: &mut Shard) -> Image {
         let Shard {
             accounts,
-            terms,
+            terms: controls,
             sharers: _,
             is_opened: _,
             ledger_accounts: _,
@@ -212,7 +216,7 @@ impl Image {
         } = shard;
         Image {
             accounts: accounts.freeze(),
-            terms: terms.clone(),
+            terms: controls.clone(),
             pending: pending.freeze(),
             open: pending.len(),
             keys: keys.freeze().collect(),
@@ -223,8 +227,8 @@ impl Image {
     }
 }
 
-/// The source's side: finds the rows that differ between the last two images. All rows of a round are sent before those of
-/// the next one, so a row that has its old value again needs no copy (hazard G20).
+/// The source's side: finds the rows that differ between the last two images. Each round is sent completely before the
+/// next, so the target has exactly the older image. A row that has changed and changed back need not be sent.
 #[derive(Clone, Default)]
 pub(crate) struct Changes {
     id: ShardId,
@@ -239,26 +243,31 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// Begins a round with an image of a shard, or of accounts if they are frozen. Returns the manifest, if the target needs it.
+    /// Begins a round with an image of a shard, or of accounts if they are frozen. Returns the manifest, if the target
+    /// needs it.
     ///
     /// # Panics
-    /// If the cargo belongs to another group, or the last round is unfinished.
-    pub(crate) fn begin(&mut self, shards: &mut Shards, cargo: Cargo<'_>, is_frozen: bool) -> Option<TableRow> {
+    /// If the data belongs to another group, or the last round is unfinished.
+    pub(crate) fn begin(&mut self, shards: &mut Shards, payload: Cargo<'_>, is_frozen: bool) -> Option<TableRow> {
         assert_eq!(self.rows_left(), 0, "a round is sent completely before the next one");
-        let manifest = Manifest::of(shards, cargo);
+        let manifest = Manifest::of(shards, payload);
         let mut is_needed = manifest != self.manifest;
-        (self.id, self.old, self.new) = match cargo {
+        match payload {
             Cargo::Shard(id) => {
                 let new = Image::of(shards.own.get_mut(id).expect("only the group of a shard copies it"));
-                (id, std::mem::take(&mut self.new), new)
+                self.id = id;
+                self.old = std::mem::replace(&mut self.new, new);
             }
             Cargo::Accounts(all) => {
                 self.sums = Sums::default();
                 is_needed = is_needed || is_frozen;
                 let new = is_frozen.then(|| Image::of(&mut ShardCopy::gather(shards, all).shard));
-                (ShardId::NONE, Image::default(), new.unwrap_or_default())
+                self.id = ShardId::NONE;
+                self.old = Image::default();
+                self.new = new.unwrap_or_default();
             }
-        };
+        }
+
         self.manifest = manifest;
         self.accounts = 0;
         self.pending = 0;
@@ -322,7 +331,8 @@ impl Changes {
         let old = &self.old.pending;
         let new = &self.new.pending;
         let position = advance(old, new, &mut self.pending)?;
-        let is_new = position >= old.len(); // Sent even if it is vacant, so that the target's positions have no gaps.
+        // A new position is sent even if it is vacant, so that the target's positions have no gaps.
+        let is_new = position >= old.len();
         let [old, new] = [old, new].map(|rows| frozen_row(rows, position));
         if old == new && !is_new {
             return None;
@@ -403,7 +413,8 @@ impl<'a> ShardView<'a> {
     }
 }
 
-/// The target's side: the tables of a shard, or of accounts, that are arriving. No operation finds them (hazard G16).
+/// The target's side: the tables of an arriving shard, or of arriving accounts. No operation can see them until the
+/// move commits.
 #[derive(Clone)]
 pub(crate) struct ShardCopy {
     /// [`ShardId::NONE`] for accounts.
@@ -414,9 +425,9 @@ pub(crate) struct ShardCopy {
 }
 
 impl ShardCopy {
-    /// An empty copy, whose rows of the history have this stay.
-    pub(crate) fn new(shards: &Shards, id: ShardId, stay: Stay) -> ShardCopy {
-        ShardCopy { id, manifest: Manifest::default(), shard: Shard::new(shards.seed, stay), sums: Sums::default() }
+    /// An empty copy, whose history rows belong to this ownership period.
+    pub(crate) fn new(shards: &Shards, id: ShardId, period: Stay) -> ShardCopy {
+        ShardCopy { id, manifest: Manifest::default(), shard: Shard::new(shards.seed, period), sums: Sums::default() }
     }
 
     /// The copy that the target gets of some accounts of this group.
@@ -450,12 +461,12 @@ impl ShardCopy {
         }
     }
 
-    /// The stay of its rows in this group's history.
+    /// The ownership period of its rows in this group's history.
     pub(crate) fn stay(&self) -> Stay {
         self.shard.stay
     }
 
-    /// The accounts of an account move, or the guests of a shard; sorted, each with its shard.
+    /// The accounts of an account move, or those that have moved into a shard; sorted, each with its shard.
     pub(crate) fn hosts(&self) -> &[(AccountId, ShardId)] {
         &self.manifest.hosts
     }
@@ -465,7 +476,7 @@ impl ShardCopy {
         map.shard_of(account) == Some(self.id) || self.hosts().host(account.anchor()).is_some()
     }
 
-    /// Takes in a row, in the entry at `slot`.
+    /// Imports a row, in the entry at `slot`.
     ///
     /// # Errors
     /// If it belongs to another shard, or does not fit the rows before.
@@ -481,8 +492,8 @@ impl ShardCopy {
                 *self = ShardCopy { manifest, ..ShardCopy::new(shards, self.id, self.stay()) };
                 Ok(())
             }
-            TableRow::Account((position, account, standing)) => {
-                self.import_account(shards, position, (account, standing), slot)
+            TableRow::Account((position, account, status)) => {
+                self.import_account(shards, position, (account, status), slot)
             }
             TableRow::Pending((position, row))
                 if self.id == ShardId::NONE && !self.takes_hold(position, row.as_ref()) =>
@@ -528,13 +539,15 @@ impl ShardCopy {
         let hosts = &self.manifest.hosts;
         let is_announced = match self.id {
             ShardId::NONE => {
-                row.residence == Residence::Guest && hosts.get(position as usize).is_some_and(|it| it.0 == id)
+                row.residence == Residence::Guest && hosts.get(position as usize).is_some_and(|listed| listed.0 == id)
             }
             _ => (row.residence == Residence::Guest) == hosts.host(id).is_some(),
         };
         if !is_announced || !row.is_possible(&shards.map) {
             return Err("an account that does not belong to the copy");
         }
+
+        // A later round replaces a row that is already there.
         if shard.has_at(position, id) {
             let old = shard.accounts.at_mut(position as usize);
             if old.residence != row.residence {
@@ -548,6 +561,8 @@ impl ShardCopy {
             *old = row;
             return Ok(());
         }
+
+        // Otherwise the row is new, and must be the next one.
         let is_reserved = shards.is_reserved(id);
         let is_copied = |number| {
             let place = AccountRef::of_number(number);
@@ -584,7 +599,7 @@ impl ShardCopy {
         self.sums.differences.keys().copied()
     }
 
-    /// What it contains.
+    /// The summary of its contents, which must match the source's seal.
     pub(crate) fn summary(&self) -> ShardSummary {
         let keys = (self.shard.key_sums, &self.shard.key_changes);
         self.sums.summary(
@@ -603,7 +618,7 @@ impl ShardCopy {
     }
 }
 
-/// The copies in a snapshot. A row is the number of the stay, and a [`TableRow`].
+/// The copies in a snapshot. Each row is the number of an ownership period and a [`TableRow`].
 #[derive(Default)]
 pub(crate) struct CopiesSnapshot(Vec<(u64, Part)>);
 
@@ -619,11 +634,11 @@ enum Part {
 impl CopiesSnapshot {
     /// Adds the current rows of a copy.
     pub(crate) fn add(&mut self, copy: &mut ShardCopy) {
-        let Image { accounts, terms, pending, open: _, keys, key_sums: _, key_changes, outcomes } =
+        let Image { accounts, terms: controls, pending, open: _, keys, key_sums: _, key_changes, outcomes } =
             Image::of(&mut copy.shard);
         let parts = [
             Part::Manifest(copy.manifest.clone()),
-            Part::Accounts(accounts, terms),
+            Part::Accounts(accounts, controls),
             Part::Pending(pending),
             Part::KeyChanges(key_changes),
         ]
@@ -650,15 +665,15 @@ impl Rows for CopiesSnapshot {
     }
 
     fn encode(&self, part: usize, row: usize, out: &mut Vec<u8>) {
-        let (stay, rows) = &self.0[part];
+        let (period, rows) = &self.0[part];
         let row = match rows {
             Part::Manifest(manifest) => TableRow::Manifest(manifest.clone()),
             Part::Outcomes(sum) => TableRow::Outcomes(*sum),
-            Part::Accounts(rows, terms) => TableRow::account(row, terms.stored(row, rows.at(row))),
+            Part::Accounts(rows, controls) => TableRow::account(row, controls.stored(row, rows.at(row))),
             Part::Pending(rows) => TableRow::Pending((row as u64, frozen_row(rows, row))),
             Part::Keys(rows) => TableRow::key(&rows[row].key, Some(&rows[row].value), rows[row].by),
             Part::KeyChanges(rows) => TableRow::KeyChange(rows.row_after(&KeyChanges::default(), row)),
         };
-        (stay, row).encode(out);
+        (period, row).encode(out);
     }
 }

@@ -26,10 +26,10 @@ pub(crate) struct Evaluation {
 /// Computes the replies and writes of a prepared transaction, whose conditions hold while its locks are held.
 pub(crate) fn evaluate_prepared(scope: Scope<'_>, transaction: &Transaction) -> Evaluation {
     debug_assert_eq!(failing_condition(scope, transaction), None, "what a prepared transaction depends on is locked");
-    let mut examined = Evaluation::default();
-    evaluate_operations(scope, transaction, &mut examined)
+    let mut evaluation = Evaluation::default();
+    evaluate_operations(scope, transaction, &mut evaluation)
         .expect("a prepared transaction can be applied, because its locks are held");
-    examined
+    evaluation
 }
 
 fn failing_condition(scope: Scope<'_>, transaction: &Transaction) -> Option<usize> {
@@ -39,39 +39,39 @@ fn failing_condition(scope: Scope<'_>, transaction: &Transaction) -> Option<usiz
 fn evaluate_operations(
     scope: Scope<'_>,
     transaction: &Transaction,
-    examined: &mut Evaluation,
+    evaluation: &mut Evaluation,
 ) -> Result<(), Rejection> {
     for (index, operation) in transaction.operations.iter().enumerate() {
         let blamed = |reason| Rejection::new(reason).or(Blame::Operation(index as u32));
-        let Some(reply) = evaluate_operation(scope, operation, examined).map_err(blamed)? else { continue };
-        examined.bytes += reply.bytes();
-        if examined.bytes > REPLIES_LIMIT {
+        let Some(reply) = evaluate_operation(scope, operation, evaluation).map_err(blamed)? else { continue };
+        evaluation.bytes += reply.bytes();
+        if evaluation.bytes > REPLIES_LIMIT {
             return Err(Reason::TooLarge.into());
         }
-        examined.answers.push(OperationReply { operation: index as u32, reply });
+        evaluation.answers.push(OperationReply { operation: index as u32, reply });
     }
     Ok(())
 }
 
 /// Evaluates a transaction whose locks are free: checks its conditions, and computes its replies and writes.
-/// After an error, `examined` has the work that was done until then.
+/// After an error, `evaluation` still has the work done so far, so that it can be charged.
 pub(crate) fn evaluate_new(
     scope: Scope<'_>,
     transaction: &Transaction,
-    examined: &mut Evaluation,
+    evaluation: &mut Evaluation,
 ) -> Result<(), Rejection> {
     if let Some(index) = failing_condition(scope, transaction) {
         return Err(Rejection::new(Reason::Condition).or(Blame::Condition(index as u32)));
     }
-    evaluate_operations(scope, transaction, examined)
+    evaluate_operations(scope, transaction, evaluation)
 }
 
 /// The memory that an evaluated transaction adds to the keys in a scope.
-pub(crate) fn key_growth(scope: Scope<'_>, transaction: &Transaction, examined: &Evaluation) -> usize {
+pub(crate) fn key_growth(scope: Scope<'_>, transaction: &Transaction, evaluation: &Evaluation) -> usize {
     let bytes = |key: &Key, value: Option<&Value>| value.map_or(0, |value| keys::cost(key, value));
     let mut before = 0;
     let mut after = 0;
-    for (key, value) in examined.writes.iter() {
+    for (key, value) in evaluation.writes.iter() {
         before += bytes(key, scope.value(key));
         after += bytes(key, value.as_ref());
     }
@@ -87,7 +87,7 @@ pub(crate) fn key_growth(scope: Scope<'_>, transaction: &Transaction, examined: 
     after.saturating_sub(before)
 }
 
-/// Whether a condition holds, as far as this group's accounts and keys tell.
+/// Whether a condition holds. One on another group's data passes here, because that group checks it.
 fn holds(scope: Scope<'_>, condition: &Condition) -> bool {
     match condition {
         Condition::Is(is) => !scope.owns(&is.key) || scope.value(&is.key) == is.value.as_ref(),
@@ -105,7 +105,7 @@ fn evaluate_operation(
     operation: &Operation,
     Evaluation { writes, bytes, .. }: &mut Evaluation,
 ) -> Result<Option<Reply>, Reason> {
-    let held = |writes: &SmallMap<Key, Option<Value>>, key: &Key| {
+    let current_value = |writes: &SmallMap<Key, Option<Value>>, key: &Key| {
         writes.get(key).cloned().unwrap_or_else(|| scope.value(key).cloned())
     };
     let reply = match operation {
@@ -130,7 +130,7 @@ fn evaluate_operation(
             Reply::Length(length)
         }
         Operation::Add(add) if scope.owns(&add.key) => {
-            let before = match held(writes, &add.key) {
+            let before = match current_value(writes, &add.key) {
                 None => 0,
                 Some(value) => value.number().ok_or(Reason::NotANumber)?,
             };
@@ -175,22 +175,32 @@ pub(crate) fn has_values_for(scope: Scope<'_>, action: &Action, values: &[Operat
     })
 }
 
-/// The operations in a transaction with their own ids, as far as this group is responsible for them (hazard A11).
+/// The operations of a transaction that have their own ids, if this group owns those ids.
 pub(crate) fn nested<'a>(scope: Scope<'_>, txn: TxnId, transaction: &'a Transaction) -> Vec<(TxnId, &'a Operation)> {
     let is_here = |named: &TxnId| *named != txn && scope.lookup(named.first).is_own();
-    transaction.operations.iter().filter_map(|it| Some((it.named().filter(is_here)?, it))).collect()
+    transaction
+        .operations
+        .iter()
+        .filter_map(|operation| Some((operation.named().filter(is_here)?, operation)))
+        .collect()
 }
 
 /// The ids that the action of a transaction registers here in addition to the transaction's.
 pub(crate) fn nested_ids(scope: Scope<'_>, txn: TxnId, action: &Action) -> impl Iterator<Item = TxnId> {
-    action.transaction().map(|it| nested(scope, txn, it)).unwrap_or_default().into_iter().map(|(named, _)| named)
+    let operations = action.transaction().map(|transaction| nested(scope, txn, transaction));
+    operations.unwrap_or_default().into_iter().map(|(named, _)| named)
 }
 
 /// The memory that moves to a user's share because its transaction overwrites the keys of other users.
-pub(crate) fn taken_over(scope: Scope<'_>, transaction: &Transaction, examined: &Evaluation, by: UserNumber) -> usize {
+pub(crate) fn taken_over(
+    scope: Scope<'_>,
+    transaction: &Transaction,
+    evaluation: &Evaluation,
+    by: UserNumber,
+) -> usize {
     let cost_to_others = |key: &Key| keys::cost_to_others(scope.shards, key, by);
     let mut taken = 0;
-    for (key, value) in examined.writes.iter() {
+    for (key, value) in evaluation.writes.iter() {
         taken += value.as_ref().map_or(0, |value| keys::cost(key, value).min(cost_to_others(key)));
     }
     for operation in &transaction.operations {
@@ -202,9 +212,9 @@ pub(crate) fn taken_over(scope: Scope<'_>, transaction: &Transaction, examined: 
 }
 
 /// An upper limit for [`key_growth`] that reads no stored key.
-pub(crate) fn most_key_growth(transaction: &Transaction, examined: &Evaluation) -> usize {
+pub(crate) fn most_key_growth(transaction: &Transaction, evaluation: &Evaluation) -> usize {
     let swaps = transaction.operations.iter().filter(|operation| matches!(operation, Operation::Swap(_))).count();
-    let written = examined.writes.iter().filter_map(|(key, value)| Some(keys::cost(key, value.as_ref()?)));
+    let written = evaluation.writes.iter().filter_map(|(key, value)| Some(keys::cost(key, value.as_ref()?)));
     written.sum::<usize>() + swaps * (keys::KEY_OVERHEAD + KEY_LIMIT + VALUE_LIMIT)
 }
 

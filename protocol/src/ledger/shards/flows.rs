@@ -22,7 +22,7 @@ pub(crate) struct Flow {
 wire_struct!(Flow { sent, received, difference });
 
 impl Flow {
-    /// Asserts that the accounts' balances match the amounts sent and received (hazard A1).
+    /// Asserts that the accounts' balances match the amounts sent and received.
     pub(super) fn check(&self) {
         assert_eq!(self.difference, self.sent.wrapping_sub(self.received), "money is neither created nor lost");
     }
@@ -36,13 +36,13 @@ impl Row for (u32, Flow) {
 }
 
 impl Shards {
-    /// Whether the group may have accounts in these ledgers, too.
+    /// Whether these ledgers can be added without exceeding the limit on ledgers.
     pub(crate) fn has_room_for(&self, ledgers: impl IntoIterator<Item = u32>) -> bool {
         let new: BTreeSet<u32> = ledgers.into_iter().filter(|ledger| !self.flows.contains_key(ledger)).collect();
         new.is_empty() || self.flows.len() + new.len() <= LEDGERS_LIMIT
     }
 
-    /// Counts a ledger towards [`LEDGERS_LIMIT`], for good.
+    /// Counts a ledger towards [`LEDGERS_LIMIT`], permanently.
     pub(crate) fn add_ledger(&mut self, ledger: u32) {
         self.flows.entry(ledger).or_default();
     }

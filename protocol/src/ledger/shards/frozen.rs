@@ -1,8 +1,9 @@
 //! The accounts as of one moment, for snapshots and scans.
 //!
-//! A frozen copy shares its chunks with the shard. Transfers between random accounts change every chunk within seconds, long before
-//! a large snapshot is written, so copying each chunk would double the memory. Instead the shard *packs* the frozen copy's chunk
-//! before the first change, and keeps the rows. A packed row has only the bytes that differ from the row before.
+//! A frozen copy shares its chunks with the shard. Transfers between random accounts change every chunk within seconds,
+//! long before a large snapshot is written, so copying each chunk would double the memory. Instead the shard *packs*
+//! the frozen copy's chunk before the first change, and keeps the rows. A packed row has only the bytes that differ
+//! from the row before.
 //!
 //! A reader gets the same accounts from either form, so no result depends on when a chunk is packed.
 
@@ -23,8 +24,8 @@ const WORD: usize = size_of::<u128>();
 #[derive(Clone)]
 enum Form {
     Shared(Arc<Vec<AccountRow>>),
-    /// For each row: a byte with a bit for each word that differs from the row before; then, for each of those, the length and
-    /// the lower bytes of the XOR.
+    /// For each row: a byte with a bit for each word that differs from the row before; then, for each of those, the
+    /// length and the lower bytes of the XOR.
     Packed(Arc<[u8]>),
 }
 
@@ -124,7 +125,8 @@ impl Part {
     }
 }
 
-/// The accounts in a snapshot. Only the replicated fields of its rows are valid: not `busy`, `is_updated` and `version`.
+/// The accounts in a snapshot. Only the replicated fields of its rows are valid: not `busy`, `is_updated` and
+/// `version`.
 #[derive(Clone)]
 pub(crate) struct AccountsSnapshot(Vec<Part>);
 
@@ -135,7 +137,8 @@ impl AccountsSnapshot {
         AccountsSnapshot(parts.collect())
     }
 
-    /// Removes and returns the last chunk of accounts: their shard, the position of the first, the rows, and the shard's terms.
+    /// Removes and returns the last chunk of accounts: their shard, the position of the first, the rows, and the
+    /// shard's controls.
     pub(crate) fn pop(&mut self) -> Option<(ShardId, usize, Arc<Vec<AccountRow>>, TermsTable)> {
         while self.0.pop_if(|part| part.len == 0).is_some() {}
         let part = self.0.last_mut()?;
@@ -162,8 +165,8 @@ impl Rows for AccountsSnapshot {
     fn encode(&self, part: usize, chunk: usize, out: &mut Vec<u8>) {
         let part = &self.0[part];
         for (row, position) in part.rows(chunk).iter().zip(chunk * CHUNK..) {
-            let (account, standing) = part.terms.stored(position, row);
-            (part.shard, account, standing).encode(out);
+            let (account, status) = part.terms.stored(position, row);
+            (part.shard, account, status).encode(out);
         }
     }
 

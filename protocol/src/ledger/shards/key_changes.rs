@@ -1,15 +1,15 @@
 //! The recent changes of keys, for readers of the history.
 //!
-//! Changes of the ledger stay for ever, those of keys only while the group has room for them (`[limits] key_change_bytes`), and
-//! until they are too old (`key_change_seconds`). Each shard has its own queues, which move with it.
-//! A change has the key's new value, so replaying it twice does no harm (hazard B11).
-//! A queue remembers the greatest timestamp that it has dropped: it is complete above that, and a reader can tell a gap
-//! (hazard B9).
+//! Changes of accounts are kept forever. Changes of keys are limited by size (`[limits] key_change_bytes`) and by age
+//! (`key_change_seconds`). Each shard has its own queues, which move with it.
 //!
-//! Each user has its own queue in a shard, and the user whose changes take the most room loses its oldest. So
-//! a user cannot push out the changes of another that has less. Such a queue also remembers the parts of the keys whose changes it
-//! has dropped, so the gap concerns no other reader. The *common* queue, that of [`UserNumber::NONE`], has the changes without a
-//! user. Its gap may concern any key of its shard.
+//! A change contains the key's new value, so replaying it twice does no harm. A queue remembers the greatest timestamp
+//! that it has dropped. It is complete above that, so a reader can detect a gap.
+//!
+//! Each user has its own queue in a shard. When space runs out, the user with the most bytes loses its oldest change,
+//! so a heavy user cannot push out the changes of a light one. A user's queue also remembers the key parts whose
+//! changes it has dropped, so that readers of other keys see no gap. The *common* queue, that of [`UserNumber::NONE`],
+//! has the changes without a user. Its gap may concern any key of its shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -49,7 +49,8 @@ wire_struct!(KeyChange { stamp, key, value });
 
 impl KeyChange {
     fn bytes(&self) -> u64 {
-        CHANGE_BYTES + (self.key.as_bytes().len() + self.value.as_ref().map_or(0, |it| it.as_bytes().len())) as u64
+        CHANGE_BYTES
+            + (self.key.as_bytes().len() + self.value.as_ref().map_or(0, |value| value.as_bytes().len())) as u64
     }
 
     /// Leaves out the user, whose number differs between groups.
@@ -102,8 +103,9 @@ impl KeyChangeRow {
     }
 }
 
-/// Recent changes of a shard's keys, numbered in the order in which they were applied. That is the order of their timestamps
-/// for each key, but not for the queue: a decision may have a lower one than a change that was applied before it.
+/// Recent changes of a shard's keys, numbered in the order in which they were applied. That is the order of their
+/// timestamps for each key, but not for the queue: a decision may have a lower one than a change that was applied
+/// before it.
 #[derive(Clone, Default)]
 pub(crate) struct ChangeQueue {
     /// Each with its hash, and the greatest timestamp up to it.
@@ -127,7 +129,7 @@ impl ChangeQueue {
         self.rows.get(number).map(|(change, ..)| change)
     }
 
-    /// A number before which all changes that are kept are below a timestamp.
+    /// The number of the first change at or above `timestamp`, found by binary search on the running maximum.
     pub(crate) fn first_from(&self, timestamp: Timestamp) -> u64 {
         let Range { mut start, mut end } = self.numbers();
         while start < end && self.newest >= timestamp {
@@ -165,7 +167,7 @@ impl ChangeQueue {
         self.rows.push((change, hash, self.newest), bytes as usize);
     }
 
-    /// `user` is the queue's.
+    /// Drops the oldest change. `user` is the owner of the queue.
     fn drop_oldest(&mut self, user: UserNumber) {
         let (change, hash, _) = self.rows.front().expect("only a change that is there is dropped");
         let with_user = hash.wrapping_mul(change.stamp.by.0.into());
@@ -186,7 +188,7 @@ impl ChangeQueue {
         if new == old { 0 } else { 1 + (new.end - new.start.max(old.end)) as usize }
     }
 
-    /// One of those rows, for the queue of `user`.
+    /// The row at `index` among those that `rows_after` counts. `user` is the owner of the queue.
     fn row_after(&self, old: Range<u64>, index: usize, user: UserNumber) -> KeyChangeRow {
         let is_common = user == UserNumber::NONE;
         let dropped = (self.numbers().start, self.dropped);
@@ -202,7 +204,7 @@ impl ChangeQueue {
         if is_common { KeyChangeRow::Change(change) } else { KeyChangeRow::ChangeBy(change) }
     }
 
-    /// Takes in such a row, for the shard `id`.
+    /// Loads a row of a snapshot or a copy of the shard `id`.
     fn load(&mut self, map: &ShardMap, id: ShardId, row: KeyChangeRow) -> Result<(), Fault> {
         let user = row.queue();
         let ((count, dropped), lost) = match row {
@@ -211,9 +213,9 @@ impl ChangeQueue {
                 return Err("a user's changes of keys without a user");
             }
             KeyChangeRow::DroppedBy((_, dropped, lost)) => (dropped, lost),
-            KeyChangeRow::Change((number, it)) | KeyChangeRow::ChangeBy((number, it)) => {
-                let is_next = number == self.numbers().end && map.shard_of_key(&it.key) == id;
-                return is_next.then(|| self.push(it)).ok_or("a change of a key of another shard, or out of order");
+            KeyChangeRow::Change((number, change)) | KeyChangeRow::ChangeBy((number, change)) => {
+                let is_next = number == self.numbers().end && map.shard_of_key(&change.key) == id;
+                return is_next.then(|| self.push(change)).ok_or("a change of a key of another shard, or out of order");
             }
         };
         if !(self.numbers().start..1 << 62).contains(&count) {
@@ -256,10 +258,13 @@ impl KeyChanges {
     pub(super) fn summarise(&self, sum: &mut DigestSum) {
         for (user, queue) in self.queues() {
             let Range { start, end } = queue.numbers();
-            match planted!(Bug::KeyChangesStay => false, else end > 0) {
-                true if user == UserNumber::NONE => sum.row(b'K', &[&start, &end, &queue.dropped, &queue.sums.0]),
-                true => sum.row(b'K', &[&start, &end, &queue.dropped, &queue.sums.0, &queue.lost]),
-                false => {}
+            if planted!(Bug::KeyChangesStay => true, else end == 0) {
+                continue;
+            }
+            if user == UserNumber::NONE {
+                sum.row(b'K', &[&start, &end, &queue.dropped, &queue.sums.0]);
+            } else {
+                sum.row(b'K', &[&start, &end, &queue.dropped, &queue.sums.0, &queue.lost]);
             }
         }
     }
@@ -277,7 +282,8 @@ impl KeyChanges {
 
     /// A copy that shares the rows.
     pub(super) fn freeze(&mut self) -> KeyChanges {
-        let freeze = |it: &mut ChangeQueue| ChangeQueue { rows: it.rows.freeze(), lost: it.lost.clone(), ..*it };
+        let freeze =
+            |queue: &mut ChangeQueue| ChangeQueue { rows: queue.rows.freeze(), lost: queue.lost.clone(), ..*queue };
         KeyChanges(self.0.iter_mut().map(|(user, queue)| (*user, freeze(queue))).collect())
     }
 
@@ -290,7 +296,7 @@ impl KeyChanges {
         self.queues().map(|(user, queue)| queue.rows_after(old.numbers(user))).sum()
     }
 
-    /// One of those rows.
+    /// The row at `index` among those that `rows_after` counts.
     pub(super) fn row_after(&self, old: &KeyChanges, mut index: usize) -> KeyChangeRow {
         for (user, queue) in self.queues() {
             match index.checked_sub(queue.rows_after(old.numbers(user))) {
@@ -301,7 +307,7 @@ impl KeyChanges {
         unreachable!("the row was counted")
     }
 
-    /// Takes in such a row, for the shard `id`.
+    /// Loads a row of a snapshot or a copy of the shard `id`.
     pub(super) fn load(&mut self, map: &ShardMap, id: ShardId, row: KeyChangeRow) -> Result<(), Fault> {
         self.0.entry(row.queue()).or_default().load(map, id, row)
     }
@@ -311,10 +317,11 @@ impl KeyChanges {
 #[derive(Clone, Default)]
 pub(super) struct Retention {
     bytes: u64,
-    /// Of each user that has changes: their size, and the shards that have some, each by the timestamp of its first one.
+    /// Of each user that has changes: their size, and the shards that have some, each by the timestamp of its first
+    /// one.
     users: BTreeMap<UserNumber, (u64, BTreeSet<(Timestamp, ShardId)>)>,
-    /// The queues that have changes, each by the date of its first one. Timestamps would not do: one wrong clock raises those of all
-    /// groups.
+    /// The queues that have changes, each by the date of its first one. Timestamps would not do: one wrong clock raises
+    /// those of all groups.
     by_date: BTreeSet<(Date, ShardId, UserNumber)>,
 }
 
@@ -396,7 +403,7 @@ pub(crate) fn bytes(shards: &Shards) -> u64 {
     shards.keys.retention.bytes
 }
 
-/// Drops a few changes if they take more than `limit` bytes; returns whether they did.
+/// Drops a few changes if they take more than `limit` bytes. Returns whether the limit was exceeded.
 pub(crate) fn trim(shards: &mut Shards, limit: u64) -> bool {
     let was_over = bytes(shards) > limit;
     for _ in 0..DROPPED_PER_STEP {

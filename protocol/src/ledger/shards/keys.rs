@@ -18,7 +18,7 @@ use crate::wire::codec::Encode;
 pub(crate) const KEY_OVERHEAD: usize = 256;
 const _: () = assert!(2 * size_of::<Row>() + 2 * 48 <= KEY_OVERHEAD);
 
-/// What a key counts towards `[limits] key_bytes`.
+/// The bytes that a key counts towards `[limits] key_bytes`.
 pub(crate) fn cost(key: &Key, value: &Value) -> usize {
     KEY_OVERHEAD + size(key, value) as usize
 }
@@ -70,7 +70,7 @@ impl KeySums {
     }
 }
 
-/// What a group knows about the keys of all its shards.
+/// Totals over the keys of all shards of a group.
 #[derive(Clone, Default)]
 pub(super) struct GroupKeys {
     pub(super) sums: KeySums,
@@ -176,6 +176,7 @@ pub(crate) fn scan(shards: &Shards, scan: &Scan) -> Rows {
     };
     let rest = start.into_iter().flat_map(|start| rows.from(Some(start)));
     let rest = rest.take_while(|(key, _)| scan.covers(key));
+
     let mut bytes = 0;
     for (key, value) in itself.filter(|(key, _)| scan.covers(key)).into_iter().chain(rest) {
         bytes += ROW_BYTES + key.as_bytes().len() + value.as_bytes().len();

@@ -1,7 +1,7 @@
 //! The data that a group owns: accounts and keys, by shard, and the pending transfers of these accounts.
 //!
-//! Rows are stored by shard, because shards move between groups ([`moves`]). But there is only one index from account ids
-//! to rows per group, because separate tables for each of 4,096 shards would mostly be empty.
+//! Rows are stored by shard, because shards move between groups ([`moves`]). But there is only one index from account
+//! ids to rows per group, because separate tables for each of 4,096 shards would mostly be empty.
 //!
 //! Posted balances change only in [`Shards::post`], pending balances only in [`Shards::begin_pending`] and
 //! [`Shards::end_pending`].
@@ -93,36 +93,32 @@ struct Shard {
     key_memory: Tally<UserNumber>,
     key_changes: KeyChanges,
     pending: PendingTransfers,
-    /// The checksum of the outcomes that were recorded here. It stays when an account leaves: only the sum of all shards counts.
+    /// The checksum of the outcomes that were recorded here. It stays when an account leaves: only the sum of all
+    /// shards counts.
     outcomes: u128,
     /// Derived from the accounts.
     tenants: Tenants,
-    /// Which rows of this group's history are its own. Others are left from an earlier stay, or a cancelled move.
+    /// Identifies its rows in this group's history, as opposed to those left by an earlier period or a cancelled move.
     stay: Stay,
 }
 
 impl Shard {
     /// An empty shard. `seed` is for the hash tables.
-    fn new(seed: u64, stay: Stay) -> Shard {
-        let keys = Sorted::default();
-        let key_sums = KeySums::default();
-        let pending = PendingTransfers::new(seed);
-        let key_changes = KeyChanges::default();
-        let tenants = Tenants::default();
+    fn new(seed: u64, period: Stay) -> Shard {
         Shard {
             accounts: Arena::new(),
             terms: TermsTable::default(),
             sharers: Sharers::default(),
             is_opened: false,
             ledger_accounts: Tally::default(),
-            keys,
-            key_sums,
+            keys: Sorted::default(),
+            key_sums: KeySums::default(),
             key_memory: Tally::default(),
-            key_changes,
-            pending,
+            key_changes: KeyChanges::default(),
+            pending: PendingTransfers::new(seed),
             outcomes: 0,
-            tenants,
-            stay,
+            tenants: Tenants::default(),
+            stay: period,
         }
     }
 
@@ -145,7 +141,7 @@ impl Shard {
 #[derive(Clone)]
 pub(crate) struct Shards {
     group: GroupId,
-    /// Exact for the shards of this group. For the others, it has the founding and this group's own moves.
+    /// Exact for the shards of this group. For the others, it reflects only the bootstrap and this group's own moves.
     map: ShardMap,
     own: OwnShards,
     accounts: AccountCounts,
@@ -155,7 +151,7 @@ pub(crate) struct Shards {
     /// Maps account ids to [`AccountRef`]s.
     index: Index<{ AccountRef::BITS }>,
     keys: GroupKeys,
-    /// The date at which each shard has to look at a pending transfer next, unless it is frozen.
+    /// The date of the next hold expiry in each shard that is not frozen.
     due: BTreeSet<(Date, ShardId)>,
     /// Money sent and received, by ledger.
     flows: BTreeMap<u32, Flow>,
@@ -171,7 +167,7 @@ struct AccountCounts {
     all: usize,
     /// Those that clients can use, by ledger.
     opened: Tally<u32>,
-    /// The accounts with the ids from 1 to this number exist since the founding, in any group.
+    /// The accounts with ids from 1 to this number were created at bootstrap, across all groups.
     opening: u64,
     /// The sides of open pending transfers at all accounts.
     hold_sides: u64,
@@ -201,8 +197,8 @@ impl Shards {
         shards
     }
 
-    /// The shards that the map gives to a group, empty. `arrived` has the stays of those that have moved
-    /// here. All versions are `since`, as if everything had changed right before that slot.
+    /// The shards that the map gives to a group, without any data. `arrived` has the ownership periods of those that
+    /// have moved here. All versions are `since`, as if everything had changed right before that slot.
     pub(crate) fn empty(
         seed: u64,
         group: GroupId,
@@ -213,9 +209,9 @@ impl Shards {
     ) -> Shards {
         let shard = |owner: &GroupId| (*owner == group).then(|| Shard::new(seed, Stay::default()));
         let mut own = OwnShards(map.owners.iter().map(shard).collect());
-        for (id, stay) in arrived {
-            for shard in own.get_mut(*id) {
-                shard.stay = *stay;
+        for (id, period) in arrived {
+            if let Some(shard) = own.get_mut(*id) {
+                shard.stay = *period;
             }
         }
         Shards {
@@ -282,15 +278,15 @@ impl Shards {
     /// Captures the current data.
     pub(crate) fn snapshot(&mut self) -> ShardsSnapshot {
         let outcomes = self.own.outcome_sums().collect();
-        // The map is in the head of the snapshot, the index, the sums and the dates are derived from the rows, what is
-        // closing from the moves, and versions are not part of the replicated state.
+        // The map is in the head of the snapshot. The index, sums and dates are derived from the rows, and the
+        // restrictions from the moves. Versions are not part of the replicated state.
         let Shards {
             group: _,
             map: _,
             own: OwnShards(own),
             accounts: _,
             closing: _,
-            stays,
+            stays: periods,
             index: _,
             keys: _,
             due: _,
@@ -300,7 +296,7 @@ impl Shards {
         } = self;
         ShardsSnapshot {
             accounts: AccountsSnapshot::new(own),
-            stays: stays.snapshot(),
+            stays: periods.snapshot(),
             keys: KeysSnapshot::new(own),
             key_changes: KeyChangesSnapshot::new(own),
             pendings: PendingSnapshot::new(own),
@@ -318,7 +314,9 @@ impl Shards {
     pub(crate) fn check(&self) {
         assert!(self.accounts.opened.total() <= self.accounts.all, "reserved accounts count, too");
         assert_eq!(self.accounts.hold_sides, self.own.pending().map(PendingTransfers::sides).sum::<u64>());
-        self.flows.values().for_each(Flow::check);
+        for flow in self.flows.values() {
+            flow.check();
+        }
         assert!(self.due.len() <= self.own.0.len(), "each shard has at most one next date");
         let is_here = |leaving: &Leaving| match *leaving {
             Leaving::Shard(shard) => self.own.has(shard),

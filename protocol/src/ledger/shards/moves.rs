@@ -1,4 +1,5 @@
-//! Closes a moving shard or account, detaches a shard from the source, and attaches its copy to the target.
+//! Restricts access to a moving shard or account, detaches a shard from the source, and attaches its copy to the
+//! target.
 
 use super::copy::ShardCopy;
 use super::{Shard, Shards};
@@ -10,10 +11,10 @@ use crate::placement::Share;
 use crate::placement::map::{GuestTally, Ownership};
 use crate::planted::{Bug, planted};
 
-/// What a move takes along.
+/// The data that a move transfers.
 #[derive(Clone, Copy)]
 pub(crate) enum Cargo<'a> {
-    /// A shard, with its guests.
+    /// A shard, including the accounts that have moved into it.
     Shard(ShardId),
     /// Single accounts, sorted.
     Accounts(&'a [AccountMove]),
@@ -24,7 +25,7 @@ impl Cargo<'_> {
     pub(crate) fn has(self, shards: &Shards, account: AccountId) -> bool {
         match self {
             Cargo::Shard(shard) => shards.locate(account) == Some(shard),
-            Cargo::Accounts(all) => all.binary_search_by_key(&account.anchor(), |it| it.account).is_ok(),
+            Cargo::Accounts(all) => all.binary_search_by_key(&account.anchor(), |moving| moving.account).is_ok(),
         }
     }
 
@@ -37,36 +38,37 @@ impl Cargo<'_> {
         }
     }
 
-    /// Whether an attempt may use it. It does so even without an effect on an account: it may have found that it exists.
+    /// Whether an attempt may depend on it. Merely naming an account is enough, because the attempt may rely on its
+    /// existence.
     pub(crate) fn is_used_by(self, listed: Share<'_>, action: &Action) -> bool {
         match self {
             Cargo::Shard(shard) => listed.shards.contains(&shard),
             Cargo::Accounts(all) => {
                 let mut accounts = action.subjects().filter_map(Subject::anchor);
-                accounts.any(|account| all.binary_search_by_key(&account, |it| it.account).is_ok())
+                accounts.any(|account| all.binary_search_by_key(&account, |moving| moving.account).is_ok())
             }
         }
     }
 }
 
-/// What can be closed.
+/// A shard or account that is about to leave.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Leaving {
     Shard(ShardId),
     Account(AccountId),
 }
 
-/// What a shard or an account refuses while it is about to leave. Refused requests may be retried.
+/// The restriction on a shard or an account that is about to leave. Refused requests may be retried.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Closing {
-    /// Whatever would wait or come into doubt there.
+    /// Refuses operations that would wait or be prepared there.
     Draining,
-    /// Every change.
+    /// Refuses every change.
     Frozen,
 }
 
 impl Shards {
-    /// The strictest closing among some shards. Does not look at them if no shard is about to leave.
+    /// The strictest restriction on any of these shards. Costs nothing if no move is in its handover.
     pub(crate) fn closing(&self, shards: impl IntoIterator<Item = ShardId>) -> Option<Closing> {
         if self.closing.is_empty() {
             return None;
@@ -90,15 +92,15 @@ pub(crate) fn closing_of<'a>(shards: &Shards, subjects: impl IntoIterator<Item =
         let own = shards.closing.get(&Leaving::Account(account.anchor())).copied();
         own.or_else(|| shards.closing(shards.locate(account)))
     };
-    let closing = |subject| match subject {
+    let restriction = |subject| match subject {
         Subject::Account(account) => of_account(account),
         Subject::Key(key) => shards.closing([shards.map.shard_of_key(key)]),
         Subject::Name(name) => of_account(shards.map.layout.home_of(name)),
     };
-    subjects.into_iter().filter_map(closing).max()
+    subjects.into_iter().filter_map(restriction).max()
 }
 
-/// As [`Shards::closing`], for everything that an attempt [may use](Cargo::is_used_by).
+/// As [`Shards::closing`], for everything that an attempt [may use](MovePayload::is_used_by).
 pub(crate) fn closing_for(shards: &Shards, listed: Share<'_>, action: &Action) -> Option<Closing> {
     if shards.closing.is_empty() {
         return None;
@@ -108,36 +110,43 @@ pub(crate) fn closing_for(shards: &Shards, listed: Share<'_>, action: &Action) -
     own.max(shards.closing(listed.shards.iter().copied()))
 }
 
-/// The term of a shard, if it is in this group.
+/// The generation of a shard, if it is in this group.
 pub(crate) fn term(shards: &Shards, shard: ShardId) -> Option<Term> {
-    shards.map.ownership(shard).filter(|it| it.owner == shards.group).map(|it| it.term)
+    shards.map.ownership(shard).filter(|ownership| ownership.owner == shards.group).map(|ownership| ownership.term)
 }
 
-/// Closes or opens a shard, or accounts. Nothing expires in a frozen shard (hazard G23).
+/// Sets or lifts the restriction on a shard, or on accounts. Holds do not expire in a frozen shard, because the
+/// target's copy would miss that change.
 ///
 /// # Panics
 /// If the shard belongs to another group.
-pub(crate) fn close(shards: &mut Shards, cargo: Cargo<'_>, closing: Option<Closing>) {
-    let mut set = |leaving| match closing {
-        Some(closing) => shards.closing.insert(leaving, closing),
+pub(crate) fn close(shards: &mut Shards, payload: Cargo<'_>, restriction: Option<Closing>) {
+    let mut set = |leaving| match restriction {
+        Some(restriction) => shards.closing.insert(leaving, restriction),
         None => shards.closing.remove(&leaving),
     };
-    let shard = match cargo {
+    let shard = match payload {
         Cargo::Shard(shard) => shard,
-        Cargo::Accounts(all) => return all.iter().for_each(|it| _ = set(Leaving::Account(it.account))),
+        Cargo::Accounts(all) => {
+            for moving in all {
+                set(Leaving::Account(moving.account));
+            }
+            return;
+        }
     };
     set(Leaving::Shard(shard));
+
     let due = shards.own.get(shard).expect("only the group of a shard closes it").pending.next_due();
     let Some(due) = due else { return };
-    if planted!(Bug::ExpiresWhileFrozen => false, else closing == Some(Closing::Frozen)) {
+    if planted!(Bug::ExpiresWhileFrozen => false, else restriction == Some(Closing::Frozen)) {
         shards.due.remove(&(due, shard));
     } else {
         shards.due.insert((due, shard));
     }
 }
 
-/// Takes out a frozen shard with this summary, in a time that does not depend on its size. Returns the task that frees it;
-/// `None` if the summary has other counts, so that the shard stays.
+/// Detaches a frozen shard, in a time that does not depend on its size, and returns the task that frees it. Returns
+/// `None` and keeps the shard if its counts differ from `summary`.
 ///
 /// # Panics
 /// If the shard is not frozen.
@@ -145,14 +154,17 @@ pub(crate) fn take(shards: &mut Shards, id: ShardId, target: GroupId, summary: &
     let own = shards
         .map
         .ownership(id)
-        .filter(|it| it.owner == shards.group)
+        .filter(|ownership| ownership.owner == shards.group)
         .expect("only the group of a shard gives it away");
     let counts = (summary.accounts, summary.keys, summary.pending);
     let fits = |shard: &mut Shard| (shard.accounts.len() as u64, shard.key_sums.len, shard.pending.len()) == counts;
     let shard = shards.own.0[usize::from(id.0)].take_if(fits)?;
     assert_eq!(shards.closing.remove(&Leaving::Shard(id)), Some(Closing::Frozen), "only a frozen shard leaves");
+
     shards.map.learn([Ownership { term: Term(own.term.0.saturating_add(1)), owner: target, ..own }]);
-    shard.pending.next_due().map(|due| shards.due.remove(&(due, id)));
+    if let Some(due) = shard.pending.next_due() {
+        shards.due.remove(&(due, id));
+    }
     shards.accounts.hold_sides -= shard.pending.sides();
     shards.accounts.all -= shard.live();
     shards.accounts.opened.remove_all(&shard.ledger_accounts);
@@ -162,7 +174,7 @@ pub(crate) fn take(shards: &mut Shards, id: ShardId, target: GroupId, summary: &
     Some(StorageTask::free(shard))
 }
 
-/// Takes the money of what has left out of the sums (hazard G26).
+/// Books the balances of departed accounts as a flow between groups, so that the conservation check still holds.
 pub(super) fn carry_out(shards: &mut Shards, summary: &ShardSummary) {
     for (ledger, difference) in &summary.differences {
         let flow = shards.flows.entry(*ledger).or_default();
@@ -171,7 +183,7 @@ pub(super) fn carry_out(shards: &mut Shards, summary: &ShardSummary) {
     }
 }
 
-/// Adds the money of what has arrived to the sums.
+/// Books the balances of arrived accounts as a flow between groups, so that the conservation check still holds.
 pub(super) fn carry_in(shards: &mut Shards, summary: &ShardSummary) {
     for (ledger, difference) in &summary.differences {
         let flow = shards.flows.entry(*ledger).or_default();
@@ -181,20 +193,20 @@ pub(super) fn carry_in(shards: &mut Shards, summary: &ShardSummary) {
     }
 }
 
-/// Makes a complete copy a shard of this group, at `term`, in a time that only depends on its guests.
+/// Makes a complete copy a shard of this group, at this generation. The time depends only on the number of its moved
+/// accounts.
 ///
 /// # Panics
-/// If the shard is here already, or was at this term or a later one.
-pub(crate) fn put(shards: &mut Shards, copy: ShardCopy, term: Term) {
+/// If the shard is here already, or was here at this generation or a later one.
+pub(crate) fn put(shards: &mut Shards, copy: ShardCopy, generation: Term) {
     carry_in(shards, &copy.summary());
     let ShardCopy { id, shard, manifest, .. } = copy;
-    let guests = GuestTally { count: shard.tenants.guests.len() as u32, crossings: manifest.crossings };
-    assert!(
-        shards.map.learn([Ownership { shard: id, term, owner: shards.group, guests }]),
-        "each move raises the term"
-    );
-    for guest in shard.tenants.guests.iter() {
-        shards.stays.set(*guest, Some((id, shard.stay)));
+    let moved_in = GuestTally { count: shard.tenants.guests.len() as u32, crossings: manifest.crossings };
+    let is_newer = shards.map.learn([Ownership { shard: id, term: generation, owner: shards.group, guests: moved_in }]);
+    assert!(is_newer, "each move advances the shard's generation");
+
+    for moved_account in shard.tenants.guests.iter() {
+        shards.stays.set(*moved_account, Some((id, shard.stay)));
     }
     shards.due.extend(shard.pending.next_due().map(|due| (due, id)));
     shards.accounts.hold_sides += shard.pending.sides();

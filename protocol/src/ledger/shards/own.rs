@@ -23,15 +23,15 @@ impl OwnShards {
         self.iter().next().is_none()
     }
 
-    /// The stay of a shard, if it is in this group.
+    /// The ownership period of a shard, if it is in this group.
     pub(crate) fn stay(&self, shard: ShardId) -> Option<Stay> {
         self.get(shard).map(|shard| shard.stay)
     }
 
-    /// The shards that have come by a move, with their stays.
+    /// The shards that have arrived by a move, with their ownership periods.
     pub(crate) fn arrived(&self) -> Vec<(ShardId, Stay)> {
         let all = self.iter().map(|(id, shard)| (id, shard.stay));
-        all.filter(|(_, stay)| *stay != Stay::default()).collect()
+        all.filter(|(_, period)| *period != Stay::default()).collect()
     }
 
     /// The part of the group's capacity that one of its shards takes, and the number of its keys.
@@ -72,8 +72,8 @@ impl Row for OutcomeSum {
     fn digest(&self, _: &mut DigestSum) {}
 }
 
-/// Adds the checksum of a new outcome or record to the shard of its id. An id outside all ranges has none, and is not in the change
-/// stream either.
+/// Adds the checksum of a new outcome or record to the shard of its id. An id outside all ranges has none, and is not
+/// in the change stream either.
 pub(crate) fn count_outcome(shards: &mut Shards, txn: TxnId, checksum: u128) {
     if let Some(shard) = shards.locate(txn.first).and_then(|id| shards.own.get_mut(id)) {
         shard.outcomes = shard.outcomes.wrapping_add(checksum);

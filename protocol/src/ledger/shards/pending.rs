@@ -1,20 +1,20 @@
-//! The open two-phase transfers of a shard.
+//! The open holds (pending transfers) of a shard.
 //!
-//! An open pending transfer has a row in the shard of each of its accounts (hazard G25). Beginning or ending one locks it, so both
-//! rows change by one decision. When it ends, its rows leave memory: a second attempt to end it learns from the
-//! [history](crate::ledger::history::transitions) how it ended.
+//! An open hold has a row in the shard of each of its accounts, so that the shards can move separately. Creating or
+//! ending a hold locks it, so both rows change by one decision. When it ends, its rows leave memory, and a second
+//! attempt to end it learns from the [history](crate::ledger::history::transitions) how it ended.
 //!
-//! Two accounts of one shard share a row. An account that moves takes its side along, and its host adds a row for it. So a
-//! row is found by its id and side, and a shard may have two rows of a pending transfer.
+//! Two accounts of one shard share a row. An account that moves takes its side along, and its new shard adds a row for
+//! it. So a row is found by its id and side, and a shard may have two rows of one hold.
 //!
-//! A row keeps its position while it exists, so that a move can copy the changes. A new row takes the first vacant position.
-//! Chunks without rows share their memory, so a node that holds have filled gets it back when they end (hazard D18).
+//! A row keeps its position while it exists, so that a move can copy only the changes. A new row takes the first vacant
+//! position. Empty chunks share their memory, so a node that is full of holds gets it back when they end.
 //!
-//! **Expiry** is decided only by the date of the debit account's group. If this group owns both accounts, the row ends
+//! **Expiry** is decided only by the date of the debit account's group. If this group owns both accounts, the hold ends
 //! at the beginning of an entry, like everything else that expires. Otherwise the group's coordinator begins a separate
 //! transaction ([`Expire`](crate::model::Expire)) that ends both rows. The amount stays reserved until that is decided,
-//! but nothing else can end the transfer any more: from the first entry at or after the expiry date, posting or voiding
-//! it is refused. A posting or voiding that is already prepared holds the lock, and is decided first.
+//! but captures and releases are refused from the first entry at or after the expiry date. One that is already prepared
+//! holds the lock, and is decided first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
@@ -57,7 +57,7 @@ pub(crate) struct PendingRow {
 }
 wire_struct!(PendingRow { pending, look_at, by });
 
-/// The place of a pending transfer among those of an account: the oldest first, in any group.
+/// The sort key of an account's holds: oldest first, and the same in every group.
 pub(crate) type Rank = (Date, TxnId);
 
 /// Every rank.
@@ -95,7 +95,8 @@ impl PendingRow {
         }
     }
 
-    /// The row that an account takes along. It does not change while the account is frozen, although its expiry is postponed.
+    /// The row that an account takes along. It does not change while the account is frozen, although its expiry is
+    /// postponed.
     pub(super) fn taken_by(&self, account: AccountId) -> PendingRow {
         let row = self.only(Side::of(self.txn(), account));
         PendingRow { look_at: row.look_at.and(row.pending.expires_at), ..row }
@@ -122,9 +123,9 @@ pub(crate) struct StoredRow {
     amount: u128,
     ledger: u32,
     code: u16,
-    /// The expiry and `look_at`, which only the debit side has; 0 for each that it lacks.
+    /// The expiry and `due_at`, which only the debit side has; 0 for each that it lacks.
     expiry: [u64; 2],
-    /// A bit each for having a timeout, an expiry and `look_at`.
+    /// A bit each for having a timeout, an expiry and `due_at`.
     has: u8,
     sides: Sides,
     terms: Arc<Terms>,
@@ -132,8 +133,8 @@ pub(crate) struct StoredRow {
 // With the counts of an `Arc`, both are sizes of the allocator's blocks.
 const _: () = assert!(size_of::<Option<StoredRow>>() <= 80 && size_of::<Terms>() <= 112);
 
-/// The fields that are the same in the rows of both sides, and usually in all legs that a transaction holds from one account. Rows
-/// share them where they can; no result depends on that.
+/// The fields that are the same in the rows of both sides, and usually in all legs that a transaction holds from one
+/// account. Rows share them where they can; no result depends on that.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) struct Terms {
     debit: AccountId,
@@ -151,8 +152,8 @@ pub(super) struct Terms {
 struct UserData(u128, u64, u32);
 
 impl StoredRow {
-    /// Shares the `last` terms if they are the row's, and otherwise replaces them.
-    fn of(PendingRow { pending, look_at, by }: &PendingRow, last: &mut Option<Arc<Terms>>) -> StoredRow {
+    /// Packs a row. Reuses the shared fields in `last` if they are equal, and otherwise replaces them.
+    fn of(PendingRow { pending, look_at: due_at, by }: &PendingRow, last: &mut Option<Arc<Terms>>) -> StoredRow {
         let PendingTransfer { transfer, sides, made_at, timeout, expires_at, begun_by, .. } = *pending;
         let Transfer {
             id,
@@ -166,14 +167,14 @@ impl StoredRow {
             user_data_32,
             effective_at,
         } = transfer;
-        let optional = [timeout.map(|it| it.0), expires_at.map(|it| it.0), look_at.map(|it| it.0)];
+        let optional = [timeout.map(|span| span.0), expires_at.map(|date| date.0), due_at.map(|date| date.0)];
         let has = (0..3).map(|index| u8::from(optional[index].is_some()) << index).sum();
         let [timeout, expiry @ ..] = optional.map(Option::unwrap_or_default);
         let user_data = UserData(user_data_128, user_data_64, user_data_32);
         let own = Terms { debit, user_data, begun_by, effective_at, made_at, timeout, by: *by };
-        let terms = last.take().filter(|last| **last == own).unwrap_or_else(|| Arc::new(own));
-        *last = Some(Arc::clone(&terms));
-        StoredRow { id, credit, amount, ledger, code, expiry, has, sides, terms }
+        let shared = last.take().filter(|last| **last == own).unwrap_or_else(|| Arc::new(own));
+        *last = Some(Arc::clone(&shared));
+        StoredRow { id, credit, amount, ledger, code, expiry, has, sides, terms: shared }
     }
 
     fn txn(&self) -> TxnId {
@@ -181,11 +182,11 @@ impl StoredRow {
     }
 
     pub(crate) fn row(&self) -> PendingRow {
-        let StoredRow { id, credit, amount, ledger, code, expiry, has, sides, ref terms } = *self;
-        let Terms { debit, user_data, begun_by, effective_at, made_at, timeout, by } = **terms;
+        let StoredRow { id, credit, amount, ledger, code, expiry, has, sides, terms: ref shared } = *self;
+        let Terms { debit, user_data, begun_by, effective_at, made_at, timeout, by } = **shared;
         let UserData(user_data_128, user_data_64, user_data_32) = user_data;
         let optional = [timeout, expiry[0], expiry[1]];
-        let [timeout, expires_at, look_at] = [0, 1, 2].map(|index| (has >> index & 1 == 1).then_some(optional[index]));
+        let [timeout, expires_at, due_at] = [0, 1, 2].map(|index| (has >> index & 1 == 1).then_some(optional[index]));
         let transfer = Transfer {
             id,
             debit,
@@ -210,7 +211,7 @@ impl StoredRow {
             begun_by,
             ended_by: None,
         };
-        PendingRow { pending, look_at: look_at.map(Date), by }
+        PendingRow { pending, look_at: due_at.map(Date), by }
     }
 }
 
@@ -233,18 +234,18 @@ fn entry(position: u32, side: Side) -> u32 {
     position * 2 + side as u32
 }
 
-/// What the entries are sorted by in the index of accounts.
+/// The sort key of an entry in the index by account.
 fn account_key(rows: &StoredRows, entry: u32) -> (AccountId, Rank) {
     let row = stored(rows, entry / 2);
     (if entry % 2 == Side::Debit as u32 { row.terms.debit } else { row.credit }, (row.terms.made_at, row.txn()))
 }
 
-/// What the positions of rows with a `look_at` are sorted by in the index of expiries.
+/// The sort key of a row in the index of expiries.
 fn due_key(rows: &StoredRows, position: u32) -> (Date, u32) {
     (Date(stored(rows, position).expiry[1]), position)
 }
 
-/// What is reserved in a ledger.
+/// The amounts on hold in a ledger.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Held {
     /// The amounts of the debit sides, modulo 2^128.
@@ -261,8 +262,8 @@ struct Vacancies {
     /// For each chunk that has any: a bit for each position.
     masks: BTreeMap<u32, u64>,
     len: usize,
-    /// The chunk that has lost its last row most recently. It keeps its memory, or a single hold that begins and ends again and
-    /// again would allocate a chunk each time.
+    /// The chunk that has lost its last row most recently. It keeps its memory, or a single hold that begins and ends
+    /// again and again would allocate a chunk each time.
     emptied: Option<u32>,
     /// The rows of all other empty chunks.
     blank: Option<Arc<Vec<Option<StoredRow>>>>,
@@ -288,7 +289,7 @@ impl Vacancies {
             return;
         }
         let earlier = self.emptied.replace(chunk);
-        if let Some(earlier) = earlier.filter(|it| *it != chunk && self.masks.get(it) == Some(&u64::MAX)) {
+        if let Some(earlier) = earlier.filter(|other| *other != chunk && self.masks.get(other) == Some(&u64::MAX)) {
             rows.replace_chunk(earlier as usize, self.blank.get_or_insert_with(|| Arc::new(vec![None; CHUNK])));
         }
     }
@@ -318,12 +319,12 @@ pub(crate) struct PendingTransfers {
     by_id: BTreeSet<(u32, u32)>,
     /// Each entry, by [`account_key`].
     by_account: Ordered,
-    /// The position of each row that has to be looked at, by [`due_key`].
+    /// The position of each row that expires, by [`due_key`].
     due: Ordered,
     held: BTreeMap<u32, Held>,
     user_sides: Tally<UserNumber>,
     sum: u128,
-    /// The terms that the next row will share if they are its own: those of the row before it, or of its other side.
+    /// The fields that the next row will share if they equal its own: those of the previous row, or of its other side.
     pub(super) next_terms: Option<Arc<Terms>>,
 }
 
@@ -356,7 +357,7 @@ impl PendingTransfers {
         self.get(txn, Side::Debit).or_else(|| self.get(txn, Side::Credit))
     }
 
-    /// The terms of the row with one side of a pending transfer.
+    /// The shared fields of the row with one side of a hold.
     pub(super) fn terms(&self, txn: TxnId, side: Side) -> Option<Arc<Terms>> {
         self.position(txn, side).map(|position| Arc::clone(&stored(&self.rows, position).terms))
     }
@@ -364,7 +365,9 @@ impl PendingTransfers {
     fn position(&self, txn: TxnId, side: Side) -> Option<u32> {
         let hash = self.hasher.hash_one(txn) as u32;
         let mut entries = self.by_id.range((hash, 0)..=(hash, u32::MAX)).map(|(_, entry)| *entry);
-        entries.find(|it| it % 2 == side as u32 && stored(&self.rows, it / 2).txn() == txn).map(|it| it / 2)
+        entries
+            .find(|entry| entry % 2 == side as u32 && stored(&self.rows, entry / 2).txn() == txn)
+            .map(|entry| entry / 2)
     }
 
     /// The rows of an account with these ranks, in order.
@@ -427,7 +430,7 @@ impl PendingTransfers {
         self.sum
     }
 
-    /// One whose expiry has to be handled by now, with that date and its position.
+    /// The first hold that is due to expire by `now`, with its due date and position.
     pub(crate) fn due(&self, now: Date) -> Option<(Date, u32, PendingTransfer)> {
         let (time, position) = due_key(&self.rows, self.due.first()?);
         (time <= now).then(|| (time, position, self.at(position).pending))
@@ -466,11 +469,11 @@ impl PendingTransfers {
             self.rows.push(None);
         }
         let old = self.rows.at(position as usize).as_ref().map(StoredRow::row);
-        for row in old.iter() {
+        if let Some(row) = &old {
             self.count(position, row, false);
         }
         *self.rows.at_mut(position as usize) = new.as_ref().map(|row| StoredRow::of(row, &mut self.next_terms));
-        for row in new.iter() {
+        if let Some(row) = &new {
             self.count(position, row, true);
         }
         if new.is_some() {
@@ -512,13 +515,13 @@ impl PendingTransfers {
         }
     }
 
-    /// Puts a row or a vacancy of a snapshot or of another group at its position: after the others, or in the place of an earlier
-    /// one, which it returns.
+    /// Puts a row or a vacancy of a snapshot or of another group at its position: after the others, or in the place of
+    /// an earlier one, which it returns.
     pub(super) fn load(&mut self, position: u64, row: Option<PendingRow>) -> Result<Option<PendingRow>, Fault> {
         let position = u32::try_from(position).ok().filter(|position| *position <= self.positions());
         let position = position.ok_or("a pending transfer out of order")?;
-        if let Some(row @ PendingRow { pending, look_at, .. }) = &row {
-            if look_at.is_some() != pending.expires_at.is_some() {
+        if let Some(row @ PendingRow { pending, look_at: due_at, .. }) = &row {
+            if due_at.is_some() != pending.expires_at.is_some() {
                 return Err("a pending transfer that is to be looked at and does not end by itself, or the reverse");
             }
             let end = (pending.state, pending.ended_at, pending.ended_by, pending.posted);
@@ -638,8 +641,8 @@ mod tests {
             row.look_at = Some(date);
             table.insert(row.clone());
         }
-        let terms = rows.each_ref().map(|row| table.terms(row.txn(), Side::Debit).unwrap());
-        assert!(Arc::ptr_eq(&terms[0], &terms[1]) && !Arc::ptr_eq(&terms[1], &terms[2]));
+        let shared = rows.each_ref().map(|row| table.terms(row.txn(), Side::Debit).unwrap());
+        assert!(Arc::ptr_eq(&shared[0], &shared[1]) && !Arc::ptr_eq(&shared[1], &shared[2]));
         assert!(table.iter().eq(rows));
         assert_eq!(table.next_due(), Some(Date(10)));
         table.look_at(1, Date(40));

@@ -87,8 +87,8 @@ impl Shards {
 }
 
 impl AccountRow {
-    /// Asserts that the account obeys its rules, as it must before and after each operation. Whether an updated account obeys its floor
-    /// depends on the operation (hazard R16).
+    /// Asserts that the account obeys its balance rules, as it must before and after each operation. An account with
+    /// controls may legitimately be overdrawn, so callers check its floor themselves.
     pub(crate) fn check_rules(&self) {
         const FITS: &str = "what was granted can be applied";
         let AccountRow { flags, balances, .. } = self;

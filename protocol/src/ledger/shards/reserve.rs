@@ -20,20 +20,20 @@ use crate::planted::{Bug, planted};
 use crate::time::Date;
 
 impl Shards {
-    /// Reserves an amount that was granted at these accounts, debit and credit. Returns the pending transfer, with its sides in this
-    /// group, unless it has none.
+    /// Reserves an amount that was granted at these accounts, debit and credit. Returns the pending transfer, with its
+    /// sides in this group, unless it has none.
     ///
     /// # Panics
     /// If a total does not fit 128 bits, or the pending transfer already exists.
     pub(crate) fn begin_pending(
         &mut self,
-        pend: &Pend,
+        hold: &Pend,
         (debit, credit): (Option<AccountRef>, Option<AccountRef>),
         Stamp { date: made_at, by, txn: begun_by, .. }: Stamp,
         today: Date,
     ) -> Option<PendingTransfer> {
         const FITS: &str = "what was granted can be applied";
-        let Pend { transfer, timeout } = *pend;
+        let Pend { transfer, timeout } = *hold;
         if let Some(place) = debit {
             let account = self.row_mut(place);
             account.balances.debits_pending = account.balances.debits_pending.checked_add(transfer.amount).expect(FITS);
@@ -43,6 +43,7 @@ impl Shards {
             account.balances.credits_pending =
                 account.balances.credits_pending.checked_add(transfer.amount).expect(FITS);
         }
+
         let whole = PendingTransfer {
             transfer,
             sides: Sides::Both,
@@ -56,20 +57,22 @@ impl Shards {
             begun_by,
             ended_by: None,
         };
-        let mut terms: Option<Arc<Terms>> = None;
+
+        // Insert a row into each shard involved. The second row shares the common fields of the first.
+        let mut shared: Option<Arc<Terms>> = None;
         for (shard, sides) in rows(debit, credit) {
             let pending = whole.with_sides(sides);
             change(self, shard, |rows| {
-                rows.next_terms = terms.take().or_else(|| rows.next_terms.take());
+                rows.next_terms = shared.take().or_else(|| rows.next_terms.take());
                 rows.insert(PendingRow { pending, look_at: pending.expires_at, by });
-                terms.clone_from(&rows.next_terms);
+                shared.clone_from(&rows.next_terms);
             });
         }
         Some(whole.with_sides(Sides::of(debit.is_some(), credit.is_some())?))
     }
 
-    /// Releases the amount of a pending transfer at these accounts, debit and credit, and removes its rows. Returns how it has
-    /// ended, with its sides in this group. The caller must post the posted part.
+    /// Releases the amount of a pending transfer at these accounts, debit and credit, and removes its rows. Returns how
+    /// it has ended, with its sides in this group. The caller must post the posted part.
     ///
     /// # Panics
     /// If it is not open there.
@@ -83,6 +86,7 @@ impl Shards {
         const HELD: &str = "what is released was reserved";
         assert!(state != PendingState::Open, "a pending transfer ends in another state");
         assert!(posted == 0 || state == PendingState::Posted, "only posting it posts an amount");
+
         let mut remove =
             |place: Option<AccountRef>, side| Some(change(self, place?.shard, |rows| rows.remove(txn, side)));
         let at_debit = remove(debit, Side::Debit);
@@ -90,6 +94,7 @@ impl Shards {
         let at_credit = remove(credit.filter(|_| !is_shared), Side::Credit);
         let open = at_debit.or(at_credit).expect("a pending transfer ends at an account of this group").pending;
         assert!(posted <= open.transfer.amount, "at most the reserved amount is posted");
+
         let amount = open.transfer.amount;
         let amount = planted!(Bug::RestHeld => if posted > 0 { posted } else { amount }, else amount);
         if let Some(place) = debit {
@@ -100,6 +105,7 @@ impl Shards {
             let account = self.row_mut(place);
             account.balances.credits_pending = account.balances.credits_pending.checked_sub(amount).expect(HELD);
         }
+
         let sides = Sides::of(debit.is_some(), credit.is_some()).unwrap_or(open.sides);
         let ended_at = Some(stamp.date);
         let ended_by = Some(stamp.txn).filter(|_| state != PendingState::Expired);
@@ -132,7 +138,9 @@ pub(super) fn change<R>(shards: &mut Shards, shard: ShardId, change: impl FnOnce
     let result = change(rows);
     shards.accounts.hold_sides = shards.accounts.hold_sides + rows.sides() - sides;
     if rows.next_due() != before {
-        before.map(|date| shards.due.remove(&(date, shard)));
+        if let Some(date) = before {
+            shards.due.remove(&(date, shard));
+        }
         shards.due.extend(rows.next_due().map(|date| (date, shard)));
     }
     result
@@ -154,7 +162,7 @@ pub(crate) fn added_sides(scope: Scope<'_>, transaction: &Transaction) -> u64 {
     let change = |operation: &Operation| match operation {
         Operation::Pend(Pend { transfer, .. }) => sides(transfer.debit, transfer.credit),
         Operation::Post(post) => -sides(post.debit, post.credit),
-        Operation::Void(void) => -sides(void.debit, void.credit),
+        Operation::Void(release) => -sides(release.debit, release.credit),
         _ => 0,
     };
     transaction.operations.iter().map(change).sum::<i64>().max(0) as u64
@@ -171,7 +179,7 @@ pub(crate) fn busiest_ledger(shards: &Shards) -> Option<u32> {
 
 /// A pending transfer whose expiry has to be handled.
 pub(crate) struct Due {
-    /// Since when.
+    /// The date at which it became due.
     pub(crate) date: Date,
     /// Its row in the shard of the debit account.
     pub(crate) pending: PendingTransfer,
@@ -184,7 +192,8 @@ pub(crate) fn next_due(shards: &Shards) -> Option<Date> {
     first_due(shards).map(|(date, _)| date)
 }
 
-/// The date and shard of the next expiry. The last date means never: dates saturate, so [`look_again`] could not postpone it.
+/// The date and shard of the next expiry. The last date means never: dates saturate, so [`look_again`] could not
+/// postpone it.
 fn first_due(shards: &Shards) -> Option<(Date, ShardId)> {
     shards.due.first().copied().filter(|(date, _)| date.0 < u64::MAX)
 }
@@ -212,8 +221,10 @@ pub(crate) fn at_account(
     open.or_else(|| transitions::ended(history, txn, |other| other == account))
 }
 
-/// Whether a transaction's pending transfers can be begun or ended here, and its periods closed. Checked when the transaction votes, or
-/// runs at once, with its locks free. Not repeated after a yes vote, because time passes.
+/// Checks that a transaction can create and end its holds here, and close its periods.
+///
+/// This runs when the transaction votes or executes, with its locks free. It must not be repeated after a yes vote,
+/// because a hold may have expired since.
 pub(crate) fn check_pending_transfers(
     scope: Scope<'_>,
     history: &History,
@@ -222,9 +233,10 @@ pub(crate) fn check_pending_transfers(
 ) -> Result<(), Rejection> {
     let check = |operation: &Operation| match operation {
         Operation::Post(post) => check_ending(scope, history, post.named(), post.amount, Some(today)),
-        Operation::Void(void) => check_ending(scope, history, void.named(), None, Some(today)),
-        // The debit account's group decides about the id, by its outcome; in any case a shard has no second row under it. A row of
-        // another ledger at the credit account must not show: the debit account has that ledger, too, so its group votes no.
+        Operation::Void(release) => check_ending(scope, history, release.named(), None, Some(today)),
+        // The debit account's group detects a reused id by its outcome. This check only keeps a shard from having two
+        // rows under one id. A row of another ledger at the credit account is ignored, so as not to reveal it. The
+        // debit account is then in that ledger, too, so its group votes no.
         Operation::Pend(Pend { transfer, .. }) => {
             let row = |account| scope.pending_at(account)?.any(TxnId::from(transfer));
             let at_credit = row(transfer.credit).filter(|row| row.pending.transfer.ledger == transfer.ledger);
@@ -248,7 +260,7 @@ pub(crate) fn check_action(scope: Scope<'_>, history: &History, action: &Action,
     }
 }
 
-/// `now` is the date at which it must not have expired.
+/// Checks that a hold can be ended. If `now` is given, the hold must not have expired by then.
 fn check_ending(
     scope: Scope<'_>,
     history: &History,
@@ -259,6 +271,7 @@ fn check_ending(
     if ![named.txn.first, named.credit].into_iter().any(|account| scope.lookup(account).is_own()) {
         return Ok(()); // It belongs to other groups.
     }
+
     let account = if scope.pending_at(named.txn.first).is_some() { named.txn.first } else { named.credit };
     let pending = at_account(scope, history, named.txn, account).ok_or(Reason::PendingNotFound)?;
     let Transfer { credit, amount: reserved, .. } = pending.transfer;
@@ -267,6 +280,7 @@ fn check_ending(
         let is_checked = scope.lookup(named.txn.first).is_own();
         return Err(if is_checked { Reason::PendingDifferentAccounts } else { Reason::PendingNotFound });
     }
+
     let state = pending.state;
     let refusal = planted!(
         Bug::VoidedTwice => state.refusal().filter(|_| state != PendingState::Voided),
@@ -275,7 +289,8 @@ fn check_ending(
     if let Some(reason) = refusal {
         return Err(reason);
     }
-    // Only the debit account's group can tell.
+
+    // Only the debit side has an expiry date, so that one clock decides.
     let is_over = now.zip(pending.expires_at).is_some_and(|(now, end)| end <= now);
     if planted!(Bug::PostedAfterExpiry => false, else is_over) {
         return Err(Reason::PendingExpired);
@@ -297,14 +312,14 @@ pub(crate) fn load(shards: &mut Shards, (shard, row): SnapshotRow) -> Result<(),
     if !shards.own.has(shard) || !row.iter().all(fits) {
         return Err("a pending transfer of accounts that are not here, or of another ledger");
     }
-    let terms = row.as_ref().and_then(|row| terms_of_other_side(shards, row));
+    let shared = row.as_ref().and_then(|row| terms_of_other_side(shards, row));
     change(shards, shard, |rows| {
-        rows.next_terms = terms.or_else(|| rows.next_terms.take());
+        rows.next_terms = shared.or_else(|| rows.next_terms.take());
         rows.load(rows.positions().into(), row).map(drop)
     })
 }
 
-/// The terms of the row that another shard of this group has of the same pending transfer.
+/// The shared fields of the same hold's row in another shard of this group.
 fn terms_of_other_side(shards: &Shards, row: &PendingRow) -> Option<Arc<Terms>> {
     let (side, account) = match row.pending.sides {
         Sides::Debit => (Side::Credit, row.pending.transfer.credit),
@@ -331,6 +346,7 @@ pub(crate) fn is_pending_what_is_held(shards: &Shards) -> bool {
             *sums = (debits, credits);
         }
     }
+
     let accounts = shards.accounts_from(AccountRef::default()).map(|(_, row)| row);
     let accounts = accounts.filter(|row| row.residence != Residence::Departed);
     let pending = |(debits, credits): &(u128, u128)| *debits > 0 || *credits > 0;

@@ -9,10 +9,12 @@ use crate::placement::Share;
 use crate::placement::guests::Hosts;
 use crate::planted::{Bug, planted};
 
-/// The shards of this group on which an operation is carried out: all, or those that an attempt lists for this group.
+/// The shards of this group on which an operation executes: all of them, or those that an attempt assigns to this
+/// group.
 ///
-/// If more shards or accounts of a transaction have arrived since, another group carries out their part (hazard G2). So an
-/// account is only in the scope of an attempt if it is in the shard that the attempt names for it (rule M4).
+/// More of the transaction's data may have arrived since, but another group is responsible for that part, and it must
+/// not be applied twice. So an account is in the scope of an attempt only if it is in the shard that the attempt names
+/// for it.
 #[derive(Clone, Copy)]
 pub(crate) struct Scope<'a> {
     pub(crate) shards: &'a Shards,
@@ -27,7 +29,7 @@ impl Shards {
     }
 }
 
-/// What a user may learn of an account that was looked up: a named one of another ledger is missing. Without a `viewer`, nothing is
+/// Filters a lookup for a user: a named account of another ledger appears to be missing. Without a `viewer`, nothing is
 /// hidden.
 #[inline]
 pub(crate) fn seen(shards: &Shards, viewer: Option<&Grant>, account: AccountId, found: Lookup) -> Lookup {
@@ -37,8 +39,8 @@ pub(crate) fn seen(shards: &Shards, viewer: Option<&Grant>, account: AccountId, 
     }
 }
 
-/// Whether this group has the shards of its share, and these have exactly the accounts of an action that the attempt names
-/// for them. Otherwise no group might carry out an account's part (hazards G1, P1).
+/// Whether this group owns the shards of its share, and they contain exactly those accounts of the action that the
+/// attempt expects there. Otherwise an account's part might be applied by no group.
 pub(crate) fn has_share(shards: &Shards, share: Share<'_>, action: &Action) -> bool {
     let is_plain = |shard: &ShardId| shards.own.get(*shard).is_some_and(|shard| shard.tenants.is_plain());
     if share.relocated.is_empty() && share.shards.iter().all(is_plain) {
@@ -75,11 +77,11 @@ impl<'a> Scope<'a> {
     /// The shard in which an account is, or would be created, if that is in the scope.
     fn shard_of(self, account: AccountId) -> Option<ShardId> {
         let shard = self.shards.locate(account).filter(|shard| self.has(*shard));
-        shard.filter(|_| self.listed.is_none_or(|it| it.relocated.shard_of(&self.shards.map, account) == shard))
+        shard.filter(|_| self.listed.is_none_or(|share| share.relocated.shard_of(&self.shards.map, account) == shard))
     }
 
-    /// Whether an account's side of a transfer is carried out here. For an attempt, only its share decides, so the answer never
-    /// changes.
+    /// Whether an account's side of a transfer is carried out here. For an attempt, only its share decides, so the
+    /// answer never changes.
     pub(super) fn carries(self, account: AccountId) -> bool {
         match self.listed {
             Some(listed) => listed.relocated.shard_of(&self.shards.map, account).is_some_and(|shard| self.has(shard)),
@@ -87,7 +89,7 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// Looks up an id. Accounts in other shards are [`Remote`](Lookup::Remote).
+    /// Looks up an id. Accounts in other shards are [`Remote`](AccountLookup::Remote).
     pub(crate) fn lookup(self, account: AccountId) -> Lookup {
         let found = seen(self.shards, self.viewer, account, self.shards.lookup(account));
         let Some(listed) = self.listed else { return found };
@@ -127,7 +129,8 @@ impl<'a> Scope<'a> {
         self.shards.own.get(self.shard_of(account)?).map(|shard| &shard.pending)
     }
 
-    /// The row of an open pending transfer in the shard of its debit account; if that is not here, in that of its credit account.
+    /// The row of an open pending transfer in the shard of its debit account; if that is not here, in that of its
+    /// credit account.
     pub(crate) fn pending(self, named: PendingRef) -> Option<PendingRow> {
         match self.pending_at(named.txn.first) {
             Some(rows) => rows.get(named.txn, Side::Debit),

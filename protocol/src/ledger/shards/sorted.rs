@@ -1,7 +1,7 @@
 //! A sorted key-value map, in copy-on-write pieces.
 //!
-//! Keys are in the order of their bytes if they have the same part before the first `/`. The parts are in the order of their
-//! hashes: comparing two numbers costs less than reading two keys, which are somewhere in memory.
+//! Keys are in the order of their bytes if they have the same part before the first `/`. The parts are in the order of
+//! their hashes: comparing two numbers costs less than reading two keys, which are somewhere in memory.
 //!
 //! A tree with shared inner nodes would copy the path from the root to the leaf at each write after a freeze, and count
 //! references along the path at every write. Here only the pieces are shared, and a piece is reference-counted only
@@ -35,7 +35,7 @@ pub(crate) struct Row {
 /// Rows in order.
 pub(crate) type Piece = Vec<Row>;
 
-/// Whatever has a place in the order.
+/// A value that can be ordered among the keys.
 trait Place {
     /// The hash of a key's part, and the key.
     fn place(&self) -> (u64, &[u8]);
@@ -259,29 +259,32 @@ fn bound_of(row: &Row) -> LowerBound {
     LowerBound { hash: row.hash, key: Bytes::copy_from_slice(row.key.as_bytes()) }
 }
 
-/// The index of a key, or the one at which it belongs. Hashes are spread evenly, so a guess from the first and the last one
-/// is only a few rows off, and reads less memory than halving all rows.
+/// The index of a key, or the one at which it belongs. Hashes are spread evenly, so an interpolation search starts only
+/// a few rows off, and reads less memory than a binary search.
 fn find(rows: &[Row], place: (u64, &Key)) -> Result<usize, usize> {
     let first = rows.first().map_or(0, |row| row.hash);
     let last = rows.last().map_or(0, |row| row.hash);
     if first == last {
         return rows.binary_search_by(|row| compare(row, &place));
     }
+
     let share = place.0.saturating_sub(first) as f64 / (last - first) as f64;
     let guess = ((rows.len() as f64 * share) as usize).min(rows.len() - 1);
+
+    // Widen the range exponentially until it contains the key, then bisect it.
     let mut from = guess;
     let mut to = guess;
     let mut step = 2;
     while from > 0 && compare(&rows[from], &place).is_gt() {
         to = from;
         from = from.saturating_sub(step);
-        step = step * 2;
+        step *= 2;
     }
     step = 2;
     while to < rows.len() && compare(&rows[to], &place).is_lt() {
         from = to;
-        to = to + step;
-        step = step * 2;
+        to += step;
+        step *= 2;
     }
     let to = rows.len().min(to + 1);
     rows[from..to].binary_search_by(|row| compare(row, &place)).map(|at| from + at).map_err(|at| from + at)
@@ -327,8 +330,8 @@ mod tests {
         for seed in 0..30 {
             let mut rng = Rng::new(seed);
             let (mut sorted, mut map): (Sorted, BTreeMap<Key, Value>) = Default::default();
-            let mut pictures = Vec::new();
-            // Some stories insert in order, others at random; all delete at the end.
+            let mut snapshots = Vec::new();
+            // Some seeds insert in order, others at random; all delete at the end.
             for step in 0..4000u64 {
                 let removes = rng.chance(if step < 2500 { 20 } else { 80 });
                 let at = key(if seed % 3 == 0 && !removes { step } else { rng.below(1500) });
@@ -348,12 +351,12 @@ mod tests {
                     assert!(sorted.from(Some(&at)).eq(rest), "seed {seed}, step {step}");
                 }
                 if step % 500 == 0 {
-                    pictures.push((sorted.freeze().collect::<Vec<_>>(), map.clone()));
+                    snapshots.push((sorted.freeze().collect::<Vec<_>>(), map.clone()));
                     assert!(sorted.from(None).eq(in_order(&map)), "seed {seed}, step {step}");
                     assert!(in_order(&map).last().is_none_or(|(last, _)| !sorted.ends_before(last)));
                 }
             }
-            for (pieces, map) in &pictures {
+            for (pieces, map) in &snapshots {
                 assert!(pieces.iter().all(|piece| (1..=PIECE).contains(&piece.len())));
                 assert!(
                     pieces.iter().flat_map(|piece| piece.iter()).map(|row| (&row.key, &row.value)).eq(in_order(map)),

@@ -1,6 +1,8 @@
 //! Locates the accounts that have moved, and moves them into and out of shards.
 //!
-//! An account that leaves keeps a *departed* row, so that its birth shard never takes it for one that does not exist (rule M1).
+//! An account's *birth shard* is the one that the layout derives from its id, and its *host* is the shard that it has
+//! moved to. An account that leaves keeps a *departed* row, so that its birth shard never reports it as missing or
+//! creates it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,14 +23,14 @@ use crate::placement::map::{GuestTally, Ownership, ShardMap};
 use crate::planted::{Bug, planted};
 use crate::wire::codec::to_vec;
 
-/// What the rows of a shard say about accounts that have moved.
+/// The accounts that have moved into or out of a shard. Derived from its rows.
 #[derive(Clone, Default)]
 pub(super) struct Tenants {
-    /// Its guests, sorted.
+    /// The accounts here that were born in other shards, sorted.
     pub(super) guests: Arc<Vec<AccountId>>,
     /// The accounts that were born here, and have left.
     pub(super) away: Arc<BTreeSet<AccountId>>,
-    /// The number of departed rows, including those of former guests.
+    /// The number of departed rows, including those of accounts that were born elsewhere.
     pub(super) departed: usize,
 }
 
@@ -43,7 +45,7 @@ impl Tenants {
         match row.residence {
             Residence::Native => {}
             Residence::Guest => {
-                let at = self.guests.partition_point(|guest| *guest < row.id);
+                let at = self.guests.partition_point(|moved_account| *moved_account < row.id);
                 Arc::make_mut(&mut self.guests).insert(at, row.id);
             }
             Residence::Departed => {
@@ -66,7 +68,7 @@ impl Tenants {
     }
 }
 
-/// The accounts of a group that are guests, or have stays of their own.
+/// The ownership periods of the accounts that have moved into a shard of this group.
 #[derive(Clone, Default)]
 pub(super) struct Stays {
     pub(super) all: Arc<Arrived>,
@@ -82,10 +84,11 @@ impl Row for StayRow {
 }
 
 impl Stays {
-    /// Sets or removes the shard and stay of an account.
+    /// Sets or removes the shard and ownership period of an account.
     pub(super) fn set(&mut self, account: AccountId, new: Option<(ShardId, Stay)>) {
-        let hash =
-            |it: Option<(ShardId, Stay)>| it.map_or(0, |it| xxhash_rust::xxh3::xxh3_128(&to_vec(&(account, it))));
+        let hash = |location: Option<(ShardId, Stay)>| {
+            location.map_or(0, |location| xxhash_rust::xxh3::xxh3_128(&to_vec(&(account, location))))
+        };
         let all = Arc::make_mut(&mut self.all);
         let old = match new {
             Some(new) => all.insert(account, new),
@@ -103,7 +106,7 @@ impl Stays {
     }
 
     pub(super) fn snapshot(&self) -> Vec<StayRow> {
-        self.all.iter().map(|(account, (shard, stay))| (*account, *shard, *stay)).collect()
+        self.all.iter().map(|(account, (shard, period))| (*account, *shard, *period)).collect()
     }
 }
 
@@ -114,7 +117,7 @@ impl Shards {
     }
 }
 
-/// The shard of this group in which an account is, or would be created, and its stay.
+/// The shard of this group in which an account is, or would be created, and its ownership period.
 pub(crate) fn stay_of(shards: &Shards, account: AccountId) -> Option<(ShardId, Stay)> {
     let anchor = account.anchor();
     shards.stays.all.get(&anchor).copied().or_else(|| {
@@ -124,25 +127,25 @@ pub(crate) fn stay_of(shards: &Shards, account: AccountId) -> Option<(ShardId, S
     })
 }
 
-/// The shards and accounts of this group, and these [copies](Residents::copies). Shares the large parts.
+/// The shards and accounts of this group, and these [copies](RowOwners::copies). Shares the large parts.
 pub(crate) fn residents(shards: &Shards, copies: BTreeMap<u64, Option<ShardId>>) -> Residents {
     let own = shards.own.0.iter().map(|shard| shard.as_ref().map(|shard| (shard.stay, shard.tenants.away.clone())));
     Residents { layout: shards.map.layout.clone(), shards: own.collect(), arrived: shards.stays.all.clone(), copies }
 }
 
-/// The position before which the history has no rows of a cargo of this group.
-pub(crate) fn since(shards: &Shards, cargo: Cargo<'_>) -> HistoryCursor {
-    let stays: Vec<Stay> = match cargo {
+/// The position before which the history has no rows of the moving data.
+pub(crate) fn since(shards: &Shards, payload: Cargo<'_>) -> HistoryCursor {
+    let periods: Vec<Stay> = match payload {
         Cargo::Shard(id) => {
             let arrived = shards.stays.all.values().filter(|(shard, _)| *shard == id);
-            arrived.map(|(_, stay)| *stay).chain(shards.own.stay(id)).collect()
+            arrived.map(|(_, period)| *period).chain(shards.own.stay(id)).collect()
         }
-        Cargo::Accounts(all) => all.iter().filter_map(|it| Some(stay_of(shards, it.account)?.1)).collect(),
+        Cargo::Accounts(all) => all.iter().filter_map(|moving| Some(stay_of(shards, moving.account)?.1)).collect(),
     };
-    stays.iter().map(|stay| stay.since).reduce(HistoryCursor::earliest).unwrap_or_default()
+    periods.iter().map(|period| period.since).reduce(HistoryCursor::earliest).unwrap_or_default()
 }
 
-/// The guests of a shard of this group.
+/// The accounts that have moved into a shard of this group.
 pub(crate) fn guests(shards: &Shards, shard: ShardId) -> Option<GuestList> {
     Some(GuestList { of: shards.map.ownership(shard)?, accounts: shards.own.get(shard)?.tenants.guests.clone() })
 }
@@ -153,27 +156,29 @@ pub(crate) fn holds(shards: &Shards, account: AccountId, limit: usize) -> Vec<Pe
     rows.into_iter().flat_map(|rows| rows.of_account(account, ALL_RANKS)).take(limit).collect()
 }
 
-/// What an account that moves adds to the crossings of its former shard, and takes from those of its host (rule M8).
+/// The hash that a moving account adds to the crossings of its former shard, and subtracts from those of its host. The
+/// crossings of all shards therefore cancel out only if a reader has seen both ends of every move.
 fn crossing(id: MoveId, account: AccountId) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&to_vec(&(id, account)))
 }
 
-/// Begins a term above `least` in each of some shards, and adds to their crossings. Returns the greatest new term.
+/// Advances each of these shards to a generation above `least`, and adds to its crossings. Returns the greatest new
+/// generation.
 fn next_terms(shards: &mut Shards, crossings: BTreeMap<ShardId, u64>, least: Term) -> Term {
     let mut greatest = Term(0);
     for (shard, more) in crossings {
         let GuestList { of, accounts } =
-            guests(shards, shard).expect("accounts move between shards that stay (rule M7)");
+            guests(shards, shard).expect("a shard does not move while accounts move to or from it");
         let guests = GuestTally { count: accounts.len() as u32, crossings: of.guests.crossings.wrapping_add(more) };
-        let term = Term(of.term.max(least).0.saturating_add(1));
-        shards.map.learn([Ownership { term, guests, ..of }]);
-        greatest = greatest.max(term);
+        let generation = Term(of.term.max(least).0.saturating_add(1));
+        shards.map.learn([Ownership { term: generation, guests, ..of }]);
+        greatest = greatest.max(generation);
     }
     greatest
 }
 
-/// Takes out frozen accounts with this summary. Returns the greatest term of their shards afterwards; `None` if they have
-/// another summary, and so stay.
+/// Detaches frozen accounts, and returns the greatest new generation of their shards. Returns `None` and keeps the
+/// accounts if they do not match `summary`.
 pub(crate) fn release(
     shards: &mut Shards,
     id: MoveId,
@@ -183,6 +188,7 @@ pub(crate) fn release(
     if ShardCopy::gather(shards, accounts).summary() != *summary {
         return None;
     }
+
     moves::close(shards, Cargo::Accounts(accounts), None);
     let mut crossings: BTreeMap<ShardId, u64> = BTreeMap::new();
     for AccountMove { account, from, .. } in accounts.iter().copied() {
@@ -202,9 +208,9 @@ pub(crate) fn release(
 
 /// Replaces the row of an account that leaves or returns.
 fn replace(shards: &mut Shards, id: ShardId, position: u32, row: AccountRow, new: Terms) {
-    let Shard { accounts, terms, tenants, ledger_accounts, .. } =
+    let Shard { accounts, terms: controls, tenants: moved, ledger_accounts, .. } =
         shards.own.get_mut(id).expect("only rows of this group change");
-    terms.set(position as usize, new);
+    controls.set(position as usize, new);
     let old = accounts.at_mut(position as usize);
     for counts in [ledger_accounts, &mut shards.accounts.opened] {
         if row.residence == Residence::Departed {
@@ -213,13 +219,13 @@ fn replace(shards: &mut Shards, id: ShardId, position: u32, row: AccountRow, new
             counts.add(Some(&row.ledger), 1);
         }
     }
-    tenants.remove(old);
-    tenants.add(&shards.map, id, &row);
+    moved.remove(old);
+    moved.add(&shards.map, id, &row);
     *old = row;
 }
 
-/// Whether the accounts of a copy can become this group's: it has a row for each, their hosts are here, and they are not.
-/// Otherwise the move was cancelled long ago, or its source is faulty.
+/// Whether the accounts of a copy can be attached: the copy has a row for each, their hosts are here, and the accounts
+/// are not here yet. Otherwise the move was cancelled long ago, or its source is faulty.
 pub(crate) fn may_admit(shards: &Shards, copy: &ShardCopy) -> bool {
     let hosts = copy.hosts();
     let is_new = |row: PendingRow| {
@@ -233,51 +239,54 @@ pub(crate) fn may_admit(shards: &Shards, copy: &ShardCopy) -> bool {
         && copy.shard.pending.iter().all(is_new)
 }
 
-/// Gives the accounts of a complete copy to their hosts, in the entry at `slot`. `left` is the greatest term of their former
-/// shards (rule M2).
+/// Attaches the accounts of a complete copy to their hosts, in the entry at `slot`.
+///
+/// The hosts advance beyond `source_generation`, the greatest generation of the former shards. So an account's
+/// generation only grows, and old attempts, versions and cursors never look current.
 ///
 /// # Panics
 /// Unless [`may_admit`].
-pub(crate) fn admit(shards: &mut Shards, id: MoveId, copy: &ShardCopy, left: Term, slot: Slot) {
+pub(crate) fn admit(shards: &mut Shards, id: MoveId, copy: &ShardCopy, source_generation: Term, slot: Slot) {
     let hosts = copy.hosts();
     let mut crossings = BTreeMap::<ShardId, u64>::new();
     for ((position, row), (account, host)) in copy.shard.accounts.from(0).enumerate().zip(hosts.iter().copied()) {
         let stored = copy.shard.terms.stored(position, row);
         let row = AccountRow::stored(&shards.map, host, stored, slot.next());
-        let terms = stored.0.terms;
+        let controls = stored.0.terms;
         match accounts::row_in(shards, host, account) {
             Some(place) => {
                 assert_eq!(shards.row(place).residence, Residence::Departed, "an account is in one shard");
-                replace(shards, host, place.position, row, terms);
+                replace(shards, host, place.position, row, controls);
                 shards.accounts.all += 1;
             }
-            None => _ = accounts::push(shards, host, row, terms),
+            None => _ = accounts::push(shards, host, row, controls),
         }
         shards.stays.set(account, Some((host, copy.stay())));
         let sum = crossings.entry(host).or_default();
         *sum = sum.wrapping_sub(crossing(id, account));
     }
+
     for row in copy.shard.pending.iter() {
         let host = row.sides().find_map(|(_, account)| hosts.host(account)).expect("its account has a host");
         reserve::change(shards, host, |rows| rows.insert(row));
     }
     moves::carry_in(shards, &copy.summary());
-    next_terms(shards, crossings, planted!(Bug::HostTermTooLow => Term(0), else left));
+    next_terms(shards, crossings, planted!(Bug::HostTermTooLow => Term(0), else source_generation));
 }
 
 /// Loads the next row of a snapshot.
-pub(crate) fn load(shards: &mut Shards, (account, shard, stay): StayRow) -> Result<(), Fault> {
+pub(crate) fn load(shards: &mut Shards, (account, shard, period): StayRow) -> Result<(), Fault> {
     if shards.place(account).is_none_or(|place| place.shard != shard) || shards.stays.all.contains_key(&account) {
         return Err("the stay of an account that is not here, or twice");
     }
-    shards.stays.set(account, Some((shard, stay)));
+    shards.stays.set(account, Some((shard, period)));
     Ok(())
 }
 
-/// Whether each guest of a snapshot has a stay, and the map counts them right.
+/// Whether each moved account in a snapshot has an ownership period, and the map has the right counts.
 pub(crate) fn are_guests_listed(shards: &Shards) -> bool {
-    shards.own.iter().all(|(id, Shard { tenants, .. })| {
-        shards.map.ownership(id).is_some_and(|it| it.guests.count as usize == tenants.guests.len())
-            && tenants.guests.iter().all(|guest| shards.stays.all.contains_key(guest))
+    shards.own.iter().all(|(id, Shard { tenants: moved, .. })| {
+        shards.map.ownership(id).is_some_and(|ownership| ownership.guests.count as usize == moved.guests.len())
+            && moved.guests.iter().all(|moved_account| shards.stays.all.contains_key(moved_account))
     })
 }

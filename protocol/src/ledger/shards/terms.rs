@@ -1,4 +1,5 @@
-//! Keeps the terms of a shard's accounts beside their rows, which have no room for them.
+//! Stores the controls of a shard's accounts, such as overdraft limits and freezes. The account rows have no space for
+//! them.
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use super::{AccountRef, Shards};
 use crate::model::{Account, Reason, Terms, Update, Updated};
 use crate::time::Date;
 
-/// The terms by position. A chunk takes memory once one of its accounts has any. Clones share everything until it changes.
+/// The controls by account position. A chunk takes memory once one of its accounts has any. Clones are copy-on-write.
 #[derive(Clone, Default)]
 pub(crate) struct TermsTable(Arc<Vec<Option<Arc<[Terms; CHUNK]>>>>);
 
@@ -17,9 +18,10 @@ impl TermsTable {
         self.0.get(position / CHUNK).and_then(Option::as_deref).map_or_else(Terms::default, |all| all[position % CHUNK])
     }
 
-    /// The caller must write the account's row, too: a move only examines the chunks of rows that have changed (hazard R30).
-    pub(super) fn set(&mut self, position: usize, terms: Terms) {
-        if self.get(position) == terms {
+    /// Sets the controls of an account. The caller must also write the account's row, because a move only examines
+    /// chunks whose rows have changed.
+    pub(super) fn set(&mut self, position: usize, controls: Terms) {
+        if self.get(position) == controls {
             return;
         }
         let chunks = Arc::make_mut(&mut self.0);
@@ -27,16 +29,16 @@ impl TermsTable {
             chunks.resize(position / CHUNK + 1, None);
         }
         let chunk = chunks[position / CHUNK].get_or_insert_with(|| Arc::new([Terms::default(); CHUNK]));
-        Arc::make_mut(chunk)[position % CHUNK] = terms;
+        Arc::make_mut(chunk)[position % CHUNK] = controls;
     }
 
-    /// What snapshots and copies have of the row at a position.
+    /// The row at a position, in the form that snapshots and copies store.
     pub(crate) fn stored(&self, position: usize, row: &AccountRow) -> (Account, Standing) {
         (row.account(self.get(position)), row.standing())
     }
 }
 
-/// The terms of the account with this row. Most accounts need no lookup.
+/// The controls of the account with this row. Most accounts need no lookup.
 #[inline]
 pub(crate) fn of(shards: &Shards, place: AccountRef, row: &AccountRow) -> Terms {
     let shard = if row.is_updated { shards.own.get(place.shard) } else { None };

@@ -49,7 +49,7 @@ pub enum SnapshotDecodeError {
     /// The rows contradict each other.
     #[error("the rows of the snapshot contradict each other: {0}")]
     Fault(&'static str),
-    /// The snapshot has a format level that the node does not know.
+    /// The snapshot has a format version that the node does not support.
     #[error("written by a newer version, at format level {0}")]
     Level(u8),
     /// The snapshot belongs to another group.
@@ -130,10 +130,10 @@ pub struct LinkedRows(Linked);
 impl LinkedRows {
     /// Collects the description of the linked files from a chunk of a snapshot. Returns false if the chunk is after
     /// that part. Chunks must come in order.
-    pub fn gather(chunk: &[u8], told: &mut Vec<u8>) -> bool {
+    pub fn gather(chunk: &[u8], description: &mut Vec<u8>) -> bool {
         let Ok(Chunk { section, rows, .. }) = Chunk::from_bytes(chunk) else { return false };
         if section == Section::Linked {
-            told.extend_from_slice(rows);
+            description.extend_from_slice(rows);
         }
         section <= Section::Linked
     }
@@ -142,8 +142,8 @@ impl LinkedRows {
     ///
     /// # Errors
     /// If it is incomplete.
-    pub fn new(told: &[u8]) -> Result<LinkedRows, DecodeError> {
-        from_slice(told).map(LinkedRows)
+    pub fn new(description: &[u8]) -> Result<LinkedRows, DecodeError> {
+        from_slice(description).map(LinkedRows)
     }
 
     /// The numbers of all files.
@@ -167,7 +167,7 @@ struct Chain {
     checksum: u64,
 }
 
-/// What the node contributes to a new ledger: the parameters for its hash tables, and the highest level that it may have.
+/// The node's parameters for a new ledger: those of its hash tables, and the highest supported format version.
 #[derive(Clone, Copy)]
 struct Tables {
     seed: u64,
@@ -226,9 +226,9 @@ impl SnapshotDecoder {
         }
     }
 
-    /// Takes snapshots up to this format level, instead of [`FORMAT`].
-    pub fn knowing(mut self, level: u8) -> SnapshotDecoder {
-        self.tables.known_level = level;
+    /// Accepts snapshots up to this format version, instead of [`FORMAT`].
+    pub fn knowing(mut self, version: u8) -> SnapshotDecoder {
+        self.tables.known_level = version;
         self
     }
 
@@ -272,7 +272,7 @@ impl SnapshotDecoder {
 
     /// Frees the memory of rows that have been flushed.
     pub fn collect_finished(&mut self) {
-        for (ledger, _) in self.loading.iter_mut() {
+        if let Some((ledger, _)) = &mut self.loading {
             ledger.history.collect_finished();
         }
     }
@@ -352,6 +352,8 @@ impl SnapshotDecoder {
         if Section::ALL.iter().any(|(section, _)| is_forgotten(*section)) {
             return Ok(ledger.into());
         }
+
+        // Check the invariants that span sections, and then the digest.
         if Counts::of(&ledger) != counts {
             return Err(SnapshotDecodeError::Fault("other numbers of rows than the head says"));
         }
@@ -381,12 +383,15 @@ impl SnapshotDecoder {
         if chunk.section > Section::Linked && self.lacks().is_some() {
             return Err(SnapshotDecodeError::Fault("rows before those that they follow"));
         }
+
         if chunk.section != self.section {
             self.known_rows = self.known_rows_of(chunk.section);
         }
         self.chain.next = self.chain.next.saturating_add(1);
         self.chain.checksum = chunk.checksum;
         self.section = chunk.section;
+
+        // Load the complete rows, and keep the beginning of an incomplete one.
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(chunk.rows);
         let mut reader = Reader::stored(&buffer);
@@ -394,7 +399,8 @@ impl SnapshotDecoder {
         while left > 0 {
             match self.take_row(&mut reader) {
                 Ok(()) => left = reader.remaining(),
-                Err(SnapshotDecodeError::Row(DecodeError::Truncated)) => break, // The rest of the row is in the next chunk.
+                // The rest of the row is in the next chunk.
+                Err(SnapshotDecodeError::Row(DecodeError::Truncated)) => break,
                 Err(error) => return Err(error),
             }
         }
@@ -479,7 +485,7 @@ impl SnapshotDecoder {
             return Err(SnapshotDecodeError::Shape("limits"));
         }
         let map = &head.map;
-        // The layout never changes, and a shard changes its group only with its term.
+        // The layout never changes, and a shard changes its group only with its generation.
         let mut expected = genesis.first_map();
         if map.check().is_ok() {
             expected.learn(map.moved());
@@ -490,6 +496,7 @@ impl SnapshotDecoder {
         if self.loading.is_some() {
             return Err(SnapshotDecodeError::Fault("two heads"));
         }
+
         let mut ledger = state_of(self.tables, &head);
         accounts::set_opening(&mut ledger.shards, genesis);
         match self.known.take() {
@@ -501,9 +508,9 @@ impl SnapshotDecoder {
     }
 }
 
-/// Tells the history which of the loaded rows count, and whether a sweep is due.
+/// Sets which of the loaded rows count, and whether garbage collection is due.
 fn update_history(state: &mut LedgerState, linked: Option<&Linked>) {
-    for linked in linked {
+    if let Some(linked) = linked {
         linked.restore_notes(&mut state.history);
     }
     state.history.set_residents(state.moves.residents(&state.shards), state.clock.applied);
@@ -563,12 +570,13 @@ fn load_bundle(state: &mut LedgerState, (bundle, vote): (Bundle, BundleVote)) ->
     if state.commits.bundles.open(id).is_some() || vote.id != id || id.home == id.target || !ascending || !within {
         return Err(WRONG);
     }
+
     let mut refused = vote.refused.iter().peekable();
-    for (index, it) in (0..).zip(&mut transfers) {
+    for (index, bundled) in (0..).zip(&mut transfers) {
         let refusal = refused.next_if(|(refused, _)| *refused == index).map(|(_, refusal)| *refusal);
-        let txn = TxnId::from(&it.transfer);
-        it.in_progress = is_home && refusal.is_none_or(is_recorded);
-        if it.in_progress {
+        let txn = TxnId::from(&bundled.transfer);
+        bundled.in_progress = is_home && refusal.is_none_or(is_recorded);
+        if bundled.in_progress {
             if state.commits.bundles.is_under_way(txn) {
                 return Err(WRONG);
             }
@@ -577,12 +585,12 @@ fn load_bundle(state: &mut LedgerState, (bundle, vote): (Bundle, BundleVote)) ->
         if refusal.is_some() {
             continue;
         }
-        let account = if is_home { it.transfer.debit } else { it.transfer.credit };
+        let account = if is_home { bundled.transfer.debit } else { bundled.transfer.credit };
         let Lookup::Local(place) = state.shards.lookup(account) else {
             return Err("a transfer of a bundle at an account that is not here");
         };
-        state.admission.load_alone(&mut state.shards, &effect(id, is_home, &it.transfer, place))?;
-        it.place = Some(place);
+        state.admission.load_alone(&mut state.shards, &effect(id, is_home, &bundled.transfer, place))?;
+        bundled.place = Some(place);
     }
     state.commits.bundles.insert(OpenBundle { bundle, vote, transfers });
     Ok(())

@@ -52,7 +52,7 @@ impl SnapshotEncoder {
                 let rest = self.buffer.split_off(self.buffer.len().min(CHUNK_BYTES));
                 let rows = std::mem::replace(&mut self.buffer, rest);
                 let chunk = Chunk::new(self.number, section, self.checksum, &rows);
-                self.number = self.number + 1;
+                self.number += 1;
                 self.checksum = chunk.checksum;
                 return Some(chunk.to_bytes());
             }
@@ -90,7 +90,7 @@ impl SnapshotEncoder {
                 self.row += 1;
                 return true;
             }
-            self.part = self.part + 1;
+            self.part += 1;
             self.row = 0;
         }
         false

@@ -8,7 +8,7 @@
 //! | 12..14 | version of the format |
 //! | 16..32 | cluster |
 //! | 32..34, 34..42 | group, and slot: the number of entries applied in the state |
-//! | 42..46 | [edition](super::twins) |
+//! | 42..46 | [edition](super::mirror) |
 //!
 //! | bytes of a chunk | field |
 //! |---|---|
@@ -23,7 +23,7 @@
 //! requests each chunk by offset.
 //!
 //! **The history** is not in this file: a snapshot links the files with its rows, and only new ones have to be written.
-//! A replica that fetches a snapshot requests these rows by offset, too, from 2^63 on: bits 61 and 62 select the log,
+//! A replica that fetches a snapshot requests these rows by offset, too, from 2^63 on: bits 60 to 62 select the log,
 //! the lower ones are the position of the row. The response is a chunk that contains rows.
 
 use std::fmt;
@@ -79,8 +79,8 @@ pub trait SnapshotDevice {
     /// If it may not be durable.
     fn finish_snapshot(&mut self, group: GroupId, slot: Slot) -> Result<(), Self::Error>;
 
-    /// Fills `into` with the bytes of one file of a complete snapshot from `offset` on. Returns their number, which is smaller only
-    /// at the end, and 0 if there is no such file or the disk cannot read them.
+    /// Fills `into` with the bytes of one file of a complete snapshot from `offset` on. Returns their number, which is
+    /// smaller only at the end, and 0 if there is no such file or the disk cannot read them.
     ///
     /// # Errors
     /// If reading fails for another reason than damage.
@@ -203,7 +203,8 @@ impl SnapshotWriter {
         self.files.next()
     }
 
-    /// Whether the pieces have ended early, because rows that the snapshot contains are in a hole. It must not be completed then.
+    /// Whether the pieces have ended early, because rows that the snapshot contains are in a hole. It must not be
+    /// completed then.
     pub fn is_abandoned(&self) -> bool {
         self.is_abandoned
     }
@@ -214,17 +215,17 @@ impl SnapshotWriter {
             return Some(header);
         }
         let encoder = self.snapshot.as_mut()?;
-        let mark = self.stamp;
+        let stamp = self.stamp;
         let Ok(chunk) = readable(|| encoder.next_chunk()) else {
             self.snapshot = None;
             self.is_abandoned = true;
             return None;
         };
         let piece = match chunk {
-            Some(chunk) => chunk_of(self.offset, mark, &lz4_flex::block::compress(&chunk), chunk.len()),
+            Some(chunk) => chunk_of(self.offset, stamp, &lz4_flex::block::compress(&chunk), chunk.len()),
             None => {
                 self.snapshot = None;
-                chunk_of(self.offset, mark, &[], 0)
+                chunk_of(self.offset, stamp, &[], 0)
             }
         };
         self.offset += piece.len() as u64;
@@ -232,7 +233,7 @@ impl SnapshotWriter {
     }
 }
 
-/// Writes a whole snapshot, and returns its size in bytes, with that of its twin; `None` if it is
+/// Writes a whole snapshot, and returns its size in bytes, including its mirror; `None` if it is
 /// [abandoned](SnapshotWriter::is_abandoned).
 ///
 /// # Errors
@@ -260,12 +261,12 @@ pub fn write<D: SnapshotDevice>(
     Ok(Some(bytes))
 }
 
-fn chunk_of(offset: u64, mark: u32, compressed: &[u8], length: usize) -> Vec<u8> {
+fn chunk_of(offset: u64, stamp: u32, compressed: &[u8], length: usize) -> Vec<u8> {
     assert!(length <= CHUNK_LIMIT, "a chunk of {length} bytes is too large");
     let mut out = vec![0; 4];
     out.extend_from_slice(&(compressed.len() as u32).to_be_bytes());
     out.extend_from_slice(&(length as u32).to_be_bytes());
-    out.extend_from_slice(&mark.to_be_bytes());
+    out.extend_from_slice(&stamp.to_be_bytes());
     out.extend_from_slice(&offset.to_be_bytes());
     out.extend_from_slice(compressed);
     let checksum = wire::checksum(&out[4..]);
@@ -341,15 +342,15 @@ fn read_rows<D: SnapshotDevice>(
     at: RowAt,
 ) -> Result<Option<Bytes>, D::Error> {
     let mut offset = HEADER;
-    let mut told = Vec::new();
+    let mut description = Vec::new();
     while let Some(bytes) = read_chunk(device, group, slot, offset)? {
         let Ok(Chunk::Snapshot(chunk)) = decode(offset, &bytes) else { break };
-        if !LinkedRows::gather(&chunk, &mut told) {
+        if !LinkedRows::gather(&chunk, &mut description) {
             break;
         }
         offset += bytes.len() as u64;
     }
-    let Ok(linked) = LinkedRows::new(&told) else { return Ok(None) };
+    let Ok(linked) = LinkedRows::new(&description) else { return Ok(None) };
     let mut opened = Ok(());
     let rows = linked.read(at, &mut |number| open_linked(device, group, slot, number, &mut opened));
     opened?;
@@ -406,20 +407,20 @@ pub enum LoadError<E> {
 /// while loading.
 ///
 /// # Errors
-/// If it is damaged or above `known_level`, or the device fails.
+/// If it is damaged, its format is newer than `supported_version`, or the device fails.
 pub fn load<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
     device: &mut D,
     history: &mut H,
     name: SnapshotName,
     tables: (u64, &Genesis, usize),
-    known_level: u8,
+    supported_version: u8,
 ) -> Result<Ledger, LoadError<D::Error>> {
     let sources = sources(device, Some(name.cluster), name.group, name.slot).map_err(LoadError::Device)??;
-    let loaded = load_from(device, history, sources[0], tables, known_level);
+    let loaded = load_from(device, history, sources[0], tables, supported_version);
     match (&loaded, sources.get(1)) {
-        // Either edition is a state of this slot (hazard D29).
+        // The two files may be different editions. Both hold the state at this slot, so either will do.
         (Err(LoadError::Snapshot(_)), Some(other)) => {
-            load_from(device, history, *other, tables, known_level).or(loaded)
+            load_from(device, history, *other, tables, supported_version).or(loaded)
         }
         _ => loaded,
     }
@@ -430,10 +431,10 @@ fn load_from<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
     history: &mut H,
     source: Source,
     (seed, genesis, parts): (u64, &Genesis, usize),
-    known_level: u8,
+    supported_version: u8,
 ) -> Result<Ledger, LoadError<D::Error>> {
     let name = source.header.name;
-    let mut loader = SnapshotReader::new(name.slot, seed, genesis, parts).knowing(known_level);
+    let mut loader = SnapshotReader::new(name.slot, seed, genesis, parts).knowing(supported_version);
     loop {
         let chunk = read_at(device, source, loader.offset())?;
         if let Some(ledger) = loader.push(&chunk)? {
@@ -518,8 +519,8 @@ impl SnapshotReader {
     }
 
     /// See [`SnapshotDecoder::knowing`].
-    pub fn knowing(mut self, level: u8) -> SnapshotReader {
-        self.loader = self.loader.map(|loader| loader.knowing(level));
+    pub fn knowing(mut self, version: u8) -> SnapshotReader {
+        self.loader = self.loader.map(|loader| loader.knowing(version));
         self
     }
 
@@ -530,7 +531,9 @@ impl SnapshotReader {
 
     /// Frees the memory of rows that have been flushed.
     pub fn collect_finished(&mut self) {
-        self.loader.iter_mut().for_each(SnapshotDecoder::collect_finished);
+        if let Some(loader) = &mut self.loader {
+            loader.collect_finished();
+        }
     }
 
     /// As [`flush_lags`](crate::ledger::LedgerState::flush_lags): push no more chunks until it returns false.

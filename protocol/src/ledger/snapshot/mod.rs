@@ -1,6 +1,6 @@
 //! Ledger snapshots.
 //!
-//! A snapshot is the whole state between two entries: everything on which applying and responding depend (hazard A14).
+//! A snapshot is the whole state between two entries: everything on which applying and responding depend.
 //! Taking one is fast, because it shares the large tables with the ledger, which copies chunks before changing them. So
 //! the ledger continues while the snapshot is written.
 //!
@@ -8,8 +8,9 @@
 //! bytes]` in MessagePack. The concatenated bytes of a section's chunks are its rows; a row may extend over several
 //! chunks. The checksum (64-bit XXH3, seeded with the checksum of the previous chunk, 0 for the first) covers `[number,
 //! section]` and the bytes, so a damaged, missing, repeated or misplaced chunk is refused on arrival. The first row is
-//! the [`Head`], which begins with the group's [format level](crate::format); up to there, all levels are alike. The last one has the digest of the state (as in [`Totals`](crate::message::operator::Totals)), which
-//! the decoder compares with that of the loaded rows.
+//! the [`Head`], which begins with the group's [format version](crate::format); up to there, all versions are alike.
+//! The last row has the digest of the state (as in [`Totals`](crate::message::operator::Totals)), which the decoder
+//! compares with that of the loaded rows.
 //!
 //! **Linked files.** The [history](crate::lsm) is by far the largest part, and its rows never change, so a snapshot
 //! does not repeat rows that are in files. It contains the numbers of the files
@@ -66,8 +67,8 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// Maximum size of a chunk in bytes.
 pub const CHUNK_LIMIT: usize = CHUNK_BYTES + 32;
 
-/// Maximum size of a row in bytes: a transfer for which a million requests wait, with up to 48 bytes each. It is also enough for the
-/// list of history files, up to 200 billion rows.
+/// Maximum size of a row in bytes: a transfer for which a million requests wait, with up to 48 bytes each. It is also
+/// enough for the list of history files, up to 200 billion rows.
 const ROW_LIMIT: usize = 64 * 1024 * 1024;
 
 /// The sections of a snapshot, in order. Each depends only on earlier ones.
@@ -105,8 +106,8 @@ enum Section {
 wire_tags!(Section {
     1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Stays, 3 => Keys, 40 => KeyChanges, 44 => OutcomeSums,
     4 => Ids, 5 => Posted, 13 => Pendings, 14 => Balances, 41 => Transitions, 42 => NameRecords,
-    6 => Flows, 50 => Fences, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 43 => LastBundles,
-    10 => Queue, 11 => Replies, 16 => Moves, 20 => Copies, 30 => Catalog, 12 => End,
+    6 => Flows, 50 => Fences, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds,
+    43 => LastBundles, 10 => Queue, 11 => Replies, 16 => Moves, 20 => Copies, 30 => Catalog, 12 => End,
 });
 
 /// The first row of a snapshot.
@@ -118,21 +119,21 @@ struct Head {
     clock: Clock,
     arrivals: u64,
     map: ShardMap,
-    /// The group's shards that have come by a move, with their stays.
+    /// The group's shards that have arrived by a move, with their ownership periods.
     shards: Vec<(ShardId, Stay)>,
     counts: Counts,
 }
 
-/// The number of fields of [`Head`]. The first is the level, and those of the clock are encoded inline.
+/// The number of fields of [`Head`]. The first is the format version, and those of the clock are encoded inline.
 const HEAD_FIELDS: u32 = 17;
 
 impl Encode for Head {
     fn encode(&self, out: &mut Vec<u8>) {
         let Head { group, limits, capacity, clock, arrivals, map, shards, counts } = self;
         let Clock { applied, time, date, last, leader, lineage, members, ages, moved } = clock;
-        let level = clock.level();
+        let version = clock.level();
         encode_array_len(out, HEAD_FIELDS as usize);
-        let first: [&dyn Encode; 4] = [&level, group, limits, capacity];
+        let first: [&dyn Encode; 4] = [&version, group, limits, capacity];
         let clock: [&dyn Encode; 9] = [applied, time, date, last, leader, lineage, members, ages, moved];
         let rest: [&dyn Encode; 4] = [arrivals, map, shards, counts];
         for field in first.iter().chain(&clock).chain(&rest) {
@@ -142,18 +143,22 @@ impl Encode for Head {
 }
 
 impl Head {
-    /// Decodes a head, unless its level is above `known`: nothing after the level can be read then.
-    fn decode(reader: &mut Reader<'_>, known: u8) -> Result<Head, SnapshotDecodeError> {
+    /// Decodes a head, unless its format version is above `supported`, in which case the rest cannot be read.
+    fn decode(reader: &mut Reader<'_>, supported: u8) -> Result<Head, SnapshotDecodeError> {
         let found = reader.array_len().map_err(SnapshotDecodeError::Row)?;
-        let level = u8::decode(reader).map_err(SnapshotDecodeError::Row)?;
-        if level > known {
-            return Err(SnapshotDecodeError::Level(level));
+        let version = u8::decode(reader).map_err(SnapshotDecodeError::Row)?;
+        if version > supported {
+            return Err(SnapshotDecodeError::Level(version));
         }
         if found != HEAD_FIELDS {
             return Err(SnapshotDecodeError::Row(DecodeError::Length { expected: HEAD_FIELDS, found }));
         }
         let head = Head::decode_fields(reader).map_err(SnapshotDecodeError::Row)?;
-        if head.clock.level() == level { Ok(head) } else { Err(SnapshotDecodeError::Fault("members at another level")) }
+        if head.clock.level() == version {
+            Ok(head)
+        } else {
+            Err(SnapshotDecodeError::Fault("members at another level"))
+        }
     }
 
     fn decode_fields(reader: &mut Reader<'_>) -> Result<Head, DecodeError> {
@@ -316,7 +321,7 @@ impl Snapshot {
         self.0.head.clock.applied
     }
 
-    /// The group's [format level](crate::format).
+    /// The group's [format version](crate::format).
     pub fn level(&self) -> u8 {
         self.0.head.clock.level()
     }

@@ -84,7 +84,7 @@ fn apply(ledger: &mut Ledger, entry: &[u8], budget: usize) -> Vec<Output> {
     outputs
 }
 
-/// A snapshot must leave nothing out (hazard A14).
+/// A snapshot must leave nothing out.
 #[test]
 fn a_ledger_that_was_loaded_goes_on_like_the_one_that_was_not() {
     let limits = Limits { waiting: 20, sessions: 5, in_doubt_per_group: 12, ..Limits::default() };

@@ -1,8 +1,9 @@
 //! Reads a snapshot from its two files, and compares them.
 //!
-//! Each snapshot has a twin with the same bytes, so a damaged chunk is taken from the same offset of the other file.
-//! But a snapshot may replace one of the same slot, and a crash between the two renames leaves two *editions*, whose chunks do not fit
-//! (hazard D29). So the header numbers the edition, and each chunk has the header's checksum as its *stamp*.
+//! Each snapshot has a mirror with the same bytes, so a damaged chunk is read from the same offset of the other file.
+//! But a snapshot may replace one of the same slot, and a crash between the two renames leaves two *editions*, whose
+//! chunks must not be mixed. So the header numbers the edition, and each chunk carries the header's checksum as its
+//! *stamp*.
 
 use bytes::Bytes;
 
@@ -28,7 +29,8 @@ impl Side {
     pub const BOTH: [Side; 2] = [Side::First, Side::Twin];
 }
 
-/// Fills a buffer from an offset of one of the files, as [`read_snapshot`](super::file::SnapshotDevice::read_snapshot) does.
+/// Fills a buffer from an offset of one of the files, as [`read_snapshot`](super::file::SnapshotDevice::read_snapshot)
+/// does.
 pub type ReadAt<'a, E> = &'a mut dyn FnMut(Side, u64, &mut [u8]) -> Result<usize, E>;
 
 /// The header of a snapshot file.
@@ -81,7 +83,8 @@ pub(super) struct Source {
     side: Side,
 }
 
-/// The sources that the intact headers offer, the newest edition first. There is at least one. Without a `cluster`, any will do.
+/// The sources that the intact headers offer, the newest edition first. There is at least one. Without a `cluster`, any
+/// will do.
 pub(super) fn sources<E>(
     read: ReadAt<'_, E>,
     cluster: Option<ClusterId>,
@@ -94,7 +97,9 @@ pub(super) fn sources<E>(
             continue;
         }
         match Header::decode(&bytes, group, slot) {
-            Ok(header) if cluster.is_none_or(|it| it == header.name.cluster) => found.push(Source { header, side }),
+            Ok(header) if cluster.is_none_or(|expected| expected == header.name.cluster) => {
+                found.push(Source { header, side })
+            }
             Err(error @ SnapshotError::Version(_)) => return Ok(Err(error)),
             _ => {}
         }
@@ -162,19 +167,19 @@ impl Checker {
         self.name
     }
 
-    /// Reads the headers, or the next chunk of both files: about 256 KiB each. Returns the verdict after the last one. A file of a
-    /// newer format is not damaged.
+    /// Reads the headers, or the next chunk of both files: about 256 KiB each. Returns the verdict after the last one.
+    /// A file of a newer format is not damaged.
     ///
     /// # Errors
     /// If `read` fails.
     pub fn step<E>(&mut self, read: ReadAt<'_, E>) -> Result<Option<Verdict>, E> {
         let Some(source) = self.source else { return self.begin(read) };
         let first = source.chunk_of(read, Side::First, self.offset)?;
-        let twin = source.chunk_of(read, Side::Twin, self.offset)?;
+        let mirror = source.chunk_of(read, Side::Twin, self.offset)?;
         self.verdict.is_bad[0] |= first.is_none();
         // Of two intact chunks that differ, the wrong one is unknown.
-        self.verdict.is_bad[1] |= twin.is_none() || first.is_some() && first != twin;
-        let Some(chunk) = first.or(twin) else { return Ok(Some(Verdict { is_lost: true, ..self.verdict })) };
+        self.verdict.is_bad[1] |= mirror.is_none() || first.is_some() && first != mirror;
+        let Some(chunk) = first.or(mirror) else { return Ok(Some(Verdict { is_lost: true, ..self.verdict })) };
         self.offset += chunk.len() as u64;
         Ok((chunk.len() == HEAD).then_some(self.verdict))
     }

@@ -1,4 +1,4 @@
-//! Tests moves of accounts: the rules M1 to M8, their hazards, and orders.
+//! Tests account moves: their orders, and their races with transactions and other moves.
 
 use super::keys::{Over, of, pay};
 use super::lists::{ALL, ids, listed};
@@ -86,15 +86,15 @@ pub(super) fn move_accounts(accounts: &[u128], host: ShardId, from: &mut World, 
     moving.finish(from, to)
 }
 
-/// The participants of a transfer for a coordinator that takes these accounts for guests.
+/// The participants of a transfer for a coordinator that believes these accounts to have moved.
 fn with_guests(transfer: Transfer, guests: &[(u128, ShardId)]) -> Participants {
     let hosts: std::collections::BTreeMap<_, _> = guests.iter().map(|(id, host)| (AccountId(*id), *host)).collect();
     Action::from(transfer).participants_with(&genesis(G1, Limits::default()).map, &hosts)
 }
 
 fn prepare_with(transfer: Transfer, guests: &[(u128, ShardId)]) -> Command {
-    let Command::Prepare(it) = prepare(transfer, 1, 1) else { panic!("a prepare") };
-    Command::Prepare(Prepare { participants: with_guests(transfer, guests), ..it })
+    let Command::Prepare(command) = prepare(transfer, 1, 1) else { panic!("a prepare") };
+    Command::Prepare(Prepare { participants: with_guests(transfer, guests), ..command })
 }
 
 #[test]
@@ -167,7 +167,8 @@ fn a_group_votes_moved_unless_each_account_is_in_the_shard_that_the_attempt_name
     assert_eq!(vote(move_money(1, 1, 2, 4), &[(2, S1)]), [VoteKind::Yes]);
 }
 
-// A group that has nothing of an attempt votes `Moved` anyway. Here it has account 11, and only rule M4 saves the credit.
+// A group that has nothing of an attempt votes `Moved` anyway. Here it has account 11, and only the check of each
+// account's shard saves the credit.
 #[test]
 fn a_group_votes_moved_although_it_has_the_other_accounts_of_a_transaction() {
     let (mut g1, mut g2) = pair();
@@ -188,7 +189,7 @@ fn an_account_that_arrives_after_the_vote_is_not_posted_again() {
     assert!(is_resolved(&g2.resolve(transfer, 1, Verdict::Commit)));
     assert_eq!((g2.balance(1), g2.balance(11), g2.postings(1)), (6, 14, vec![1]));
     move_accounts(&[1], S0, &mut g2, &mut g1);
-    assert_eq!(g2.prepare(transfer, 1, 1), [VoteKind::AlreadyCommitted], "G7");
+    assert_eq!(g2.prepare(transfer, 1, 1), [VoteKind::AlreadyCommitted], "the pinned outcome has stayed");
 }
 
 #[test]
@@ -322,19 +323,22 @@ fn holds_part_and_meet_with_their_accounts() {
     g1.committed(&void(4, (2, 1, 2)));
     move_accounts(&[2], S1, &mut g1, &mut g2);
     let state = |world: &World, id| {
-        world.ledger.view().pending(TxnId::from(&move_money(id, 1, 2, 2))).map(|it| (it.sides, it.state))
+        world.ledger.view().pending(TxnId::from(&move_money(id, 1, 2, 2))).map(|hold| (hold.sides, hold.state))
     };
-    assert_eq!([state(&g1, 1), state(&g2, 1)], [Sides::Debit, Sides::Credit].map(|it| Some((it, PendingState::Open))));
+    assert_eq!(
+        [state(&g1, 1), state(&g2, 1)],
+        [Sides::Debit, Sides::Credit].map(|sides| Some((sides, PendingState::Open)))
+    );
     move_accounts(&[1], S1, &mut g1, &mut g2);
     assert_eq!((state(&g1, 1), g1.ledger.view().pending_transfers()), (None, vec![]));
     g2.time = 600;
     g2.committed(&post(5, (1, 1, 2), Some(1)));
     assert_eq!(
         [2, 3].map(|id| state(&g2, id)),
-        [PendingState::Voided, PendingState::Expired].map(|it| Some((Sides::Both, it)))
+        [PendingState::Voided, PendingState::Expired].map(|end| Some((Sides::Both, end)))
     );
     assert_eq!(
-        g2.transact(&post(6, (2, 1, 2), None)).map(|it| it.result),
+        g2.transact(&post(6, (2, 1, 2), None)).map(|done| done.result),
         PendingState::Voided.refusal().map(rejected)
     );
     assert_eq!((g2.totals_of(1), g2.totals_of(2)), ([0, 1, 0, 10], [0, 0, 0, 11]));
@@ -370,7 +374,9 @@ fn no_hold_expires_while_one_of_its_accounts_is_frozen() {
     g1.run([]);
     assert_eq!((g1.totals_of(1), g1.totals_of(4)), ([4, 0, 3, 10], [0, 0, 0, 10]));
     let outputs = [g2.step(MoveCommand::End(moving.commit(&mut g1, 1).unwrap())), g2.run([])].concat();
-    assert!(outputs.iter().any(|it| matches!(it, Output::Txn(TxnOutput::Due(due)) if due.pending == TransferId(1))));
+    assert!(
+        outputs.iter().any(|output| matches!(output, Output::Txn(TxnOutput::Due(due)) if due.pending == TransferId(1)))
+    );
 }
 
 #[test]
@@ -410,7 +416,7 @@ fn accounts_that_cannot_move_are_skipped_by_name_and_the_others_move() {
         g1.skipped(2),
         [(2, Skip::Moving), (11, Skip::NotHere), (101, Skip::Missing), (reserved, Skip::Reserved)]
     );
-    assert_eq!(g1.status(2).map(|it| (it.phase, it.accounts)), Some((MovePhase::Done, 1)));
+    assert_eq!(g1.status(2).map(|status| (status.phase, status.accounts)), Some((MovePhase::Done, 1)));
     g1.order_accounts(3, to(G2), &[3], ShardId(77));
     assert_eq!(
         (g1.skipped(3), g1.status(3).unwrap().cancelled),
@@ -512,7 +518,7 @@ fn a_full_target_refuses_accounts() {
     let (mut g1, mut g2) = pair();
     g2.lead_with(2, Capacity { accounts: 11, ..Capacity::default() });
     let moving = start(&[1, 2], S1, &mut g1, &mut g2);
-    assert_eq!(progress(g2.step(MoveCommand::Expect(moving.offer))).map(|it| it.state), Some(CopyState::NoRoom));
+    assert_eq!(progress(g2.step(MoveCommand::Expect(moving.offer))).map(|copy| copy.state), Some(CopyState::NoRoom));
 }
 
 #[test]
@@ -525,7 +531,7 @@ fn a_full_cluster_only_takes_orders_that_add_no_guests() {
         accounts: vec![AccountMove { account: AccountId(1), from, host }],
     };
     assert_eq!(
-        [order(to(G2), S0, S1), order(to(G1), S1, S0), order(CANCEL, S0, S1)].map(|it| it.fits(&map)),
+        [order(to(G2), S0, S1), order(to(G1), S1, S0), order(CANCEL, S0, S1)].map(|order| order.fits(&map)),
         [false, true, true]
     );
 }

@@ -110,7 +110,7 @@ fn a_bundle_of_an_older_leader_has_no_effect_at_home() {
     assert_eq!(refusals(&g1.one(bundle(id(2, 1), &[transfer]))), Some(vec![]), "a vote outlives its leader");
 }
 
-/// Hazard S36: only what the home knows to be posted is acknowledged.
+/// Only what the home knows to be posted is acknowledged.
 #[test]
 fn an_end_is_acknowledged_again_only_if_all_of_it_is_posted() {
     let mut g2 = World::new(G2);
@@ -127,7 +127,7 @@ fn an_end_is_acknowledged_again_only_if_all_of_it_is_posted() {
     assert_eq!((g2.balance(11), g2.ledger.view().totals().in_doubt), (14, 0));
 }
 
-/// Hazard S37: a deposed leader that missed the first votes would tell its clients what these say.
+/// A deposed leader that missed the first votes would tell its clients what these say.
 #[test]
 fn after_its_end_a_bundle_gets_no_other_final_vote() {
     let mut g2 = World::new(G2);
@@ -254,7 +254,8 @@ fn a_bundle_of_transactions_has_the_effects_of_its_steps() {
         let outputs = together.run([bundled(steps, group), vec![after]].concat());
         let Some((Output::Client(client), of_steps)) = outputs.split_last() else { panic!("{outputs:?}") };
         assert_eq!((of_steps, client.command.index), (&expected[..], 1));
-        let is_queued = |it: &Output| matches!(it, Output::Txn(TxnOutput::Queued { txn, .. }) if *txn == all[2].txn);
+        let is_queued =
+            |output: &Output| matches!(output, Output::Txn(TxnOutput::Queued { txn, .. }) if *txn == all[2].txn);
         assert!(outputs.iter().any(is_queued), "{outputs:?}");
         let (paid, held) = if group == G1 { (1, 5) } else { (12, 15) };
         assert_eq!((together.balance(paid), together.totals_of(held)), (2, alone.totals_of(held)));

@@ -97,7 +97,7 @@ fn a_full_group_rejects_new_holds_and_ends_old_ones() {
     assert_eq!(results, [COMMITTED, COMMITTED, COMMITTED, HOLDS_LIMIT]);
     assert_eq!(holds_status(world.ledger.view()), HoldsStatus { open: 3, limit: 3, ledger: Some(1) });
     world.lead_with(3, with_holds(1));
-    let exchange = [void(6, (1, 1, 9)), pend(7, 1, 9, 1, None)].map(|it| it.operations[0].clone());
+    let exchange = [void(6, (1, 1, 9)), pend(7, 1, 9, 1, None)].map(|request| request.operations[0].clone());
     for passes in [of(5, &exchange), post(8, (2, 2, 9), Some(1)), void(9, (3, 3, 9)), of(10, &[pay(1, 2, 1)])] {
         assert_eq!(result(&mut world, &passes), COMMITTED, "{passes:?}");
     }
@@ -141,7 +141,7 @@ fn a_shard_takes_its_holds_along_if_the_target_has_room() {
     g1.lead_with(2, with_holds(1));
     g2.lead_with(2, with_holds(1));
     let moving = Moving::start(ShardId(0), &mut g1, &mut g2);
-    assert_eq!(progress(g2.step(MoveCommand::Expect(moving.offer))).map(|it| it.state), Some(CopyState::NoRoom));
+    assert_eq!(progress(g2.step(MoveCommand::Expect(moving.offer))).map(|copy| copy.state), Some(CopyState::NoRoom));
     g2.lead_with(3, with_holds(2));
     Moving::resume(ShardId(0), &g1, &mut g2).finish(&mut g1, &mut g2);
     assert_eq!([&g1, &g2].map(|world| world.ledger.view().used().holds), [0, 2]);

@@ -1,4 +1,4 @@
-//! Tests the clean-up of rows that no longer count. A replica that sweeps must behave like one that does not.
+//! Tests the garbage collection of obsolete rows. A replica that collects must behave like one that does not.
 
 use super::keys::{of, pay};
 use super::lists::{ALL, listed};
@@ -19,7 +19,7 @@ const S2: ShardId = ShardId(2);
 /// The number of ids in the history of g1.
 const IDS: u128 = 600;
 
-/// A group with small tables, and two replicas of it: one sweeps, the other never does.
+/// A group with small tables, and two replicas of it: one collects garbage, the other never does.
 struct Pair {
     swept: World,
     other: World,
@@ -33,7 +33,7 @@ impl Pair {
         Pair { other: world.clone(), swept: world, device: MemoryDevice::default() }
     }
 
-    /// Does the same on both replicas, which must make no difference. Then one flushes and sweeps.
+    /// Does the same on both replicas, which must make no difference. Then one flushes and collects garbage.
     fn both<T: PartialEq + std::fmt::Debug>(&mut self, act: impl Fn(&mut World) -> T) -> T {
         let result = act(&mut self.swept);
         assert_eq!(act(&mut self.other), result);
@@ -64,7 +64,7 @@ impl Pair {
         self.swept.ledger.files().size().0
     }
 
-    /// Compares all that the replicas and a copy of the swept one tell about their history.
+    /// Compares the histories of both replicas, and that of a copy of the collecting one.
     fn check(&mut self) {
         let seen = |world: &World| {
             let view = world.ledger.view();
@@ -75,7 +75,7 @@ impl Pair {
             let lists = lists.chain((1..=12).map(|id| ListOf::Id(TransferId(id))));
             let lists: Vec<_> = lists
                 .map(|of| {
-                    view.list(&List { of, ..ALL }, &Grant::UNRESTRICTED, &mut usize::MAX.clone()).map(|it| it.rows)
+                    view.list(&List { of, ..ALL }, &Grant::UNRESTRICTED, &mut usize::MAX.clone()).map(|page| page.rows)
                 })
                 .collect();
             let outcomes: Vec<_> = ids.map(|txn| view.outcome(txn)).collect();
@@ -92,7 +92,7 @@ impl Pair {
 /// The state as another replica fetches it, which may have its first rows.
 fn fetched(ledger: &mut Ledger, known: Option<KnownRows>) -> Ledger {
     let mut decoder = SnapshotDecoder::with_parts(5, &genesis(ledger.shards.group(), Limits::default()), 1);
-    for rows in known {
+    if let Some(rows) = known {
         decoder.know(rows);
     }
     let snapshot = ledger.snapshot();
@@ -109,7 +109,7 @@ fn fetched(ledger: &mut Ledger, known: Option<KnownRows>) -> Ledger {
     decoder.finish().unwrap()
 }
 
-/// Orders a move, and copies its first round from the replica that sweeps.
+/// Orders a move, and copies its first round from the replica that collects garbage.
 fn copy(shard: ShardId, from: &mut Pair, to: &mut Pair) -> Moving {
     from.order(shard, MoveAction::Start(Destination::new(to.swept.ledger.shards.group())));
     let mut moving = Moving::offered(shard, &from.swept, Default::default());
@@ -176,7 +176,7 @@ fn a_shard_that_leaves_and_returns_gives_its_space_back_and_keeps_its_ids_and_li
     // The other shard of the transfers between both leaves, so only the rows that have returned know their ids.
     move_shard(S0, &mut g1, &mut g2);
     let totals = g1.swept.ledger.view().totals().ledgers;
-    for transfer in (1..=IDS).filter(|id| id % 11 != 0).map(transfer).filter(|it| it.debit.0 > 100) {
+    for transfer in (1..=IDS).filter(|id| id % 11 != 0).map(transfer).filter(|transfer| transfer.debit.0 > 100) {
         let expected = if transfer.amount == 0 { rejected(Reason::ZeroAmount) } else { COMMITTED };
         assert_eq!(g1.both(|world| world.transfer(transfer)), Some(expected));
         assert_eq!(

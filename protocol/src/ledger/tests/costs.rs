@@ -68,7 +68,7 @@ fn rejected_and_read_only_transactions_use_up_the_budget_of_their_user_alone() {
         commands.extend([from("modest", 40, operations), from("greedy", 41, &[put(&key("small"), "")])]);
         let (outputs, steps) = measured(&mut world, commands);
         let results: Vec<_> = outputs.iter().map(result).collect();
-        assert!(results[0].is_outcome() && results[8..30].iter().all(|it| *it == RETRY), "{results:?}");
+        assert!(results[0].is_outcome() && results[8..30].iter().all(|result| *result == RETRY), "{results:?}");
         assert_eq!((results[30], results[31]), (results[0], COMMITTED), "others, and what is cheap, still run");
         assert!((4096..12_000).contains(&steps), "the work counts against the slices: {steps}");
         assert_eq!(result(&world.one(from("greedy", 39, operations))[0]), results[0], "the next entry has room");
@@ -132,7 +132,10 @@ fn many_keys_are_not_compared_with_many_locked_ranges() {
     let operations: Vec<_> = (0..1000).map(far).chain([Operation::Get(key_of(G2, 0))]).collect();
     assert_eq!(voted(&world.one(Over::new(of(1, &operations), 1).begin())).0, VoteKind::Yes);
     let puts = |id, count| of(id, &(0..count).map(|n| put(&key(n), "")).collect::<Vec<_>>());
-    assert_eq!([puts(2, 1000), puts(3, 100)].map(|it| world.transact(&it).unwrap().result), [RETRY, COMMITTED]);
+    assert_eq!(
+        [puts(2, 1000), puts(3, 100)].map(|request| world.transact(&request).unwrap().result),
+        [RETRY, COMMITTED]
+    );
 }
 
 /// A world in which a transaction in doubt has locked `key(0)`.

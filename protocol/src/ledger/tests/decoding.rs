@@ -86,7 +86,10 @@ fn results_do_not_depend_on_which_thread_decodes_an_entry() {
         let start = founded();
         let entry = encoded(date, mixed());
         let expected = apply(&mut start.clone(), &entry, None);
-        let is_malformed = |output: &&Output| matches!(output, Output::Client(it) if it.result == CommandResult::Refused(Why::Malformed));
+        let is_malformed = |output: &&Output| match output {
+            Output::Client(reply) => reply.result == CommandResult::Refused(Why::Malformed),
+            _ => false,
+        };
         assert_eq!(expected.0.iter().filter(is_malformed).count(), 4);
         assert_eq!(expected.1.posted, 84);
         // In time, amid decoding and running each of the first batches, and never.
@@ -114,7 +117,7 @@ fn applying_uses_what_is_decoded_in_time_and_the_task_skips_what_applying_has_ta
     let (found, is_taken) = ledger.lookahead.found();
     assert_eq!((found.len(), is_taken), (61, false));
     let decision = all_done(&outputs)[0].done.decision.unwrap();
-    assert!(found.iter().all(|it| it.record.as_ref().is_some_and(|record| record.is_for(decision))));
+    assert!(found.iter().all(|decoded| decoded.record.as_ref().is_some_and(|record| record.is_for(decision))));
     assert!(decode_ahead(&mut ledger, 0, |_| None).is_some() && ledger.lookahead.found().0.is_empty(), "it is freed");
 
     let mut ledger = founded();

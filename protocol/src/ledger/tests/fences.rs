@@ -43,7 +43,8 @@ fn a_fence_rejects_only_earlier_effective_dates_of_its_ledger_also_after_a_snaps
     world.fence(OCTOBER);
     world.ledger = reloaded(&mut world);
     let first_day = Transfer { effective_at: OCTOBER.before, ..move_money(3, 1, 2, 1) };
-    let results = [late_booking(2, 1, 2, 1), first_day, move_money(4, 1, 2, 1)].map(|it| world.transfer(it));
+    let results =
+        [late_booking(2, 1, 2, 1), first_day, move_money(4, 1, 2, 1)].map(|transfer| world.transfer(transfer));
     assert_eq!(results, [CLOSED, COMMITTED, COMMITTED].map(Some));
     assert_eq!(world.result(&of(5, &[Operation::Transfer(late_booking(0, 1, 2, 1))])), CLOSED);
 }
@@ -104,7 +105,10 @@ fn a_group_does_not_confirm_a_fence_while_a_shard_may_leave_without_it() {
     moving.commit(&mut left, 1).expect("the shard is frozen");
     let timeline = left.ledger.timeline();
     assert_eq!(timeline.is_fenced(OCTOBER), Ok(true));
-    assert!(timeline.now().shards.iter().all(|it| it.shard != ShardId(0)), "the answer does not cover that shard");
+    assert!(
+        timeline.now().shards.iter().all(|owned| owned.shard != ShardId(0)),
+        "the answer does not cover that shard"
+    );
 
     g1.step(MoveCommand::Reopen(moving.attempt(1)));
     assert_eq!(g1.ledger.timeline().is_fenced(OCTOBER), Ok(true));
@@ -154,6 +158,6 @@ fn a_hold_with_an_effective_date_in_a_closed_period_can_only_be_released() {
     let hold = |id| of(id, &[Operation::Pend(Pend { transfer: late_booking(id, 1, 2, 3), timeout: None })]);
     world.committed(&hold(1));
     world.fence(OCTOBER);
-    let results = [hold(2), post(3, (1, 1, 2), None), void(4, (1, 1, 2))].map(|it| world.result(&it));
+    let results = [hold(2), post(3, (1, 1, 2), None), void(4, (1, 1, 2))].map(|request| world.result(&request));
     assert_eq!((results, world.totals_of(1)), ([CLOSED, CLOSED, COMMITTED], [0, 0, 0, 10]));
 }

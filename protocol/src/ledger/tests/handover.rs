@@ -1,4 +1,4 @@
-//! Tests the numbered handover hazards, and move orders.
+//! Tests the handover of a shard, its failure modes, and move orders.
 
 use super::keys::{Over, of, pay, put};
 use super::lists::{ALL, ids, listed};
@@ -61,7 +61,11 @@ fn orders_that_do_not_fit_change_nothing() {
     assert_eq!(g1.order(S0, CANCEL), OrderResult::NotMoving);
     move_shard(S0, &mut g1, &mut g2);
     move_shard(S0, &mut g2, &mut g1);
-    assert_eq!(g1.order_at(MoveOrder { shard: S0, term: Term(1), action: to(G2) }), OrderResult::Outdated, "G38");
+    assert_eq!(
+        g1.order_at(MoveOrder { shard: S0, term: Term(1), action: to(G2) }),
+        OrderResult::Outdated,
+        "the order is for an earlier generation"
+    );
     assert_eq!(g1.ledger.view().departures(), []);
 }
 
@@ -84,7 +88,7 @@ fn a_full_target_takes_no_copy() {
     let (mut g1, mut g2) = pair();
     g2.lead_with(2, Capacity { accounts: 19, ..Capacity::default() });
     let moving = Moving::start(S0, &mut g1, &mut g2);
-    assert_eq!(progress(g2.step(MoveCommand::Expect(moving.offer))).map(|it| it.state), Some(CopyState::NoRoom));
+    assert_eq!(progress(g2.step(MoveCommand::Expect(moving.offer))).map(|copy| copy.state), Some(CopyState::NoRoom));
     assert_eq!(g2.ledger.view().arrivals(), []);
     g1.step(MoveCommand::GiveUp((moving.id, CancelReason::TargetFull)));
     assert_eq!(moving.phase(&g1), DeparturePhase::Cancelled(CancelReason::TargetFull));
@@ -132,7 +136,7 @@ fn prepares_that_wait_in_a_draining_shard_are_told_to_come_again() {
     assert_eq!(votes(&outputs), [VoteKind::Expired]);
     assert_eq!((g1.transfer(move_money(2, 1, 101, 1)), g1.ledger.view().totals().waiting), (RETRY, 0));
     g1.decide(move_money(1, 1, 11, 10), 1, Verdict::Abort);
-    assert_eq!(moving.phase(&g1), DeparturePhase::Draining(1), "G5: an undecided id may still get an outcome");
+    assert_eq!(moving.phase(&g1), DeparturePhase::Draining(1), "an undecided id may still get an outcome");
     g1.decide(move_money(3, 1, 12, 1), 1, Verdict::Abort);
     assert_eq!(moving.phase(&g1), DeparturePhase::Frozen(1));
 }
@@ -205,7 +209,7 @@ fn a_shard_has_one_target_and_a_cancelled_move_never_commits() {
     g2.step(MoveCommand::End(MoveEnd { id: moving.id, committed: None, term: Term(0) }));
     assert_eq!((moves(g2.step(MoveCommand::Expect(moving.offer))), g2.ledger.view().arrivals()), (vec![], vec![]));
     let end = MoveEnd { id: moving.id, committed: Some(Date(0).into()), term: Term(0) };
-    assert_eq!(moves(g2.step(MoveCommand::End(end))), [], "S11: no commit is acknowledged without its copy");
+    assert_eq!(moves(g2.step(MoveCommand::End(end))), [], "no commit is acknowledged without its copy");
     move_shard(S0, &mut g1, &mut g2);
     assert_eq!(g1.order_at(MoveOrder { shard: S0, term: Term(1), action: CANCEL }), OrderResult::Outdated);
 }
@@ -399,8 +403,8 @@ fn a_pending_transfer_whose_accounts_part_and_meet_ends_on_both_sides() {
     g1.committed(&pend(1, 1, 101, 4, Span(500)));
     g1.committed(&pend(2, 1, 101, 3, None));
     move_shard(S0, &mut g1, &mut g2);
-    let sides = |world: &World| world.ledger.view().pending(txn(1, 1)).map(|it| (it.sides, it.state));
-    assert_eq!([sides(&g1), sides(&g2)], [Sides::Credit, Sides::Debit].map(|it| Some((it, PendingState::Open))));
+    let sides = |world: &World| world.ledger.view().pending(txn(1, 1)).map(|hold| (hold.sides, hold.state));
+    assert_eq!([sides(&g1), sides(&g2)], [Sides::Credit, Sides::Debit].map(|side| Some((side, PendingState::Open))));
     g1.time = 600;
     g2.time = 600;
     assert_eq!(g1.run([]), [], "the debit account's group decides");

@@ -1,4 +1,4 @@
-//! Tests the ledger's numbered hazards.
+//! Replays executions that would break the safety or liveness of a naive ledger.
 
 use super::keys::{of, pay};
 use super::*;

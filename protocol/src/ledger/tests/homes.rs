@@ -1,4 +1,4 @@
-//! Tests names that say their home: they are wherever that account is.
+//! Tests names with an explicit home account, which they follow when it moves.
 
 use super::account_moves::{move_accounts, start};
 use super::keys::{Over, pair, pay};
@@ -41,7 +41,7 @@ fn names_follow_their_home_to_a_host_with_the_host_and_back() {
     let paid = payment("a@~1", 1, 2, 3);
     let failed = payment("b@~1", 3, 2, 99);
     let stays = payment("a@~2", 2, 3, 1);
-    let mut decided = Vec::from([paid, failed].map(|it| (run(&mut g1, &it).decision, it)));
+    let mut decided = Vec::from([paid, failed].map(|payment| (run(&mut g1, &payment).decision, payment)));
     g1.one(cancel_of(&parse("c@~1")));
     assert_eq!(run(&mut g1, &stays).result, COMMITTED);
     let assert_here = |world: &mut World, decided: &[(_, Transaction)]| {

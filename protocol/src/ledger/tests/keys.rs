@@ -282,7 +282,7 @@ fn what_a_write_cannot_do_rejects_the_whole_transaction() {
     }
 }
 
-/// A retry must get the results of the first request (hazard A10).
+/// A retry must get the results of the first request.
 #[test]
 fn a_transaction_takes_effect_once_and_a_copy_gets_the_same_replies() {
     let mut world = World::new(G1);
@@ -564,7 +564,7 @@ fn a_vote_is_repeated_with_the_same_values() {
     assert_eq!(first.1.len(), 2);
 }
 
-/// Hazard S2: a client that reads several groups twice detects changes by comparing versions.
+/// A client that reads several groups twice detects changes by comparing versions.
 #[test]
 fn a_read_of_keys_and_accounts_has_versions_that_every_change_moves() {
     let (mut g1, mut g2) = pair();

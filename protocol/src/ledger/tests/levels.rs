@@ -1,4 +1,4 @@
-//! The format level of entries and snapshots. Each change of a level is tested with its feature.
+//! Tests the format version of entries and snapshots. Each difference between versions is tested with its feature.
 
 use super::{G1, World, genesis};
 use crate::format::{FORMAT, NEXT};

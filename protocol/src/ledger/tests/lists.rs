@@ -95,7 +95,7 @@ fn pages_follow_each_other_in_both_directions_and_within_times() {
     assert!(within(60, 30, false).is_empty() && within(91, 1000, true).is_empty());
     let (none, first) = ids(&world, List { limit: 0, from: None, ..all });
     assert_eq!((none, ids(&world, List { from: first, ..all }).0), (vec![], vec![1, 2, 3, 4]));
-    // The term, the position, whether it seeks, and the fingerprint of the last row.
+    // The generation, the position, whether it seeks, and the fingerprint of the last row.
     let forged = |term: u64, last: u64| {
         Cursor::new(&[&[0x94][..], &to_vec(&(term, u64::MAX, false))[1..], &to_vec(&last)].concat())
     };

@@ -1,4 +1,4 @@
-//! Tests clients that take derived ids, or ask for dates beyond the calendar. The test level accepts both.
+//! Tests clients that take derived ids, or ask for dates beyond the calendar. The test format version accepts both.
 
 use super::bundles::{bundle, id};
 use super::keys::{Over, of, pay};
@@ -39,7 +39,7 @@ fn result(world: &mut World, transaction: &Transaction) -> (TransferResult, bool
 fn amounts(world: &World, id: u128) -> Vec<Option<u128>> {
     let page = listed(world, List { of: ListOf::Id(TransferId(id)), ..ALL }).expect("it is a valid list");
     let ListedRows::Recorded(rows) = page.rows else { panic!("{:?}", page.rows) };
-    rows.iter().map(|row| row.transfer.map(|it| it.amount)).collect()
+    rows.iter().map(|row| row.transfer.map(|transfer| transfer.amount)).collect()
 }
 
 fn void(id: u128, pending: u128) -> Operation {
@@ -103,7 +103,7 @@ fn dates_end_with_9998() {
     let list = List { of: ListOf::Entries((AccountId(1), Dated::Effective)), newest: true, ..ALL };
     let ListedRows::Entries(entries) = listed(&g1, list).unwrap().rows else { panic!("a statement has entries") };
     assert_eq!(
-        entries.iter().map(|it| it.debits_posted).collect::<Vec<_>>(),
+        entries.iter().map(|entry| entry.debits_posted).collect::<Vec<_>>(),
         [1],
         "even the last date is in the balance"
     );

@@ -1,4 +1,4 @@
-//! Tests of the ledger: rules, hazards by their numbers, and random histories compared with models.
+//! Tests of the ledger: its rules, known failure modes, and random histories compared with models.
 
 mod account_moves;
 mod batches;
@@ -95,12 +95,12 @@ impl World {
         World::at_level(FORMAT, group, limits)
     }
 
-    /// A group that was founded at this format level.
+    /// A group that was bootstrapped at this format version.
     pub(super) fn at_level(format: u8, group: GroupId, limits: Limits) -> World {
         World::found(format, Ledger::new(7, &genesis(group, limits)))
     }
 
-    /// Applies a group's first entry, which has this format level, to an empty ledger.
+    /// Applies a group's first entry, which has this format version, to an empty ledger.
     pub(super) fn found(format: u8, ledger: Ledger) -> World {
         let mut world = World { ledger, time: 0, log: Vec::new() };
         let ballot = Ballot { round: 1, replica: ReplicaId(1) };

@@ -1,4 +1,4 @@
-//! Tests the numbered hazards of transactions that race a shard move.
+//! Tests transactions that race with a shard move.
 
 use super::keys::{Over, of, pay, put};
 use super::moving::{S0, move_shard, reloaded};
@@ -225,7 +225,7 @@ fn a_bundle_ends_at_its_target_after_the_outcomes_have_come_there() {
     assert_eq!((g2.transfer(all[0]), g2.balance(1), g2.balance(11)), (Some(COMMITTED), 6, 14));
     move_shard(S0, &mut g2, &mut g1);
     let known = reloaded(&mut g2).view().outcome(TxnId::from(&all[0]));
-    assert_eq!(known, Some(Outcome::Committed), "g2 has a record of its own (hazard G7)");
+    assert_eq!(known, Some(Outcome::Committed), "g2 has a record of its own");
 }
 
 #[test]

@@ -33,7 +33,7 @@ impl World {
         outputs
     }
 
-    /// Gives an order for the present term of a shard.
+    /// Gives an order for the current generation of a shard.
     pub(super) fn order(&mut self, shard: ShardId, action: MoveAction) -> OrderResult {
         let term = self.ledger.view().map().terms[usize::from(shard.0)];
         self.order_at(MoveOrder { shard, term, action })
@@ -88,10 +88,11 @@ impl Moving {
         Moving::offered(shard, from, progress.history)
     }
 
-    /// A stream of the present leader for the latest move of a shard, or of accounts, for a target that has this much of the history.
+    /// A stream of the present leader for the latest move of a shard, or of accounts, for a target that has this much
+    /// of the history.
     pub(super) fn offered(shard: ShardId, from: &World, history: HistoryCursor) -> Moving {
         let record =
-            from.ledger.moves.undecided().filter(|record| record.id.shard == shard).max_by_key(|it| it.id.slot);
+            from.ledger.moves.undecided().filter(|record| record.id.shard == shard).max_by_key(|record| record.id.slot);
         let record = *record.expect("a move");
         let stream =
             StreamId { id: record.id, ballot: from.ledger.view().leader(), number: 1, level: from.ledger.level() };
@@ -166,7 +167,8 @@ pub(super) fn move_shard(shard: ShardId, from: &mut World, to: &mut World) -> Mo
     moving.finish(from, to)
 }
 
-/// The same without a snapshot before each command, for groups with rows in files. Returns the size of the largest piece.
+/// The same without a snapshot before each command, for groups with rows in files. Returns the size of the largest
+/// piece.
 pub(super) fn move_quickly(shard: ShardId, from: &mut World, to: &mut World) -> usize {
     let term = from.ledger.view().map().terms[usize::from(shard.0)];
     let action = MoveAction::Start(Destination::new(to.ledger.shards.group()));

@@ -37,8 +37,8 @@ pub(super) fn named(name: &TxnName, conditions: &[Condition], operations: &[Oper
 }
 
 pub(super) fn user(roles: &[UserRole], ledger: Option<u32>, prefix: Option<&str>) -> Grant {
-    let grant = Grant::new("u".parse().unwrap(), roles, ledger.map(|it| vec![it]), None).unwrap();
-    grant.with_names(prefix.map(|it| vec![it.to_owned()])).unwrap()
+    let grant = Grant::new("u".parse().unwrap(), roles, ledger.map(|ledger| vec![ledger]), None).unwrap();
+    grant.with_names(prefix.map(|prefix| vec![prefix.to_owned()])).unwrap()
 }
 
 pub(super) fn send(world: &mut World, by: &Grant, transaction: &Transaction) -> TransactionDone {
@@ -87,10 +87,11 @@ fn vote(outputs: &[Output]) -> VoteKind {
 /// Prepares in both groups, and applies the verdict in both with the home's moment.
 pub(super) fn decide_both(over: &Over, home: &mut World, other: &mut World) -> Verdict {
     let votes = [vote(&home.one(over.begin())), vote(&other.one(over.prepare()))];
-    let no = votes.into_iter().find_map(|vote| if let VoteKind::No(it) = vote { Some(it) } else { None });
+    let no = votes.into_iter().find_map(|vote| if let VoteKind::No(rejection) = vote { Some(rejection) } else { None });
     assert!(no.is_some() || votes == [VoteKind::Yes; 2], "{votes:?}");
     let verdict = no.map_or(Verdict::Commit, Verdict::Reject);
-    let operations = over.action.transaction().filter(|_| no.is_none()).map_or(0, |it| it.operations.len());
+    let operations =
+        over.action.transaction().filter(|_| no.is_none()).map_or(0, |transaction| transaction.operations.len());
     let outputs = home.one(over.decide(verdict, vec![Reply::Done(Nothing {}); operations]));
     let [Output::Txn(TxnOutput::Decided { at, .. })] = outputs[..] else { panic!("{outputs:?}") };
     let Command::Resolve(resolve) = over.resolve(verdict, Vec::new()) else { unreachable!("it is one") };
@@ -132,7 +133,7 @@ fn a_home_without_any_account_of_the_transaction_decides_it_and_repeats_the_deci
         g1.time = 50;
         g2.time = 20;
         let over = Over::new(named(&name(0), &[], &[pay(11, 12, 1), pay(13, 12, amount)]), 1);
-        let rejection = reason.map(|it| Rejection::new(it).or(Blame::Account(AccountId(13))));
+        let rejection = reason.map(|reason| Rejection::new(reason).or(Blame::Account(AccountId(13))));
         assert_eq!(decide_both(&over, &mut g1, &mut g2).rejection(), rejection);
         let decision = Some(Decision::of(rejection, Date(50)));
         assert_eq!(g2.balance(12), if reason.is_none() { 14 } else { 10 });
@@ -154,7 +155,7 @@ fn a_name_without_operations_gets_an_outcome_and_a_batch_lists_every_decision() 
     let told: Vec<_> = all_done(&outputs).iter().map(|item| (item.index, item.done.decision)).collect();
     let not_a_hold = Rejection::new(Reason::NotAHold).or(Blame::Condition(1));
     assert_eq!(told, [(0, Some(Decision::of(None, Date(0)))), (2, Some(Decision::of(Some(not_a_hold), Date(0))))]);
-    assert!(batch.iter().all(|it| run(&mut world, it).replayed));
+    assert!(batch.iter().all(|request| run(&mut world, request).replayed));
 }
 
 #[test]
@@ -165,7 +166,7 @@ fn a_cancelled_name_answers_every_content_whether_it_was_new_waiting_or_in_doubt
     assert_eq!(world.transact(&named(&name(2), &[], &[pay(1, 2, 5)])), None);
     world.time = 7;
     let decision = Some(Decision::of(Some(Reason::Cancelled.into()), Date(7)));
-    assert_eq!(done(&world.one(cancel_of(&name(2)))).map(|it| it.decision), Some(decision));
+    assert_eq!(done(&world.one(cancel_of(&name(2)))).map(|done| done.decision), Some(decision));
     for number in 0..3 {
         assert_eq!(
             result(&mut world, &Grant::UNRESTRICTED, cancel_of(&name(number))),
@@ -412,7 +413,8 @@ fn conditions_on_available_and_held_amounts_count_holds() {
         (Condition::AtLeast(is(10)), Condition::NoHolds(AccountId(2))),
     ];
     for (holds, fails) in cases {
-        let results = [&holds, &fails].map(|it| run(&mut world, &when(9, std::slice::from_ref(it), &[])).result);
+        let results =
+            [&holds, &fails].map(|condition| run(&mut world, &when(9, std::slice::from_ref(condition), &[])).result);
         assert_eq!(results, [COMMITTED, rejected(Reason::Condition)], "{holds:?}");
     }
     // A hold in doubt may still come.

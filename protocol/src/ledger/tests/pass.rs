@@ -1,4 +1,4 @@
-//! Tests the pass that reads the history for all moves of a group.
+//! Tests the shared scan that reads the history for all moves of a group.
 
 use super::keys::{of, pay};
 use super::moving::Moving;
@@ -36,8 +36,9 @@ fn source(shards: u16) -> World {
     world
 }
 
-/// Copies the first round of all moves, and checks that each gets the rows that it would get alone. `takes` says whether a
-/// shard's target takes a piece at a millisecond. Returns the rows read, as a multiple of the history, and when each round ended.
+/// Copies the first round of all moves, and checks that each gets the rows that it would get alone. `takes` says
+/// whether a shard's target takes a piece at a millisecond. Returns the rows read, as a multiple of the history, and
+/// when each round ended.
 fn copy(mut world: World, takes: impl Fn(u16, u64) -> bool) -> (f64, Vec<u64>) {
     let shards = world.ledger.moves.undecided().count() as u16;
     let mut pass = Pass::default();
@@ -70,7 +71,7 @@ fn copy(mut world: World, takes: impl Fn(u16, u64) -> bool) -> (f64, Vec<u64>) {
     assert!(rows.iter().map(Vec::len).sum::<usize>() > 20_000);
     for (shard, rows) in (0..).zip(rows) {
         let expected: Vec<u8> =
-            alone(&world, shard).pieces(&mut world).iter().flat_map(|it| it.rows.to_vec()).collect();
+            alone(&world, shard).pieces(&mut world).iter().flat_map(|piece| piece.rows.to_vec()).collect();
         assert!(rows == expected, "s{shard} has {} bytes, not {}", rows.len(), expected.len());
     }
     (pass.rows_read() as f64 / world.ledger.files().rows() as f64, ended.into_iter().flatten().collect())

@@ -14,7 +14,9 @@ pub(super) fn pend(id: u128, debit: u128, credit: u128, amount: u128, timeout: i
 }
 
 pub(super) fn post(id: u128, pending: (u128, u128, u128), amount: Option<u128>) -> Transaction {
-    let (pending, debit, credit) = (TransferId(pending.0), AccountId(pending.1), AccountId(pending.2));
+    let debit = AccountId(pending.1);
+    let credit = AccountId(pending.2);
+    let pending = TransferId(pending.0);
     of(
         id,
         &[Operation::Post(PostPending {
@@ -29,7 +31,9 @@ pub(super) fn post(id: u128, pending: (u128, u128, u128), amount: Option<u128>) 
 }
 
 pub(super) fn void(id: u128, pending: (u128, u128, u128)) -> Transaction {
-    let (pending, debit, credit) = (TransferId(pending.0), AccountId(pending.1), AccountId(pending.2));
+    let debit = AccountId(pending.1);
+    let credit = AccountId(pending.2);
+    let pending = TransferId(pending.0);
     of(id, &[Operation::Void(VoidPending { id: TransferId(id), pending, debit, credit })])
 }
 
@@ -56,8 +60,8 @@ impl World {
 
     /// Pending and posted debits, then pending and posted credits.
     pub(super) fn totals_of(&self, account: u128) -> [u128; 4] {
-        let it = self.account(account);
-        [it.debits_pending, it.debits_posted, it.credits_pending, it.credits_posted]
+        let found = self.account(account);
+        [found.debits_pending, found.debits_posted, found.credits_pending, found.credits_posted]
     }
 
     pub(super) fn result(&mut self, transaction: &Transaction) -> TransferResult {
@@ -183,7 +187,7 @@ fn a_pending_transfer_ends_once_and_every_wrong_end_has_its_reason() {
 
 #[test]
 fn a_pending_transfer_that_expires_after_no_time_does_so_at_the_next_entry() {
-    // Only the test level accepts the long one.
+    // Only the test format version accepts the long one.
     let mut world = World::at_level(crate::format::NEXT, G1, Limits::default());
     world.time = 100;
     assert_eq!(world.result(&pend(1, 1, 2, 4, Span(0))), COMMITTED);
@@ -546,7 +550,7 @@ fn an_account_is_not_closed_under_what_is_in_doubt() {
     assert_eq!(g1.ledger.view().outcome(TxnId { id: TransferId(5), first: AccountId(1) }), Some(Outcome::Committed));
 }
 
-/// Otherwise a prepared transfer could not be applied when it commits (hazard S4).
+/// Otherwise a prepared transfer could not be applied when it commits.
 #[test]
 fn a_transfer_that_waits_while_its_account_is_closed_is_rejected() {
     let (mut g1, mut g2) = pair();
@@ -591,7 +595,7 @@ fn a_log_with_pending_transfers_replays_in_any_slices() {
         };
         outputs.extend(world.one(command));
     }
-    let ended = world.ledger.view().pending_transfers().iter().filter(|it| it.state != PendingState::Open).count();
+    let ended = world.ledger.view().pending_transfers().iter().filter(|hold| hold.state != PendingState::Open).count();
     assert!(ended > 25, "{ended} have ended");
     for (budget, seed) in [(1, 3), (2, 4), (512, 5)] {
         world.assert_replays(G1, Limits::default(), &outputs, budget, seed);

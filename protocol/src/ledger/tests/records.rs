@@ -48,7 +48,8 @@ fn ask(world: &World, question: &RecordsQuestion, by: &Grant) -> Result<RecordsP
     }
 }
 
-/// Reads all pages, and checks each against the change stream. Returns the number of records, and how far each page got.
+/// Reads all pages, and checks each against the change stream. Returns the number of records, and how far each page
+/// got.
 fn search(world: &World, filter: &RecordFilter, by: &Grant) -> (usize, Vec<Timestamp>) {
     let mut expected = BTreeMap::new();
     for row in world.ledger.timeline().changes(Default::default()) {

@@ -1,4 +1,5 @@
-//! Tests reports and sorted lists: a real reporter on real ledgers, in the smallest pages, against a replay of the postings.
+//! Tests reports and sorted lists: a real reporter on real ledgers, in the smallest pages, against a replay of the
+//! postings.
 
 use std::collections::BTreeMap;
 
@@ -44,16 +45,17 @@ impl Bank {
         let names = [1, 2].map(|seed| Names::new(LEDGER, seed));
         let mut bank =
             Bank { worlds, names, accounts: Default::default(), ids: 0, pages: 0, alter: |_| {}, latecomers: 0 };
-        for it in 0..customers {
-            bank.open(&format!("{}:{it}", ["customer", "shop:fees"][it % 2]), (it % 3) as u16 + 1);
+        for number in 0..customers {
+            bank.open(&format!("{}:{number}", ["customer", "shop:fees"][number % 2]), (number % 3) as u16 + 1);
         }
         bank
     }
 
-    /// The same with short runs of rows in files, and a hundred payments from the date 10 to the date 1,000. Every fifth is booked
-    /// for an earlier date, and every seventh goes to the other group.
+    /// The same with short runs of rows in files, and a hundred payments from the date 10 to the date 1,000. Every
+    /// fifth is booked for an earlier date, and every seventh goes to the other group.
     fn new(customers: usize) -> Bank {
-        let worlds = [G1, G2].map(|it| World::found(FORMAT, Ledger::with_parts(7, &genesis(it, Limits::default()), 1)));
+        let worlds =
+            [G1, G2].map(|group| World::found(FORMAT, Ledger::with_parts(7, &genesis(group, Limits::default()), 1)));
         let mut bank = Bank::opened(worlds, customers);
         for step in 1..=100u64 {
             for world in bank.worlds.iter_mut() {
@@ -65,7 +67,9 @@ impl Bank {
                 _ => bank.pay(step as usize % 2, effective_at),
             }
         }
-        bank.worlds.iter_mut().for_each(World::run_tasks);
+        for world in &mut bank.worlds {
+            world.run_tasks();
+        }
         bank
     }
 
@@ -128,7 +132,7 @@ impl Bank {
                 {
                     let all = Turnover { debits: 1.into(), credits: 1.into() };
                     let during = Turnover::default();
-                    let line = |it| PageLine { key: LineKey::Name(format!("late:{it}")), all, during };
+                    let line = |number| PageLine { key: LineKey::Name(format!("late:{number}")), all, during };
                     page.lines.extend((0..self.latecomers).map(line));
                 }
                 Some(Response::Report(answer))
@@ -152,7 +156,9 @@ impl Bank {
         for round in 0..5_000 {
             meanwhile(self, round);
             step = match step {
-                Step::Ask(all) => reporter.on_answers(all.into_iter().map(|(to, it)| self.answer(to, it)).collect())?,
+                Step::Ask(all) => {
+                    reporter.on_answers(all.into_iter().map(|(to, question)| self.answer(to, question)).collect())?
+                }
                 Step::Remap => reporter.begin(&[G1, G2]),
                 result => return Ok(result),
             };
@@ -180,14 +186,18 @@ impl Bank {
             let is_effective = request.dated == Dated::Effective && transfer.effective_at != Date(0);
             let date = if is_effective { transfer.effective_at } else { row.at.date };
             let is_before = Some(date) < request.since;
-            if row.at.timestamp >= cut || request.until.is_some_and(|it| it <= date) || (is_before && !request.balances)
+            if row.at.timestamp >= cut
+                || request.until.is_some_and(|until| until <= date)
+                || (is_before && !request.balances)
             {
                 continue;
             }
             let debit = (transfer.debit, Sides::Credit, Turnover { debits: transfer.amount.into(), ..none });
             let credit = (transfer.credit, Sides::Debit, Turnover { credits: transfer.amount.into(), ..none });
             for (account, _, sums) in [debit, credit].into_iter().filter(|(_, other, _)| posting.sides != *other) {
-                let Some((_, name, code)) = self.accounts.iter().flatten().find(|it| it.0 == account) else { continue };
+                let Some((_, name, code)) = self.accounts.iter().flatten().find(|known| known.0 == account) else {
+                    continue;
+                };
                 if let Some(key) = request.grouping.line_of(Some(name.as_str()), *code) {
                     let line = lines.entry(key.owned()).or_default();
                     *(if is_before { &mut line.before } else { &mut line.during }) += sums;
@@ -261,8 +271,8 @@ fn a_move_restarts_a_report_and_another_replica_continues_it() {
     assert_eq!(moved.lines, before);
     let mut bank = Bank::opened([G1, G2].map(World::new), 16);
     let guest = bank.accounts[1][0].0;
-    for it in 0..20 {
-        bank.pay(it % 2, Date(0));
+    for number in 0..20 {
+        bank.pay(number % 2, Date(0));
     }
     bank.check(&SumsRequest { since: None, until: None, ..request }, |bank, round| {
         let [g1, g2] = &mut bank.worlds;
@@ -308,11 +318,11 @@ fn a_complete_report_never_changes() {
     };
     // The clocks of both groups are behind the driver's.
     let first = run(&mut bank, &request);
-    for it in 0..16 {
-        bank.open(&format!("late:{it}"), 9);
+    for number in 0..16 {
+        bank.open(&format!("late:{number}"), 9);
     }
-    for it in 0..40 {
-        bank.pay(it % 2, Date(0));
+    for number in 0..40 {
+        bank.pay(number % 2, Date(0));
     }
     assert!(first.0);
     assert_eq!(run(&mut bank, &request), first);
@@ -326,7 +336,7 @@ fn opening_accounts_count_before_every_period() {
     let mut total = |since, until| {
         let request = SumsRequest { ledger: 1, since, until, balances: true, ..month(By::Code) };
         let lines = bank.report(&request, idle).unwrap().lines;
-        lines.values().fold((0, 0), |sum, it| (sum.0 + it.before.credits.low, sum.1 + it.during.credits.low))
+        lines.values().fold((0, 0), |sum, line| (sum.0 + line.before.credits.low, sum.1 + line.during.credits.low))
     };
     assert_eq!([total(None, None), total(Some(Date(1)), None)], [(0, 203), (200, 3)]);
     assert_eq!([total(None, Some(Date(1))), total(None, Some(Date(0)))], [(0, 200), (0, 0)]);
@@ -379,7 +389,7 @@ fn a_report_has_a_limited_number_of_lines() {
     let mut bank = Bank::new(16);
     let request = SumsRequest { balances: false, ..month(By::Code) };
     bank.alter = with_lines::<0>;
-    assert_eq!(bank.report(&request, idle).map(|it| it.lines.len()), Ok(LINES_LIMIT));
+    assert_eq!(bank.report(&request, idle).map(|report| report.lines.len()), Ok(LINES_LIMIT));
     bank.alter = with_lines::<1>;
     assert_eq!(bank.report(&request, idle), Err(ReportError::TooManyLines));
 }

@@ -82,7 +82,7 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
     source.one(cancel(cancelled));
     let payment = named(&name(0), &[], &[pay(101, 11, 2), pay(2, 101, 1)]);
     let at_homes = ["a@~1", "a@~101", "a@~31"].map(|text| named(&text.parse().unwrap(), &[], &[pay(7, 8, 1)]));
-    let decisions = at_homes.each_ref().map(|it| run(source, it).decision);
+    let decisions = at_homes.each_ref().map(|payment| run(source, payment).decision);
     for transaction in [
         payment.clone(),
         of(4, &[put(&key_of(G1, 0), "a")]),
@@ -121,7 +121,9 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
         let copy = progress(world.one(Command::Move(MoveCommand::Import(piece.clone())))).unwrap();
         assert_eq!((copy.state, copy.history), (CopyState::Complete, piece.history));
     }
-    new.iter_mut().for_each(reload);
+    for group in new.iter_mut() {
+        reload(group);
+    }
     assert_eq!(new[0].0.transfer(move_money(20, 7, 8, 1)), Some(TransferResult::Moved), "a copy does not serve");
     for shard in (0..3).map(ShardId) {
         let world = &mut new[owner(shard)].0;
@@ -129,15 +131,17 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
         assert_eq!(moves(world.one(Command::Move(MoveCommand::End(end)))), [MoveOutput::Ended(end.id)]);
         assert_eq!(moves(world.one(Command::Move(MoveCommand::Expect(Restore::offer(shard))))), [], "it is in use");
     }
-    new.iter_mut().for_each(reload);
+    for group in new.iter_mut() {
+        reload(group);
+    }
 
     assert_eq!(read(&mut new, ChangeFilter::LEDGER).rows, read(&mut old, ChangeFilter::LEDGER).rows);
     assert_eq!(read(&mut new, ChangeFilter::ALL).trimmed, Some(Timestamp(CUT.0 - 1)));
     let [(g1, _), (g2, _)] = &mut new;
     let source = &mut old[0].0;
     assert_eq!([paid, failed, cancelled].map(|transfer| g1.transfer(transfer)), results);
-    assert_eq!([g1.balance(1), g2.balance(11), g2.balance(101)], [1, 11, 101].map(|it| source.balance(it)));
-    assert_eq!([13, 14, 15].map(|it| g2.account(it)), [13, 14, 15].map(|it| source.account(it)));
+    assert_eq!([g1.balance(1), g2.balance(11), g2.balance(101)], [1, 11, 101].map(|id| source.balance(id)));
+    assert_eq!([13, 14, 15].map(|id| g2.account(id)), [13, 14, 15].map(|id| source.account(id)));
     let home = if payment.txn(&old[0].1.map).first == AccountId::name_home(ShardId(0)) { &mut *g1 } else { &mut *g2 };
     let again = run(home, &payment);
     assert_eq!((again.result, again.replayed), (COMMITTED, true));

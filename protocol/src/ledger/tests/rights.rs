@@ -118,8 +118,11 @@ fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
         Condition::AtLeast(BalanceIs { account: debit, balance: Balance { negative: false, magnitude: 0 } }),
         Condition::Is(KeyIs { key: own.clone(), value: None }),
     ];
-    let conditions = conditions.map(|it| (Reader, Transaction { conditions: vec![it], ..transaction(9, &[]) }));
-    for (needed, asked) in operations.map(|(role, it)| (role, transaction(9, &[it]))).into_iter().chain(conditions) {
+    let conditions =
+        conditions.map(|condition| (Reader, Transaction { conditions: vec![condition], ..transaction(9, &[]) }));
+    for (needed, asked) in
+        operations.map(|(role, operation)| (role, transaction(9, &[operation]))).into_iter().chain(conditions)
+    {
         for (role, is_within) in UserRole::OF_DATA.into_iter().flat_map(|role| [(role, true), (role, false)]) {
             let by = if is_within { user("u", &[role], 1, &[&own]) } else { user("u", &[role], 2, &[&other]) };
             let role = if matches!(role, UserRole::Importer | UserRole::Forcer) { Poster } else { role };
@@ -229,7 +232,9 @@ fn a_participant_checks_its_own_accounts() {
 fn each_transfer_of_a_bundle_has_its_own_user() {
     let all = [1, 2, 3, 4].map(|id| move_money(id, id, 11, 1));
     let mut by = BundleGrants::default();
-    assert!((0..).zip([alice(), mallory(), user("bob", &[Poster], 1, &[]), alice()]).all(|(at, it)| by.set(at, &it)));
+    assert!(
+        (0..).zip([alice(), mallory(), user("bob", &[Poster], 1, &[]), alice()]).all(|(at, grant)| by.set(at, &grant))
+    );
     let id = BundleId { home: G1, target: G2, ballot: attempt(1).ballot, number: 1 };
     for mut world in [World::new(G1), World::new(G2)] {
         let outputs =

@@ -1,4 +1,5 @@
-//! Tests the transitions and records in the history, their reads and lists, and that ended pending transfers leave memory.
+//! Tests the transitions and records in the history, their reads and lists, and that ended pending transfers leave
+//! memory.
 
 use super::account_moves::move_accounts;
 use super::keys::{Over, command, of, pair, pay};
@@ -79,7 +80,7 @@ pub(super) fn pages(world: &World, mut list: List, by: &Grant, looks: usize) -> 
 
 fn holds(world: &World, list: List, by: &Grant) -> Vec<(u128, PendingState)> {
     let rows = |page| if let ListedRows::Pending(rows) = page { rows } else { panic!("{page:?}") };
-    pages(world, list, by, LOOKS).into_iter().flat_map(rows).map(|it| (it.transfer.id.0, it.state)).collect()
+    pages(world, list, by, LOOKS).into_iter().flat_map(rows).map(|hold| (hold.transfer.id.0, hold.state)).collect()
 }
 
 fn open_rows(world: &World) -> u64 {
@@ -117,7 +118,7 @@ fn every_change_of_an_account_or_hold_has_one_row_with_its_transaction() {
     assert!(shown.eq(["created", "closed: true", "closed: false", "pending 0", "posted 3", "pending 0", "expired 0"]));
     assert!(rows.iter().map(|row| row.stamp.txn.id.0).take(6).eq([0, 2, 4, 6, 7, 8]));
     assert!(rows.is_sorted_by(|one, next| one.stamp.timestamp < next.stamp.timestamp));
-    let ends = [6, 8].map(|id| hold(&world, id, 1).map(|it| (it.begun_by, it.ended_by)));
+    let ends = [6, 8].map(|id| hold(&world, id, 1).map(|hold| (hold.begun_by, hold.ended_by)));
     assert_eq!(ends, [Some((txn(6, 1), Some(txn(7, 1)))), Some((txn(8, 1), None))]);
 }
 
@@ -183,10 +184,10 @@ fn ended_holds_do_not_keep_an_account_from_moving() {
     let mut g1 = World::new(G1);
     let ids = 1..=MOVED_HOLDS_LIMIT as u128 + 1;
     let pairs = ids.flat_map(|id| [pend(id, 1, 2, 1, None), void(10_000 + id, (id, 1, 2))]);
-    g1.run(pairs.map(|it| command(&it)).collect::<Vec<_>>());
+    g1.run(pairs.map(|pair| command(&pair)).collect::<Vec<_>>());
     let whereabouts = g1.ledger.tenancy().whereabouts(&[AccountId(1)]).accounts;
     assert_eq!((whereabouts[0].holds, whereabouts[0].obstacle), (0, None));
-    assert_eq!(hold(&g1, MOVED_HOLDS_LIMIT as u128 + 1, 1).map(|it| it.state), Some(PendingState::Voided));
+    assert_eq!(hold(&g1, MOVED_HOLDS_LIMIT as u128 + 1, 1).map(|hold| hold.state), Some(PendingState::Voided));
 }
 
 #[test]
@@ -202,7 +203,7 @@ fn holds_are_listed_by_account_by_state_and_by_user_data() {
     g1.committed(&void(20, (5, 1, 2)));
     let everybody = Grant::UNRESTRICTED;
     let open = List { of: ListOf::Open(AccountId(1)), limit: 2, ..ALL };
-    let ids = |world: &World, list| holds(world, list, &everybody).iter().map(|it| it.0).collect::<Vec<_>>();
+    let ids = |world: &World, list| holds(world, list, &everybody).iter().map(|hold| hold.0).collect::<Vec<_>>();
     assert_eq!(ids(&g1, open.clone()), [6, 4, 3, 2, 1]);
     assert_eq!(
         ids(&g1, List { newest: true, since: Some(Date(30)), until: Some(Date(60)), ..open.clone() }),
@@ -236,14 +237,14 @@ fn records_of_any_size_are_read_back_from_files_and_move_in_small_pieces() {
     let all: Vec<_> =
         (0..21).map(|at| with_note(at, sizes[at % 7], &[pay(1, 2, if at == 0 { 1 } else { 99 })])).collect();
     let expected: Vec<_> =
-        all.iter().map(|it| Record::of(it, run(&mut g1, it).decision.expect("it has a name"))).collect();
+        all.iter().map(|request| Record::of(request, run(&mut g1, request).decision.expect("it has a name"))).collect();
     g1.run_tasks();
-    assert!(all.iter().map(|it| record(&g1, it)).eq(expected.iter().cloned()));
+    assert!(all.iter().map(|request| record(&g1, request)).eq(expected.iter().cloned()));
     for shard in [S0, ShardId(2)] {
         let largest = move_quickly(shard, &mut g1, &mut g2);
         assert!(largest < RECORD_LIMIT + 8_000, "a piece of {largest} bytes");
     }
-    assert!(all.iter().map(|it| record(&g2, it)).eq(expected.iter().cloned()));
+    assert!(all.iter().map(|request| record(&g2, request)).eq(expected.iter().cloned()));
     assert_eq!(g1.ledger.query(&[Operation::Record(all[0].txn(&map()))], &Grant::UNRESTRICTED), QueryState::Moved);
 }
 
@@ -287,7 +288,7 @@ fn an_id_within_a_transaction_leads_to_its_transfer_and_transaction() {
     g1.transfer(alone);
     g1.one(cancel(move_money(9, 1, 2, 1)));
     let read = |world: &World, id, first| match reply(world, Operation::Outcome(txn(id, first))) {
-        Reply::Recorded(found) => found.map(|it: Box<Recorded>| (it.outcome, it.transfer, it.transaction)),
+        Reply::Recorded(found) => found.map(|row: Box<Recorded>| (row.outcome, row.transfer, row.transaction)),
         other => panic!("{other:?}"),
     };
     let expected = [
@@ -371,10 +372,11 @@ fn accounts_are_listed_by_ledger_and_code_with_their_labels_wherever_they_are() 
 fn each_ledger_is_listed_once_to_its_readers_and_its_definition_is_no_account() {
     let mut world = World::new(G1);
     let define = |number| LedgerDefinition { name: format!("L{number}").parse().unwrap(), number, scale: 2 };
-    let is_here = |it: &LedgerDefinition| it.accounts().iter().all(|new| map().owner_of(new.id) == Some(G1));
+    let is_here =
+        |definition: &LedgerDefinition| definition.accounts().iter().all(|new| map().owner_of(new.id) == Some(G1));
     let all: Vec<_> = (2..).map(define).filter(is_here).take(3).collect();
-    for it in all.iter() {
-        drop(world.committed(&Transaction::define(TransferId(1), it.clone())));
+    for defined in all.iter() {
+        drop(world.committed(&Transaction::define(TransferId(1), defined.clone())));
     }
     let ledgers = |by: &Grant| {
         let rows = |page| if let ListedRows::Ledgers(rows) = page { rows } else { panic!("{page:?}") };
@@ -414,6 +416,6 @@ fn postings_are_packed_where_most_belong_to_transactions_and_the_ids_of_raw_tran
     assert!(found.eq(rows.clone().map(is_within)));
     for row in rows.filter(|row| !is_within(*row)) {
         let found = log.find(TxnId::from(&raw(row)), |_, _| true);
-        assert_eq!(found.map(|it| it.posted.transfer), Some(raw(row)));
+        assert_eq!(found.map(|row| row.posted.transfer), Some(raw(row)));
     }
 }

@@ -88,7 +88,7 @@ fn the_checks_have_an_order() {
     );
 }
 
-/// Limits hold for credits, too (hazard A13).
+/// Limits hold for credits, too.
 #[test]
 fn the_limit_of_the_credit_side_is_symmetric() {
     let mut world = World::new(G1);
@@ -192,7 +192,7 @@ fn an_answer_is_kept_within_the_window_and_refused_beyond_it() {
     assert_eq!(refusal(&world.one(create(session, 3, &[account(102, 3, Flags::NONE)]))), None);
 }
 
-/// No session is evicted, because its retries would be executed again (hazard S17).
+/// No session is evicted, because its retries would be executed again.
 #[test]
 fn sessions_are_refused_when_unknown_or_too_many() {
     let limits = Limits { sessions: 2, ..Limits::default() };

@@ -54,7 +54,8 @@ fn decided_elsewhere(world: &mut World, transfer: Transfer, date: u64) {
     world.one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
 }
 
-/// Transfers whose dates go back and forth, each with its date and what it adds to the balance, in the order of posting.
+/// Transfers whose dates go back and forth, each with its date and what it adds to the balance, in the order of
+/// posting.
 fn disordered(world: &mut World) -> Vec<(u64, i128)> {
     let mut rng = Rng::new(5);
     let one = |id: u128| {
@@ -180,7 +181,8 @@ fn entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_bal
     let dates = || (0..60).step_by(11).map(Some).chain([None]);
     let cases = [Dated::Posted, Dated::Effective].into_iter().zip(&changes);
     // Account 102 has the opposite changes, and stores no balances.
-    for ((dated, changes), (account, sign)) in cases.flat_map(|it| [(it, (KEPT, 1)), (it, (AccountId(102), -1))]) {
+    for ((dated, changes), (account, sign)) in cases.flat_map(|case| [(case, (KEPT, 1)), (case, (AccountId(102), -1))])
+    {
         for (since, looks) in dates().flat_map(|since| [(since, LOOKS), (since, 4)]) {
             let before = statement(changes, 0, since.unwrap_or(u64::MAX)).last().copied().unwrap_or(0);
             assert_eq!(sign * balance_at(&world, (account, dated), since, looks), before, "{account} at {since:?}");
@@ -188,8 +190,10 @@ fn entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_bal
                 let of = ListOf::Entries((account, dated));
                 let list = List { of, since: since.map(Date), until: until.map(Date), newest, limit: 3, from: None };
                 let found = entries(&world, list.clone(), looks);
-                let mut found: Vec<i128> =
-                    found.iter().map(|it| sign * (it.credits_posted as i128 - it.debits_posted as i128)).collect();
+                let mut found: Vec<i128> = found
+                    .iter()
+                    .map(|entry| sign * (entry.credits_posted as i128 - entry.debits_posted as i128))
+                    .collect();
                 if newest {
                     found.reverse();
                 }

@@ -230,7 +230,8 @@ fn no_cursor_falls_between_a_transaction_and_the_outcomes_of_its_transfers() {
     let is_outcome =
         |row: &Change, leg: &Transfer| matches!(&row.what, Changed::Outcome(it) if it.id == TxnId::from(leg));
     let outcomes = legs.each_ref().map(|leg| all.iter().find(|row| is_outcome(row, leg)).expect("it has its own id"));
-    let posting = all.iter().find(|row| row.what.sided().is_some_and(|(it, _)| it.id == legs[0].id)).unwrap();
+    let posting =
+        all.iter().find(|row| row.what.sided().is_some_and(|(transfer, _)| transfer.id == legs[0].id)).unwrap();
     for cursor in all.iter().map(|row| ChangeCursor::after(ClusterId(1), row)) {
         assert_eq!(outcomes.map(|row| cursor.has_passed(row)), [cursor.has_passed(posting); 2]);
     }
@@ -355,9 +356,8 @@ fn a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_that()
         let mut step = Ok(reader.begin(&[G1]));
         loop {
             step = match step {
-                Ok(Step::Ask(asked)) => {
-                    reader.on_answers(asked.into_iter().map(|it| Some(Response::Changes(answer(it)))).collect())
-                }
+                Ok(Step::Ask(asked)) => reader
+                    .on_answers(asked.into_iter().map(|question| Some(Response::Changes(answer(question)))).collect()),
                 Ok(Step::Deliver(window)) => {
                     ids.extend(window.rows.iter().filter(|row| !from.has_passed(row)).map(|row| row.txn.id.0));
                     Ok(reader.begin(&[G1]))
@@ -374,7 +374,9 @@ fn a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_that()
 #[test]
 fn a_filter_that_selects_nothing_does_not_make_one_window_of_the_whole_history() {
     let mut cluster = story();
-    (100..400).for_each(|id| _ = cluster[0].transfer(move_money(id, 1 + id % 2, 2 - id % 2, 1)));
+    for id in 100..400 {
+        cluster[0].transfer(move_money(id, 1 + id % 2, 2 - id % 2, 1));
+    }
     let nothing = ChangeFilter { code: Some(999), ..ChangeFilter::LEDGER };
     let windows = read_with(&mut cluster, (nothing, &Grant::UNRESTRICTED), usize::MAX, |_| {}).unwrap();
     assert!(windows.len() >= 3 && windows.last().unwrap().is_current, "{windows:?}");
@@ -387,8 +389,9 @@ fn the_windows_of_the_opening_accounts_are_bounded_too() {
     for bytes in [0, 3_000] {
         let mut opening = whole.clone();
         opening.set_window_bytes(bytes);
-        let fits =
-            |it: Window| it.transactions().count() == 1 || it.rows.iter().map(Change::bytes).sum::<usize>() <= bytes;
+        let fits = |window: Window| {
+            window.transactions().count() == 1 || window.rows.iter().map(Change::bytes).sum::<usize>() <= bytes
+        };
         assert!(opening.clone().all(fits));
         assert_eq!(rows(opening), rows(whole.clone()));
     }
@@ -420,7 +423,7 @@ fn postings_with_one_id_find_their_own_sides_wherever_the_accounts_are() {
     let lose_one = |answer: &mut ChangesAnswer| {
         let ChangesAnswer::Rows(page) = answer else { return };
         let credit = page.rows.iter().position(|row| matches!(row.what.sided(), Some((_, Sides::Credit))));
-        for place in credit {
+        if let Some(place) = credit {
             drop(page.rows.remove(place));
         }
     };
@@ -458,10 +461,12 @@ fn a_replay_follows_the_terms_and_matches_the_check_at_every_cut() {
         row.what = Changed::Transition(Box::new(Transition::Updated(alter(*row.what.updated().unwrap()))));
         replay(&origin, &rows, &end).unwrap_err().to_string()
     };
-    assert!(fault(3, |it| Updated { forced: false, ..it }).ends_with("account 2 is frozen"));
-    assert!(fault(3, |it| Updated { before: Terms::default(), ..it }).ends_with("that its update replaces"));
-    assert!(fault(3, |it| Updated { after: Terms { frozen: Freeze::All, ..it.after }, ..it }).ends_with("is frozen"));
-    assert!(fault(4, |it| Updated { after: it.before, ..it }).contains("do not lead to the accounts"));
+    assert!(fault(3, |row| Updated { forced: false, ..row }).ends_with("account 2 is frozen"));
+    assert!(fault(3, |row| Updated { before: Terms::default(), ..row }).ends_with("that its update replaces"));
+    assert!(
+        fault(3, |row| Updated { after: Terms { frozen: Freeze::All, ..row.after }, ..row }).ends_with("is frozen")
+    );
+    assert!(fault(4, |row| Updated { after: row.before, ..row }).contains("do not lead to the accounts"));
 
     let mut authors = |by: &Grant| {
         let named = rows(&mut cluster, ChangeFilter::LEDGER, by, usize::MAX).into_iter().filter(|row| row.by.is_some());
@@ -477,7 +482,7 @@ fn a_replay_finds_a_debit_below_the_floor_and_keeps_reserved_keys_after_an_updat
     let mut books = Replay::new(&origin(&cluster));
     let mut all = all_rows(&mut cluster);
     // Without its credit, the last transaction takes 1 from an account that is at -5.
-    all.retain(|row| row.what.sided().is_none_or(|(it, _)| it.credit != AccountId(1)));
+    all.retain(|row| row.what.sided().is_none_or(|(transfer, _)| transfer.credit != AccountId(1)));
     let window = Window { rows: all, ..Window::default() };
     let error = window.transactions().try_for_each(|rows| books.apply(rows)).unwrap_err();
     assert!(error.to_string().ends_with("account 1 breaks its rule"), "{error}");

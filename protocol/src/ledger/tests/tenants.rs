@@ -171,7 +171,7 @@ fn a_user_leaves_half_of_the_queue_of_waiting_operations() {
         let transfer = |id| transfers(&[move_money(id, 1, 2, 12)]);
         let commands = (first..first + 4)
             .flat_map(|id| [transfer(id), transfer(id), command(&of(id + 50, &[keys::pay(1, 2, 12)]))]);
-        commands.filter(|it| waits(it.clone())).count()
+        commands.filter(|command| waits(command.clone())).count()
     });
     assert_eq!(waiting, [4, 1]);
 }
@@ -188,7 +188,8 @@ fn a_full_queue_of_waiting_operations_has_a_reserve_for_a_manager() {
     assert!(waits(200, UserRole::Manager) && !waits(201, UserRole::Manager));
 }
 
-/// Two states of a group that differ in whether ledger 2 has an account with a name, and a name itself. Returns the two numbers, too.
+/// Two states of a group that differ in whether ledger 2 has an account with a name, and a name itself. Returns the two
+/// numbers, too.
 fn twins(group: GroupId) -> ([World; 2], [AccountId; 2]) {
     let is_here = |account: AccountId| map().owner_of(account) == Some(group);
     let mut names = (0..).map(|n| format!("alice{n}").parse::<AccountName>().unwrap());
@@ -198,15 +199,18 @@ fn twins(group: GroupId) -> ([World; 2], [AccountId; 2]) {
     let labels = vec![Label::Account { ledger: 2, name }];
     let mut definitions =
         (0..).map(|n| LedgerDefinition { name: format!("L{n}").parse().unwrap(), number: 2 + n, scale: 0 });
-    let definition =
-        definitions.find(|it| is_here(it.name.account()) && is_here(AccountId::of_ledger(it.number))).unwrap();
+    let definition = definitions
+        .find(|definition| is_here(definition.name.account()) && is_here(AccountId::of_ledger(definition.number)))
+        .unwrap();
     let mut with = World::new(group);
     let mut without = World::new(group);
     let creation = vec![Operation::Create(NewAccount::new(account, 2))];
     with.committed(&Transaction { labels, ..Transaction::new(TransferId(1), Vec::new(), creation) });
     with.committed(&Transaction::define(TransferId(2), definition.clone()));
     // The same slots and timestamps.
-    (1..=2).for_each(|id| _ = without.committed(&of(id, &[keys::pay(own, own + 1, 1)])));
+    for id in 1..=2 {
+        without.committed(&of(id, &[keys::pay(own, own + 1, 1)]));
+    }
     with.committed(&of(3, &[keys::pay(own, own + 1, 2)]));
     without.committed(&of(3, &[Operation::Open(AccountId(own + 2))]));
     ([with, without], [account, definition.name.account()])
@@ -260,10 +264,11 @@ fn no_entry_tells_whether_a_name_exists_in_another_ledger() {
                 Operation::Close(secret),
             ];
             let new = |conditions, operations| Transaction::new(TransferId(9), conditions, operations);
-            let mut transactions = Vec::from(operations.map(|it| new(Vec::new(), vec![keys::pay(1, 2, 1), it])));
+            let mut transactions =
+                Vec::from(operations.map(|operation| new(Vec::new(), vec![keys::pay(1, 2, 1), operation])));
             transactions.push(new(vec![keys::at_least(1, 0), Condition::NoHolds(secret)], vec![keys::pay(1, 2, 1)]));
             // Closing a ledger's definition is malformed, whether it exists or not.
-            transactions.retain(|it| !secret.is_definition() || it.fault().is_none());
+            transactions.retain(|transaction| !secret.is_definition() || transaction.fault().is_none());
             let commands = match group {
                 G1 => transactions
                     .iter()
@@ -273,7 +278,7 @@ fn no_entry_tells_whether_a_name_exists_in_another_ledger() {
                 _ => {
                     let id = BundleId { home: G1, target: G2, ballot: attempt(1).ballot, number: 1 };
                     let bundle = Bundle { id, count: 1, body: to_vec(&[to][..]).into(), by: BundleGrants::default() };
-                    let prepares = transactions.into_iter().map(|it| Over::new(it, 1).prepare());
+                    let prepares = transactions.into_iter().map(|transaction| Over::new(transaction, 1).prepare());
                     prepares.chain([prepare(to, 1, 1), Command::Bundle(bundle)]).into_iter().collect::<Vec<_>>()
                 }
             };

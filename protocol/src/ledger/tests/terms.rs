@@ -139,7 +139,7 @@ fn each_freeze_stops_what_it_says_and_force_lifts_it_for_debits() {
         assert_eq!(world.transfer(move_money(5, 1, 2, 99)), Some(FROZEN));
         assert_eq!(world.begin(move_money(6, 1, 11, 1), 1, 1), [VoteKind::No(Reason::Frozen.into())]);
         let refused = refusals(&world.one(bundle(id(1, 1), &[move_money(7, 1, 11, 1)])));
-        assert!(refused.is_some_and(|it| it.len() == 1), "a bundle passes {frozen}");
+        assert!(refused.is_some_and(|refusals| refusals.len() == 1), "a bundle passes {frozen}");
         world.time = 50;
         world.run([]);
         assert_eq!(world.totals_of(1), [0, 0, 0, 10], "holds expire");
@@ -155,9 +155,9 @@ fn a_freeze_waits_for_a_bundle_and_force_waits_for_a_debit_in_doubt() {
     g1.one(bundle(id(1, 1), &all));
     assert_eq!(g1.transact(&of(2, &[freeze(1, Freeze::Debits)])), None);
     let refused = refusals(&g1.one(bundle(id(1, 2), &[move_money(3, 1, 11, 1)])));
-    assert!(refused.is_some_and(|it| it.len() == 1), "new bundles must not starve the freeze");
+    assert!(refused.is_some_and(|refusals| refusals.len() == 1), "new bundles must not starve the freeze");
     let outputs = g1.one(Command::BundleEnd(end(id(1, 1), &all, &[])));
-    assert_eq!((done(&outputs).map(|it| it.result), g1.balance(1)), (Some(COMMITTED), 6));
+    assert_eq!((done(&outputs).map(|done| done.result), g1.balance(1)), (Some(COMMITTED), 6));
 
     let debit = move_money(4, 2, 11, 8);
     assert_eq!(g1.begin(debit, 1, 1), [VoteKind::Yes]);
@@ -198,7 +198,7 @@ fn an_account_below_its_floor_may_rise_or_stay_but_not_sink() {
     world.committed(&pend(1, 1, 2, 3, None));
     world.committed(&pend(2, 1, 2, 3, None));
     assert_eq!(run(&mut world, &[force(1), pay(1, 2, 54)]), COMMITTED);
-    // It has no terms, so only its balance tells a loaded state that it was forced.
+    // It has no controls, so only its balance tells a loaded state that it was forced.
     world.ledger = reloaded(&mut world);
     assert_eq!(world.transfer(move_money(3, 2, 1, 10)), Some(COMMITTED));
     assert_eq!(world.result(&post(4, (1, 1, 2), None)), COMMITTED);
@@ -227,7 +227,7 @@ fn terms_that_change_during_a_move_arrive() {
     assert_eq!(run(&mut g1, &[limit(1, 7), freeze(2, Freeze::No)]), COMMITTED);
     moving.finish(&mut g1, &mut g2);
     let terms = Terms { overdraft_limit: 7, ..Terms::default() };
-    assert_eq!([1, 2].map(|it| g2.account(it).terms), [terms, Terms::default()]);
+    assert_eq!([1, 2].map(|id| g2.account(id).terms), [terms, Terms::default()]);
     assert_eq!([18, 17].map(|amount| g2.transfer(move_money(amount, 1, 2, amount))), [EXCEEDS, COMMITTED].map(Some));
 }
 
@@ -242,7 +242,7 @@ fn an_account_takes_along_its_terms_and_their_history_and_leaves_none_behind() {
     assert_eq!((g1.account(1).terms, g1.balance(1)), (Terms::default(), -5));
     assert_eq!(g1.transfer(move_money(2, 2, 1, 1)), Some(COMMITTED));
     let rows = updates(&g1, 1, &Grant::UNRESTRICTED);
-    assert!(rows.iter().map(|it| it.updated.after.overdraft_limit).eq([5, 0]), "{rows:?}");
+    assert!(rows.iter().map(|row| row.updated.after.overdraft_limit).eq([5, 0]), "{rows:?}");
 }
 
 #[test]
@@ -284,7 +284,10 @@ fn the_list_of_updates_names_their_authors_to_managers_and_a_retry_may_have_anot
     assert_eq!(run(&mut world, &[limit(1, 5)]), COMMITTED);
 
     let rows = updates(&world, 1, &manager);
-    assert_eq!(rows.iter().map(|it| (it.at.0, it.by.as_ref())).collect::<Vec<_>>(), [(10, manager.user()), (20, None)]);
+    assert_eq!(
+        rows.iter().map(|row| (row.at.0, row.by.as_ref())).collect::<Vec<_>>(),
+        [(10, manager.user()), (20, None)]
+    );
     assert_eq!((rows[0].transaction.id, rows[1].updated.before), (TransferId(1), rows[0].updated.after));
     assert_eq!(updates(&world, 1, &user(&[Reader], None, None)), rows);
     assert_eq!(updates(&world, 1, &user(&[Poster], Some(1), None))[0].by, None);

@@ -1,4 +1,4 @@
-//! Tests timestamps (rules C1 to C5), marks, complete periods, changes of keys, and sums at a cut.
+//! Tests timestamps, watermarks, complete periods, changes of keys, and sums at a cut.
 
 use super::account_moves::move_accounts;
 use super::keys::{Over, key_of, of, pair, pay, put};
@@ -107,7 +107,7 @@ fn the_oldest_changes_of_keys_are_dropped_and_reported_also_after_a_snapshot_and
     });
     let kept = |ledger: &Ledger| {
         let queue = ledger.timeline().key_queues(shard).and_then(|mut queues| queues.next());
-        (queue.map(|it| (it.numbers(), it.dropped().0)), queue.and_then(|it| it.changes(2).next()))
+        (queue.map(|queue| (queue.numbers(), queue.dropped().0)), queue.and_then(|queue| queue.changes(2).next()))
     };
     let before = kept(&g1.ledger);
     assert_eq!(before.0, Some((1..3, stamps[0])));

@@ -1,4 +1,4 @@
-//! Tests two-phase commit at the ledger, beyond the hazards: records, cancels, attached requests, invalid ids.
+//! Tests two-phase commit at the ledger: records, cancels, attached requests and invalid ids.
 
 use super::*;
 use crate::message::command::Forget;

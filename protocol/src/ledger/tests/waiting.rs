@@ -166,7 +166,7 @@ fn the_queue_is_first_in_first_out() {
     assert_eq!(late(&outputs), [(2, 0, COMMITTED), (3, 0, rejected(Reason::ExceedsCredits)), (4, 0, COMMITTED)]);
 }
 
-/// A request that has waited too long must not block its id (hazard L10).
+/// A request that has waited too long must not block its id.
 #[test]
 fn waiting_ends_at_the_deadline_and_the_id_stays_open() {
     let mut world = World::new(G1);
@@ -277,7 +277,7 @@ fn a_snapshot_is_loaded_however_many_requests_wait_for_one_transfer() {
     assert_eq!(late(&world.resolve(credit, 1, Verdict::Commit)).len(), 27 * 8_000);
 }
 
-/// A request that has found a full queue must not block its id (hazard L10).
+/// A request that has found a full queue must not block its id.
 #[test]
 fn a_full_queue_says_retry_and_records_nothing() {
     let mut world = World::with(G1, Limits { waiting: 2, ..Limits::default() });

@@ -1,8 +1,9 @@
 //! Spaces out elections that keep failing.
 //!
-//! A majority may answer a pre-vote and still be unable to elect: a directory is not admitted, a log may have lost its tail, or a
-//! disk hangs. Each attempt then costs a new ballot and a sync on every replica, and ends like the one before. So after a few
-//! attempts the pauses double. Pre-votes continue, and any change that could let an election succeed ends the pause.
+//! A majority may answer a pre-vote and still be unable to elect: a directory is not admitted, a log may have lost its
+//! tail, or a disk hangs. Each attempt then costs a new ballot and a sync on every replica, and ends like the one
+//! before. So after a few attempts the pauses double. Pre-votes continue, and any change that could let an election
+//! succeed ends the pause.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +36,7 @@ impl Backoff {
         if now < self.next {
             return false;
         }
-        self.total = self.total + 1;
+        self.total += 1;
         self.in_a_row = self.in_a_row.saturating_add(1);
         if let Some(slow) = self.in_a_row.checked_sub(QUICK) {
             self.next = now + Span(leader_timeout.0 << slow.saturating_add(DOUBLINGS.0).min(DOUBLINGS.1));
@@ -55,7 +56,7 @@ impl Backoff {
         }
     }
 
-    /// The group has a leader, or the next election has a new chance.
+    /// Ends the backoff, because the group has a leader or the next election may go differently.
     pub(super) fn reset(&mut self) {
         if self.in_a_row > 0 {
             *self = Backoff { pre_votes: self.pre_votes, total: self.total, ..Backoff::default() };

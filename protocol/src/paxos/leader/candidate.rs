@@ -1,4 +1,15 @@
 //! Phase 1: collects promises, and determines the log that the candidate must adopt.
+//!
+//! This is the prepare phase of Sequence Paxos (Haridi, Kroll and Carbone, 2020). The `paxos` module has the proof.
+//! That proof assumes that disks forget nothing, so the candidate also discounts promises from truncated logs and old
+//! copies of disks.
+//!
+//! # Invariants
+//!
+//! - The ballot is durable at the local replica before any other replica sees it, so a restart never reuses it.
+//! - A promise counts only when it is complete, and only for its own ballot.
+//! - A candidate wins only after it has applied every entry that its quorum knows to be chosen.
+//! - The quorum has a majority of the applied members, and of each set of members in the adopted log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,11 +42,11 @@ const ASK_AGAIN: Span = Span::from_millis(50);
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     pub(super) ballot: Ballot,
-    // By node. The own replica's promise comes first; only then the others are asked.
+    // By node. The local replica's promise comes first; only then the others are asked.
     promises: BTreeMap<NodeId, PartialPromise>,
     // The nodes that were asked.
     asked: BTreeSet<NodeId>,
-    // The own replica's chosen and applied lengths.
+    // The local replica's chosen and applied lengths.
     chosen: Slot,
     applied: Slot,
     // The ballot of the last leader before the adopted entries.
@@ -49,7 +60,7 @@ pub(super) struct Candidate {
     is_waiting: bool,
     // The claims that it has last sent to the replicas as unmet.
     unmet: Vec<Claim>,
-    // Only with a planted bug: the word of the previous leader replaces promises.
+    // Only set by a planted bug, in which the previous leader's request replaces promises.
     appointed: bool,
 }
 
@@ -69,7 +80,7 @@ impl Candidate {
         self.is_waiting
     }
 
-    /// Until when it waits for slow voters, if its quorum has just started.
+    /// The end of the wait for slow voters, which applies if the quorum includes a replica that has just started.
     fn patient_until(&self, config: &LeaderConfig) -> Time {
         self.since + config.restart_wait.min(LeaderConfig::restart_wait(config.leader_timeout))
     }
@@ -107,26 +118,27 @@ impl Candidate {
     /// Adds a part; returns whether the promise is now complete. Drops parts that do not fit; the missing ones are
     /// requested again.
     fn add(&mut self, node: NodeId, own: NodeId, part: Promise) -> bool {
-        let told = self.promises.get(&own).map_or(Slot(0), |partial| partial.promise.chosen);
-        let first = if node == own { part.chosen } else { part.chosen.max(told) };
-        let whole = part.last;
-        let generation = |promise: &Promise| (promise.accepted, promise.length, promise.chosen);
+        // A promise omits the entries that either side knows to be chosen.
+        let own_chosen = self.promises.get(&own).map_or(Slot(0), |partial| partial.promise.chosen);
+        let first = if node == own { part.chosen } else { part.chosen.max(own_chosen) };
+        let is_last = part.last;
+        let log_state = |promise: &Promise| (promise.accepted, promise.length, promise.chosen);
         match self.promises.get_mut(&node) {
             Some(partial) if partial.whole => return false,
             Some(PartialPromise { promise, whole: done })
-                if generation(promise) == generation(&part)
+                if log_state(promise) == log_state(&part)
                     && part.start == promise.start.plus(promise.entries.len())
                     && part.start > first =>
             {
                 promise.entries.extend(part.entries);
-                *done = whole;
+                *done = is_last;
             }
             _ if part.start == first => {
-                self.promises.insert(node, PartialPromise { promise: part, whole });
+                self.promises.insert(node, PartialPromise { promise: part, whole: is_last });
             }
             _ => return false,
         }
-        whole
+        is_last
     }
 }
 
@@ -149,7 +161,7 @@ impl Promised {
 #[derive(Debug)]
 pub(super) struct ElectionResult {
     pub(super) ballot: Ballot,
-    // The position of the first entry. All earlier ones are chosen, and known to the own replica.
+    // The position of the first entry. All earlier ones are chosen, and known to the local replica.
     pub(super) start: Slot,
     pub(super) entries: Vec<Bytes>,
     pub(super) followers: Vec<Promised>,
@@ -162,13 +174,14 @@ pub(super) struct ElectionResult {
 }
 
 impl Candidate {
-    /// Starts an election: persists a new ballot at the own replica before asking any other (hazard S22). Returns
-    /// `None` if this replica may not stand, or there is no higher ballot.
+    /// Starts an election. The new ballot is persisted at the local replica before any other is asked, so that this
+    /// node cannot use it again after a restart. Returns `None` if this replica may not campaign, or there is no higher
+    /// ballot.
     pub(super) fn stand(appointed: bool, cx: &mut Context<'_>) -> Option<Candidate> {
         let common = &mut *cx.common;
         let me = common.me().filter(|_| common.may_stand())?;
-        // No election has counted that far, but a peer may have sent such a ballot. Ballots are never reused, so none
-        // is left.
+        // Real elections never exhaust the rounds, but a faulty peer may have sent the last one. Wrapping around would
+        // reuse a ballot.
         let Some(round) = common.ballots.highest.round.checked_add(1) else {
             cx.effects.trace(Event::NoBallotLeft, || format!("after {}", common.ballots.highest));
             return None;
@@ -177,10 +190,12 @@ impl Candidate {
             Bug::BallotContinued => super::planted::continued_ballot(common, round, me),
             else Ballot { round, replica: me }
         );
+
         common.membership.expect_nothing();
         common.past.claims.remove_met(|_| true); // The promises bring those that are still open.
         common.ballots.highest = ballot;
         cx.note_election(Event::Stand, format!("with {ballot}"));
+
         let common = &*cx.common;
         let candidate = Candidate {
             ballot,
@@ -223,10 +238,11 @@ impl Candidate {
             cx.common.no_quorum = !cx.common.majority().is_quorum(self.whole().count());
             return Next::Follow { until: cx.common.back_off(), tell: true };
         }
+
         if now >= self.again {
             cx.effects.timer(Timer::LeaderPrepareRetry);
-            let patient_until = Some(self.patient_until(&cx.common.config)).filter(|until| now < *until);
-            self.again = patient_until.map_or(now + ASK_AGAIN, |until| until.min(now + ASK_AGAIN));
+            let grace_deadline = Some(self.patient_until(&cx.common.config)).filter(|until| now < *until);
+            self.again = grace_deadline.map_or(now + ASK_AGAIN, |until| until.min(now + ASK_AGAIN));
             if let next @ Next::Lead(_) = self.judge(cx) {
                 return next;
             }
@@ -235,14 +251,14 @@ impl Candidate {
                 self.send_prepare(node, cx);
             }
             if cx.common.start_wait.awaits_groups {
-                // The own replica then asks the silent groups again.
+                // The local replica then asks the silent groups again.
                 self.send_prepare(cx.common.config.node, cx);
             }
         }
         Next::Stay
     }
 
-    /// Asks the voters that were not asked yet: of the applied members, and of each change in the log to adopt (hazard G32).
+    /// Asks the voters that were not asked yet: of the applied members, and of each change in the log to adopt.
     fn ask_voters(&mut self, cx: &mut Context<'_>) {
         let mut nodes = cx.common.membership.electorate();
         planted!(Bug::NewMembersNotAsked => (), else nodes.extend(cx.common.membership.voters().map(|member| member.node)));
@@ -261,6 +277,7 @@ impl Candidate {
             cx.claim_writes_of(node, &promise, self.applied);
             return Next::Stay;
         };
+
         let own = cx.common.config.node;
         let now = cx.common.now;
         if node == own {
@@ -270,6 +287,7 @@ impl Candidate {
         if promise.evidence.is_unchecked {
             cx.common.start_wait.on_unchecked(node, promise.life, self.since);
         }
+
         let clock = promise.clock;
         if !self.add(node, own, promise) {
             return Next::Stay;
@@ -281,6 +299,7 @@ impl Candidate {
             }
         }
         if node == own {
+            // The ballot is now durable here, so other replicas may see it.
             self.ask_voters(cx);
         }
         self.judge(cx)
@@ -297,7 +316,7 @@ impl Candidate {
         if refused.promised > self.ballot { cx.depose(self.ballot, refused.promised) } else { Next::Stay }
     }
 
-    /// Handles a change of the known members. Promises of non-members do not count. `applied` is the own replica's
+    /// Handles a change of the known members. Promises of non-members do not count. `applied` is the local replica's
     /// applied length, `leader` the last leader whose first entry is applied.
     pub(super) fn on_members(&mut self, applied: Slot, leader: Ballot, cx: &mut Context<'_>) -> Next {
         // The adopted log must continue the state that these members come from.
@@ -307,7 +326,7 @@ impl Candidate {
         self.judge(cx)
     }
 
-    /// Handles progress of the own replica.
+    /// Handles progress of the local replica.
     pub(super) fn on_applied(&mut self, applied: &AppliedTo, cx: &mut Context<'_>) -> Next {
         self.note_applied(applied.applied, applied.chosen, applied.leader);
         self.judge(cx)
@@ -320,33 +339,38 @@ impl Candidate {
         self.leader = self.leader.max(leader);
     }
 
-    /// Checks whether the promises suffice, and the own replica has all entries known to be chosen.
+    /// Wins the election if the promises suffice, and the local replica has applied all entries known to be chosen.
     pub(super) fn judge(&mut self, cx: &mut Context<'_>) -> Next {
         let was_waiting = std::mem::take(&mut self.is_waiting);
         if !self.whole().any(|(node, _)| *node == cx.common.config.node) {
             return Next::Stay;
         }
+
+        // Catch up first. Promises omit chosen entries, so a candidate that lacks some would propose in their slots.
         let own = cx.common.config.node;
         let applied = self.applied;
         self.promises.retain(|node, partial| *node == own || cx.compare_logs(*node, &partial.promise, applied));
         self.drop_unserved(cx.common);
         if planted!(Bug::ProposedBelowChosen => false, else self.chosen < self.target()) {
-            return Next::Stay; // The own replica is fetching the missing entries.
+            return Next::Stay; // The local replica is fetching the missing entries.
         }
         if self.applied < self.chosen {
             return Next::Stay; // The unapplied entries may change the members.
         }
+
         for node in self.drop_disordered() {
             let detail = format!("{node} promises with leaders that do not follow each other");
             cx.effects.note(Event::IgnoreMalformed, detail);
         }
         let common = &mut *cx.common;
-        // Members in the adopted entries count, too, for each change (hazard S24).
+        // A change of members in the adopted log may be chosen, and its voters may have chosen further entries. So the
+        // quorum must include a majority of them, too.
         common.membership.expect(&self.winner(common.config.node).unwrap_or_default());
         if common.me() != Some(self.ballot.replica) {
             return Next::Stay; // The group's first entry lists other members.
         }
         self.ask_voters(cx);
+
         if self.are_tails_lost(&cx.common.membership) {
             cx.effects.send_local(RoleKind::Replica, LocalMessage::TailsLost(Nothing {}));
             return Next::Stay;
@@ -355,6 +379,9 @@ impl Candidate {
         if self.lacks_claimed_entries(&result, cx) {
             return Next::Stay;
         }
+
+        // Paxos allows this candidate to lead now. But replicas that have just started may all run on old copies of
+        // their disks, so give the silent ones time to reveal that.
         self.is_waiting = self.must_wait(cx.common, |since| cx.common.now < since + cx.common.config.restart_wait);
         if !self.is_waiting {
             return Next::Lead(Box::new(result));
@@ -370,8 +397,8 @@ impl Candidate {
 
     /// Whether the adopted log lacks the entries of an open claim. If so, tells the replicas.
     fn lacks_claimed_entries(&mut self, result: &ElectionResult, cx: &mut Context<'_>) -> bool {
-        let past = &mut cx.common.past;
-        let mut lineage = past.lineage.clone();
+        let detector = &mut cx.common.past;
+        let mut lineage = detector.lineage.clone();
         for leadership in Leadership::among(result.start, &result.entries) {
             // The replica reports its lineage before its applied length.
             if lineage.last().is_none_or(|last| last.slot < leadership.slot) {
@@ -379,12 +406,12 @@ impl Candidate {
             }
         }
         let length = result.start.plus(result.entries.len());
-        // Only the claims in the own promise are older than all promises. The next election confirms the others.
+        // Only the claims in this node's promise are older than all promises. The next election confirms the others.
         let earlier = self.promises[&cx.common.config.node].promise.evidence.claims.open();
         for claim in earlier.filter(|claim| !lineage.has(length, claim.mark)) {
-            past.claims.add(Claim { is_confirmed: true, ..claim.clone() });
+            detector.claims.add(Claim { is_confirmed: true, ..claim.clone() });
         }
-        let unmet = past.unmet(&lineage, length);
+        let unmet = detector.unmet(&lineage, length);
         if unmet.is_empty() {
             return false;
         }
@@ -395,8 +422,8 @@ impl Candidate {
         true
     }
 
-    /// Whether a voter or a group is silent, and every quorum needs a replica that has just started. `is_recent` judges the
-    /// time since which such a replica takes part in elections.
+    /// Whether a voter or a group is silent, and every quorum needs a replica that has just started. `is_recent` is
+    /// given the time at which such a replica first took part in an election.
     fn must_wait(&self, common: &Common, is_recent: impl Fn(Time) -> bool) -> bool {
         let old_copies = self.old_copies(common);
         let mut heard = BTreeSet::new();
@@ -416,15 +443,16 @@ impl Candidate {
         is_any_recent && !are_all_heard && !common.membership.is_quorum(|replica| settled.contains(&replica))
     }
 
-    /// Whether the replicas that have provably lost the end of their logs are a majority of any set of voters. They may have chosen
-    /// an entry among themselves, so then not even the promises of all suffice (hazard D12). Otherwise each majority that has accepted
-    /// an entry includes a replica that still has it.
+    /// Whether the replicas that have provably lost the end of their logs are a majority of any set of voters. They may
+    /// have chosen an entry among themselves, so then not even the promises of all suffice. Otherwise each majority
+    /// that has accepted an entry includes a replica that still has it.
     ///
-    /// It would not do to wait for a log that reaches as far as each damaged one did. Its last entry may be unchosen, or its promise
-    /// for a candidate that has failed, and then no log ever does.
+    /// It would not do to wait for a log that reaches as far as each damaged one did. Its last entry may be unchosen,
+    /// or its promise for a candidate that has failed, and then no log ever does.
     fn are_tails_lost(&self, membership: &Membership) -> bool {
         let lost = self.whole().filter(|(_, promise)| planted!(Bug::LostTailsElect => false, else promise.lost_tail));
-        let lost: Vec<ReplicaId> = lost.filter_map(|(node, it)| membership.counted(*node, it.incarnation)).collect();
+        let lost: Vec<ReplicaId> =
+            lost.filter_map(|(node, promise)| membership.counted(*node, promise.incarnation)).collect();
         membership.is_any_majority(|replica| lost.contains(&replica))
     }
 
@@ -433,14 +461,17 @@ impl Candidate {
         self.whole().map(|(_, promise)| promise.chosen).max().unwrap_or_default()
     }
 
-    /// Stops waiting for chosen entries that do not come: the only replica that knows them as chosen may have lost them with its
-    /// snapshot (hazard S27). Any quorum of the others has accepted them, and to Paxos a dropped promise is a lost message. But if
-    /// their logs are shorter or contradicted, they are old copies, and only the replica that is ahead has the entries.
+    /// Stops waiting for chosen entries that do not arrive, by dropping the promises that report them. The only replica
+    /// that knows them to be chosen may have lost them with its snapshot.
+    ///
+    /// This is safe because a dropped promise is like a lost message: any quorum of the others includes a replica that
+    /// has accepted the entries. But if their logs are shorter or contradicted, they are old copies, and the promise
+    /// must stay.
     fn drop_unserved(&mut self, common: &Common) {
         let chosen = self.chosen;
         let target = self.target();
         if chosen < target
-            // Before those that have promised lose patience, and stand themselves.
+            // Early enough that the replicas which have promised do not time out and campaign themselves.
             && common.now >= self.since + Span(common.config.leader_timeout.0 / 2)
             && self.whole().any(|(_, promise)| promise.chosen <= chosen && promise.length >= target)
             && self.old_copies(common).is_empty()
@@ -453,31 +484,38 @@ impl Candidate {
     fn count(&self, common: &Common) -> Option<ElectionResult> {
         let replica = |(node, promise): (&NodeId, &Promise)| common.membership.counted(*node, promise.incarnation);
         let old_copies = self.old_copies(common);
-        let sure = |node: &NodeId, promise: &Promise| {
+        let is_intact = |node: &NodeId, promise: &Promise| {
             planted!(Bug::TruncatedLogVotes => true, else !promise.maybe_truncated) && !old_copies.contains(node)
         };
         let heard: BTreeSet<ReplicaId> = self.whole().filter_map(replica).collect();
-        let certain = self.whole().filter(|(node, promise)| sure(node, promise)).filter_map(replica);
+        let certain = self.whole().filter(|(node, promise)| is_intact(node, promise)).filter_map(replica);
         let certain: BTreeSet<ReplicaId> = certain.collect();
-        // A possibly truncated log only counts if all members have promised (hazard S28). The same applies to old
+
+        // A log that may be truncated may have lost a chosen entry, so it cannot vouch for a quorum. It only counts if
+        // all members have promised, because the entry's other acceptors are then included. The same applies to old
         // copies of disks: a group that was restored as a whole has no others.
-        let all = common.membership.is_everybody(|replica| heard.contains(&replica));
-        let enough = common.membership.is_quorum(|replica| certain.contains(&replica));
+        let all_promised = common.membership.is_everybody(|replica| heard.contains(&replica));
+        let has_quorum = common.membership.is_quorum(|replica| certain.contains(&replica));
         let waits = common.now < self.patient_until(&common.config) && self.must_wait(common, |_| true);
-        // Only this node can have led with its ballot before, so it has forgotten that.
+
+        // Only this node can have led with this ballot. If it was accepted already, this node's disk has forgotten
+        // that, and leading again would give one ballot two logs.
         let is_reused = self.whole().any(|(_, promise)| promise.accepted >= self.ballot);
         let is_reused = planted!(Bug::BallotContinued => false, Bug::OldCopyVotes => false, else is_reused);
-        let is_old = is_reused || enough && old_copies.contains(&common.config.node);
-        if !((all || enough) && !waits && !is_old || self.appointed) {
+        let is_old = is_reused || has_quorum && old_copies.contains(&common.config.node);
+        let has_won = (all_promised || has_quorum) && !waits && !is_old;
+        if !has_won && !self.appointed {
             return None;
         }
-        let old_copies = if enough { old_copies } else { BTreeSet::new() };
-        self.adopt(&common.membership, common.config.node, all, old_copies)
+        let old_copies = if has_quorum { old_copies } else { BTreeSet::new() };
+        self.adopt(&common.membership, common.config.node, all_promised, old_copies)
     }
 
     /// The log with the highest (accepted ballot, length) among the promises, from the chosen length on.
+    ///
+    /// The ballot is compared first: a longer log of an older ballot may have entries that a later leader has replaced.
     fn winner(&self, own: NodeId) -> Option<Vec<Bytes>> {
-        let best = |promise: &Promise| (promise.accepted, promise.length);
+        let rank = |promise: &Promise| (promise.accepted, promise.length);
         let mut winner = self.promises.get(&own).map(|partial| &partial.promise)?;
         // A possibly truncated log may win: its intact part was accepted, and with a quorum of certain promises no
         // chosen entry is lost.
@@ -486,7 +524,7 @@ impl Candidate {
                 Bug::AnyLogAdopted => true,
                 Bug::OwnLogAdopted => false,
                 Bug::LongestLogAdopted => promise.length > winner.length,
-                else best(promise) > best(winner)
+                else rank(promise) > rank(winner)
             );
             if is_better {
                 winner = promise;
@@ -519,19 +557,21 @@ impl Candidate {
         &self,
         membership: &Membership,
         own: NodeId,
-        all: bool,
+        all_promised: bool,
         old_copies: BTreeSet<NodeId>,
     ) -> Option<ElectionResult> {
         let entries = self.winner(own)?;
         let start = self.chosen;
         assert_eq!(self.applied, start, "a leader knows the members, so it has applied all chosen entries");
-        let first = start == Slot(0) && entries.is_empty();
+
+        // The first leader of a group names its members in the first entry.
+        let is_first_leader = start == Slot(0) && entries.is_empty();
         let replica = |node: &NodeId, promise: &Promise| membership.counted(*node, promise.incarnation);
-        let members = first.then(|| {
+        let members = is_first_leader.then(|| {
             if let Some(fixed) = membership.first() {
                 return fixed.to_vec();
             }
-            assert!(all, "a leader that names the first members has promises from all of them");
+            assert!(all_promised, "a leader that names the first members has promises from all of them");
             let member = |(node, promise): (&NodeId, &Promise)| {
                 Some(Member { replica: replica(node, promise)?, node: *node, incarnation: promise.incarnation })
             };

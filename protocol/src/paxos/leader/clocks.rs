@@ -7,9 +7,8 @@
 //! clocks are an hour apart, there may be no agreement.
 //!
 //! **Without agreement** the date continues from its last value with the leader's monotonic clock. **It never goes
-//! back**: the leader ensures this for its own proposals, applying entries for the group (hazard S26). If a majority
-//! was ahead and is corrected, the date runs at half speed until the clocks have caught up, so pending transfers still
-//! expire.
+//! back**: each leader ensures this for its own proposals, and the ledger ensures it across leaders. If a majority was
+//! ahead and is corrected, the date runs at half speed until the clocks have caught up, so holds still expire.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -37,8 +36,8 @@ const ROUNDS: usize = 64;
 /// Minimum interval between reports to operators.
 const TELL_AGAIN: Span = Span::from_millis(10_000);
 
-/// A wall clock, compared with the leader's monotonic clock: it is ahead by at least `least` and at most `most`
-/// microseconds.
+/// A wall clock, compared with the leader's monotonic clock: it is ahead by at least `min_offset` and at most
+/// `max_offset` microseconds.
 #[derive(Clone, Copy, Debug)]
 struct Reading {
     at: Time,
@@ -165,7 +164,7 @@ impl Clocks {
         counts
     }
 
-    /// Determines on what the clocks agree now.
+    /// Recomputes the offset on which the clocks agree.
     pub(super) fn agree(&mut self, common: &Common) {
         let now = common.now;
         let before = self.date(common.now);
@@ -236,12 +235,12 @@ impl Clocks {
         let status = self.status(cx.common);
         let clocks = status.clocks.iter().map(|clock| format!("{} {:+.3} s", clock.node, clock.ahead as f64 / 1e6));
         let clocks = clocks.collect::<Vec<_>>().join(", ");
-        let (event, what) = if agree {
+        let (event, message) = if agree {
             (Event::ClocksAgree, "the wall clocks of a majority agree again")
         } else {
             (Event::ClocksDisagree, "the wall clocks of no majority agree: the date goes on without them")
         };
-        cx.effects.note(event, format!("{what} ({clocks})"));
+        cx.effects.note(event, format!("{message} ({clocks})"));
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) struct Common {
 pub(super) struct Ballots {
     // The highest one seen in any message.
     pub(super) highest: Ballot,
-    // The highest one that the own replica has promised.
+    // The highest one that the local replica has promised.
     pub(super) promised: Ballot,
 }
 
@@ -63,12 +63,13 @@ pub(super) struct Context<'a> {
 pub(super) enum Next {
     /// No change.
     Stay,
-    /// Follow, and suspect the leader at `until`. With `tell`, inform the other roles of this node who may lead now;
+    /// Follow, and suspect the leader at `until`. With `notify`, inform the other roles of this node who may lead now;
     /// this always happens after a leadership.
     Follow { until: Time, tell: bool },
     /// Ask whether others have lost the leader, too.
     PreVote,
-    /// Start an election. `appointed` is only for a planted bug: the word of the previous leader then suffices to win.
+    /// Start an election. `appointed` is only set by a planted bug, in which the previous leader's request suffices to
+    /// win.
     Stand { appointed: bool },
     /// The election is won.
     Lead(Box<ElectionResult>),
@@ -80,7 +81,7 @@ impl Common {
         self.membership.replica(self.config.node, self.config.incarnation)
     }
 
-    /// Whether it may stand for election: it is a voter by the applied entries, and has the state.
+    /// Whether this replica may campaign: its applied entries make it a voter, and it is not a witness.
     pub(super) fn may_stand(&self) -> bool {
         self.me().is_some() && !self.config.incarnation.is_witness()
     }
@@ -97,7 +98,8 @@ impl Common {
         Response::Refused(client::Refused { why, leader, after: Span(0) })
     }
 
-    /// The response to commands that a leadership has proposed and not answered when it ends (hazard H26).
+    /// The response to commands that are proposed but unanswered when a leadership ends. They may still be chosen, so
+    /// it differs from an ordinary refusal.
     pub(super) fn deposed(&self) -> Response {
         Response::Refused(client::Refused { why: Why::Deposed, leader: self.follow_hint().leader, after: Span(0) })
     }

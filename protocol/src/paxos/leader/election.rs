@@ -1,6 +1,7 @@
 //! Decides when to start an election. A follower that suspects its leader first asks whether others have lost it, too.
 //!
-//! Safety does not depend on this.
+//! This is Raft's pre-vote (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, section 9.6). It raises no ballot,
+//! so an isolated node cannot depose a healthy leader when it returns. Safety does not depend on it.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +23,7 @@ const ASK_AGAIN: Span = Span::from_millis(20);
 #[derive(Clone, Debug)]
 pub(super) struct PreVote {
     round: u64,
+    // The nodes that have responded, and those of them that have lost the leader.
     heard: BTreeSet<NodeId>,
     lost: BTreeSet<NodeId>,
     again: Time,
@@ -104,10 +106,10 @@ impl PreVote {
         if no_quorum || is_failing {
             common.leader = None;
         }
-        let tell = no_quorum != common.no_quorum;
+        let notify = no_quorum != common.no_quorum;
         common.no_quorum = no_quorum;
         let pause = Span(common.rng.below(common.config.leader_timeout.0 / 4 + 1));
-        Next::Follow { until: common.now + common.config.heartbeat + pause, tell }
+        Next::Follow { until: common.now + common.config.heartbeat + pause, tell: notify }
     }
 
     /// Asserts the invariants that hold between two inputs.
@@ -130,17 +132,17 @@ impl Common {
 }
 
 impl Context<'_> {
-    /// Handles the loss of the leader on a node that may not stand. Its replica then asks the others what is chosen, because
-    /// that may make it a voter (hazard G34).
+    /// Handles the loss of the leader on a node that may not campaign. Its replica then asks the others what is chosen,
+    /// because that may make it a voter.
     pub(super) fn stand_by(&mut self) -> Next {
         self.common.leader = None;
         Next::Follow { until: self.common.back_off(), tell: true }
     }
 
     /// Responds to another node's pre-vote request.
-    pub(super) fn on_pre_vote(&mut self, node: NodeId, check: &PreVoteRequest, leads: bool) {
+    pub(super) fn on_pre_vote(&mut self, node: NodeId, request: &PreVoteRequest, leads: bool) {
         let lost = !leads && self.common.has_lost_leader();
-        let reply = PreVoteReply { round: check.round, lost, ballot: self.common.ballots.highest };
+        let reply = PreVoteReply { round: request.round, lost, ballot: self.common.ballots.highest };
         self.effects.send_paxos(node, RoleKind::Leader, PaxosMessage::PreVoteReply(reply));
     }
 
@@ -151,9 +153,9 @@ impl Context<'_> {
         if common.leader.is_none_or(|(_, leader)| leader != node) {
             return Next::Stay;
         }
-        let patience = common.failure_detector.patience_without_link(common.me());
+        let delay = common.failure_detector.patience_without_link(common.me());
         self.effects.trace(Event::Suspect, || format!("the connection to {node} broke"));
-        Next::Follow { until: until.min(common.now + patience), tell: false }
+        Next::Follow { until: until.min(common.now + delay), tell: false }
     }
 
     /// Handles the leader's request that this node take over. `follows` is whether this role follows a leader. Ignores
@@ -163,8 +165,8 @@ impl Context<'_> {
         // A leader that has just been removed is only known by its heartbeats.
         let leads = common.membership.node(message.ballot.replica) == Some(node)
             || common.leader == Some((message.ballot, node));
-        // A higher ballot of this node itself is that of an election that it could not win, and no reason to stay. Nor is
-        // one that was only heard of: if no replica has promised it, it never deposes the leader.
+        // Only a promise to another candidate makes the request stale. A higher ballot of this node comes from an
+        // election that it could not win, and a ballot that no replica has promised never deposes the leader.
         let is_older = message.ballot < common.ballots.promised && Some(common.ballots.promised.replica) != common.me();
         if !leads || !follows || is_older {
             self.effects.trace(Event::IgnoreStartElection, || format!("of {} from {node}", message.ballot));
@@ -176,8 +178,8 @@ impl Context<'_> {
         Next::Stand { appointed: planted!(Bug::TransferWithoutPhaseOne => true, else false) }
     }
 
-    /// Handles this node's promise to another candidate. Returns the earliest time for an own election, so that the
-    /// candidate can win.
+    /// Handles this node's promise to another candidate. Returns the earliest time at which this node may campaign, so
+    /// that the candidate can win.
     pub(super) fn on_promised(&mut self, ballot: Ballot) -> Option<Time> {
         let common = &mut *self.common;
         common.ballots.highest = common.ballots.highest.max(ballot);

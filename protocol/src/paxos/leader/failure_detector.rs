@@ -22,14 +22,14 @@ pub(super) struct FailureDetector {
 }
 
 impl FailureDetector {
-    /// A detector without heartbeats yet. `least` is the shortest suspicious silence.
-    pub(super) fn new(least: Span) -> FailureDetector {
+    /// Creates a detector that has seen no heartbeat. `min_timeout` is the shortest suspicious silence.
+    pub(super) fn new(min_timeout: Span) -> FailureDetector {
         let succession = Vec::new();
         let down = BTreeSet::new();
-        FailureDetector { least, heard: Time(0), gap: 0, deviation: 0, succession, down }
+        FailureDetector { least: min_timeout, heard: Time(0), gap: 0, deviation: 0, succession, down }
     }
 
-    /// Records a heartbeat. `succession` is the order in which replicas should stand for election if the leader fails.
+    /// Records a heartbeat. `succession` is the order in which replicas should campaign if the leader fails.
     pub(super) fn on_heartbeat(&mut self, now: Time, succession: Vec<ReplicaId>) {
         assert!(now >= self.heard, "time does not go back");
         let gap = now.since(self.heard).0.min(self.least.0 * 4);
@@ -67,8 +67,8 @@ impl FailureDetector {
     /// When the replica `me` suspects the leader if no heartbeat arrives: later for each position in the succession.
     /// `spread` is a random number below [`FailureDetector::SPREAD`].
     pub(super) fn patience(&self, me: Option<ReplicaId>, now: Time, spread: u64) -> Time {
-        let place = Span(SUCCESSION_STEP.0 * self.place(me));
-        self.heard.max(now) + self.timeout() + place + Span(spread)
+        let stagger = Span(SUCCESSION_STEP.0 * self.place(me));
+        self.heard.max(now) + self.timeout() + stagger + Span(spread)
     }
 
     /// Maximum random delay of a suspicion, in microseconds.

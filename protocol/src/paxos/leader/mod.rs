@@ -1,7 +1,7 @@
 //! The leader role: runs elections and, once elected, proposes entries.
 //!
 //! It is always in one [`LeaderState`]. [`failure_detector`] suspects failed leaders, [`election`] decides when to
-//! stand for election, [`backoff`] spaces out failed ones, [`candidate`] runs phase 1, [`leading`] leads, and
+//! campaign, [`backoff`] spaces out failed ones, [`candidate`] runs phase 1, [`leading`] leads, and
 //! [`clocks`] determines the date. [`start_wait`] and [`past`] guard against lost writes, and
 //! [`watchers`] tells clients about the next leader.
 //! Each handler returns the [`Next`] state, and only [`Leader::enter`] changes it.
@@ -17,7 +17,6 @@ mod past;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod start_wait;
-mod summary;
 mod watchers;
 
 use crate::ids::{Ballot, GroupId, Incarnation, NodeId, Origin};
@@ -25,7 +24,7 @@ use crate::message::address::Address;
 use crate::message::client::{Call, Request, Response};
 use crate::message::command::Capacity;
 use crate::message::local::{HeartbeatSeen, MembersApplied};
-use crate::message::operator::{OperatorAnswer, OperatorCall};
+use crate::message::operator::{LeaderPhase, LeaderStatus, OperatorAnswer, OperatorCall};
 use crate::message::paxos::{Promise, Refused};
 use crate::message::{LocalMessage, Message, PaxosMessage};
 use crate::model::{Grant, Member};
@@ -33,7 +32,7 @@ use crate::paxos::can_apply;
 use crate::paxos::horizon::Horizon;
 use crate::paxos::membership::Membership;
 use crate::rng::Rng;
-use crate::role::{Effects, Event, Input, ReplyQueue, Role, Timer};
+use crate::role::{Effects, Event, Input, ReplyQueue, Role, Summary, Timer};
 use crate::time::{Date, Span, Time};
 
 use backoff::Backoff;
@@ -62,24 +61,24 @@ pub struct LeaderConfig {
     pub heartbeat: Span,
     /// Silence after which a leader is suspected. Increases with measured delays.
     pub leader_timeout: Span,
-    /// How long a majority waits for the other voters and groups if it includes a replica that has just started, and so may
-    /// run on an old copy of its disk.
+    /// How long a majority waits for the other voters and groups if it includes a replica that has just started, and so
+    /// may run on an old copy of its disk.
     pub restart_wait: Span,
     /// The recovered promise of this node's replica.
     pub promise: Ballot,
     /// Memory limits of the group while this node leads it.
     pub capacity: Capacity,
-    /// The highest [format level](crate::format) that the node knows.
+    /// The highest [format version](crate::format) that the node knows.
     pub known_level: u8,
-    /// The level at which the group begins, if this node proposes its first entry.
+    /// The format version at which the group begins, if this node proposes its first entry.
     pub first_level: u8,
     /// Seed for the random spread of election timeouts.
     pub seed: u64,
 }
 
 impl LeaderConfig {
-    /// The part of [`restart_wait`](field@Self::restart_wait) that every election waits anew. It ends before another
-    /// replica may stand.
+    /// The part of [`restart_wait`](field@Self::restart_wait) that applies to every election, not just the first. It
+    /// ends before another replica may campaign.
     pub fn restart_wait(leader_timeout: Span) -> Span {
         Span(leader_timeout.0 - leader_timeout.0 / 8)
     }
@@ -101,20 +100,20 @@ enum LeaderState {
     Following { until: Time },
     /// Asks whether others have lost the leader, too.
     PreVote(PreVote),
-    /// Stands for election.
+    /// Runs phase 1.
     Candidate(Box<Candidate>),
     /// Has won the election.
     Leading(Box<Leading>),
 }
 
 impl Leader {
-    /// A role that follows until it has a reason to stand for election.
+    /// A role that follows until it has a reason to campaign.
     pub fn new(config: LeaderConfig) -> Leader {
         let mut rng = Rng::new(config.seed);
         // The first members have staggered timeouts, so that a new group's first election has a single candidate.
-        let place = config.founders.iter().position(|node| *node == config.node).unwrap_or(0) as u64;
-        let patience = config.leader_timeout.0 / 4 * place + rng.below(config.leader_timeout.0 / 8 + 1);
-        let until = Time(0) + config.heartbeat + Span(patience);
+        let rank = config.founders.iter().position(|node| *node == config.node).unwrap_or(0) as u64;
+        let delay = config.leader_timeout.0 / 4 * rank + rng.below(config.leader_timeout.0 / 8 + 1);
+        let until = Time(0) + config.heartbeat + Span(delay);
         let common = Common {
             membership: Membership::new(config.node, config.founders.clone()).with_first(config.first_members.clone()),
             past: past::Past::default(),
@@ -157,6 +156,65 @@ impl Leader {
         }
     }
 
+    /// A summary of its state.
+    pub fn shown(&self) -> Summary {
+        let mut summary = vec![("phase", self.phase().to_owned())];
+        match &self.state {
+            LeaderState::Following { .. } | LeaderState::PreVote(_) => {}
+            LeaderState::Candidate(candidate) => {
+                let promised_by: Vec<String> = candidate.promised_by().map(|node| node.to_string()).collect();
+                summary.push(("stands with", candidate.ballot.to_string()));
+                summary.push(("promised by", promised_by.join(", ")));
+            }
+            LeaderState::Leading(leading) => summary.extend(leading.summary()),
+        }
+        let common = &self.common;
+        let leader =
+            common.leader.map_or_else(|| "none known".to_owned(), |(ballot, node)| format!("{node} ({ballot})"));
+        summary.push(("leader", leader));
+        summary.push(("highest ballot", common.ballots.highest.to_string()));
+        if common.no_quorum {
+            summary.push(("quorum", "none was found".to_owned()));
+        }
+        summary
+    }
+
+    fn phase(&self) -> &'static str {
+        match &self.state {
+            LeaderState::Following { .. } => "follows",
+            LeaderState::PreVote(_) => "asks whether others have lost the leader",
+            LeaderState::Candidate(_) => "stands for election",
+            LeaderState::Leading(leading) if leading.is_serving() => "leads and serves",
+            LeaderState::Leading(_) => "leads, serves not yet",
+        }
+    }
+
+    /// Its status for operators.
+    pub fn status(&self) -> LeaderStatus {
+        let common = &self.common;
+        let status = LeaderStatus {
+            phase: LeaderPhase::Following,
+            ballot: common.ballots.highest,
+            leader: common.leader.map(|(_, node)| node).filter(|node| !common.failure_detector.is_down(*node)),
+            no_quorum: common.no_quorum,
+            waiting: 0,
+            in_flight: 0,
+            elections: common.backoff.total,
+            pre_votes: common.backoff.pre_votes,
+            clocks: None,
+            differ: Vec::new(),
+            forked: common.past.forked().collect(),
+            members: common.membership.known().cloned().map(Box::new),
+            followers: Vec::new(),
+        };
+        match &self.state {
+            LeaderState::Following { .. } => status,
+            LeaderState::PreVote(_) => LeaderStatus { phase: LeaderPhase::PreVote, ..status },
+            LeaderState::Candidate(_) => LeaderStatus { phase: LeaderPhase::Candidate, ..status },
+            LeaderState::Leading(leading) => leading.status(common, status),
+        }
+    }
+
     fn leading(&self) -> Option<&Leading> {
         match &self.state {
             LeaderState::Leading(leading) => Some(leading),
@@ -186,12 +244,12 @@ impl Leader {
             );
             next = match next {
                 Next::Stay => return,
-                Next::Follow { until, tell } => {
+                Next::Follow { until, tell: notify } => {
                     let before = std::mem::replace(state, LeaderState::Following { until });
                     if let LeaderState::Leading(leading) = before {
                         leading.end(&mut cx);
                     }
-                    if leads || tell {
+                    if leads || notify {
                         cx.tell_follow();
                     }
                     Next::Stay
@@ -205,16 +263,15 @@ impl Leader {
                     next
                 }
                 Next::Stand { appointed } => {
-                    let candidate = Candidate::stand(appointed, &mut cx);
-                    for new in candidate {
-                        *state = LeaderState::Candidate(Box::new(new));
+                    if let Some(candidate) = Candidate::stand(appointed, &mut cx) {
+                        *state = LeaderState::Candidate(Box::new(candidate));
                     }
                     Next::Stay
                 }
                 Next::Lead(result) => {
-                    let stands =
+                    let is_candidate =
                         matches!(state, LeaderState::Candidate(candidate) if candidate.ballot == result.ballot);
-                    assert!(stands, "only a candidate wins an election, with its own ballot");
+                    assert!(is_candidate, "only a candidate wins an election, with its own ballot");
                     cx.common.backoff.reset();
                     *state = LeaderState::Leading(Box::new(Leading::start(*result, &mut cx)));
                     self.notify_watchers(self.common.config.node, effects);
@@ -235,13 +292,14 @@ impl Leader {
             effects.note(Event::IgnoreMalformed, format!("{}: no election can have used {ballot}", from.node));
             return Next::Stay;
         }
+
         let node = from.node;
         let (state, mut cx) = self.parts(effects);
         match message {
-            PaxosMessage::PreVoteRequest(check) => {
+            PaxosMessage::PreVoteRequest(request) => {
                 // A rival would only have to wait, too.
                 let waits = matches!(state, LeaderState::Candidate(candidate) if candidate.is_waiting());
-                cx.on_pre_vote(node, &check, waits || matches!(state, LeaderState::Leading(_)));
+                cx.on_pre_vote(node, &request, waits || matches!(state, LeaderState::Leading(_)));
                 Next::Stay
             }
             PaxosMessage::PreVoteReply(reply) => {
@@ -358,12 +416,13 @@ impl Leader {
             return Next::Stay;
         }
         if matches!(&self.state, LeaderState::Candidate(candidate) if heard.ballot < candidate.ballot) {
-            return Next::Stay; // From a leader that the own replica no longer follows.
+            return Next::Stay; // From a leader that the local replica no longer follows.
         }
         common.ballots.highest = common.ballots.highest.max(heard.ballot);
         if Some(heard.ballot.replica) == common.me() {
             return Next::Stay; // This leader's own heartbeat, from its own replica.
         }
+
         let leader = Some((heard.ballot, heard.node));
         let is_known = common.leader == leader;
         common.failure_detector.on_heartbeat(common.now, heard.succession);
@@ -371,9 +430,10 @@ impl Leader {
         common.no_quorum = false;
         common.leader = leader;
         common.past.keep(|_| false); // That leader compares the logs now.
-        let patience = common.patience();
+
+        let deadline = common.patience();
         let follows = matches!(self.state, LeaderState::Following { .. });
-        let until = if follows { patience } else { common.back_off() };
+        let until = if follows { deadline } else { common.back_off() };
         self.enter(Next::Follow { until, tell: false }, effects);
         if !is_known {
             effects.note(Event::Follow, format!("{} leads with {}", heard.node, heard.ballot));

@@ -1,16 +1,17 @@
 //! Stops a group that has lost acknowledged writes, for example because a majority runs on old copies of its disks.
 //!
-//! Replicas of any group and backups make [claims](crate::wal::claim) about the entries that this group has chosen. One rule
-//! applies to all of them: **no log that lacks the entries of an open claim is led.** A candidate with such a log does not win,
-//! and a leader steps down. So a stopped group writes nothing and changes no members, and the next election ends the stop once a
-//! voter has the entries again, or the claim is dismissed.
+//! Replicas of any group and backups make [claims](crate::wal::claim) about the entries that this group has chosen. One
+//! rule applies to all of them: **a log that lacks the entries of an open claim gets no leader.** A candidate with such
+//! a log does not win, and a leader steps down. So a stopped group writes nothing and changes no members, and the next
+//! election ends the stop once a voter has the entries again, or the claim is dismissed.
 //!
-//! A leader that lacks a claim's entries may merely be deposed. But if a claim was known before an election began, its entries
-//! were chosen before all promises, and Paxos puts them into the adopted log. If they are missing there, the claim is
-//! *confirmed*. So a healthy group confirms no true claim, whatever its clocks and delays.
+//! A leader that lacks a claim's entries may merely be deposed. But if a claim was known before an election began, its
+//! entries were chosen before all promises, and Paxos puts them into the adopted log. If they are missing there, the
+//! claim is *confirmed*. So a healthy group confirms no true claim, whatever its clocks and delays.
 //!
-//! If old copies have led before any claim arrived, the log has forked: the marks and lineages of the replicas contradict each
-//! other ([`crate::wal::lineage`]). Then neither side counts the other or gets entries from it, and each claims its own writes.
+//! If old copies have led before any claim arrived, the log has forked: the marks and lineages of the replicas
+//! contradict each other ([`crate::wal::lineage`]). Then neither side counts the other or gets entries from it, and
+//! each claims its own writes.
 
 use std::collections::BTreeSet;
 
@@ -25,26 +26,26 @@ use crate::wal::lineage::{Lineage, LogMark};
 
 use super::common::Context;
 
-/// What a leader role knows about its group's past.
+/// The evidence with which a leader role detects lost writes and forked logs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Past {
     // The other replicas' acknowledged lengths.
     pub(super) memory: Memory,
-    // The last leaders among the own replica's applied entries.
+    // The last leaders among the local replica's applied entries.
     pub(super) lineage: Lineage,
     // The dismissed claims, and the open ones that have arrived since the last own election began.
     pub(super) claims: Claims,
-    // The nodes with other chosen entries.
+    // The nodes whose chosen entries contradict this node's.
     forks: BTreeSet<NodeId>,
 }
 
 impl Past {
-    /// The nodes with other chosen entries.
+    /// The nodes whose chosen entries contradict this node's.
     pub(super) fn forked(&self) -> impl Iterator<Item = NodeId> {
         self.forks.iter().copied()
     }
 
-    /// Forgets the forks of all other nodes.
+    /// Forgets the forks of the nodes for which `is_kept` is false.
     pub(super) fn keep(&mut self, is_kept: impl Fn(NodeId) -> bool) {
         self.forks.retain(|node| is_kept(*node));
     }
@@ -57,19 +58,19 @@ impl Past {
 }
 
 impl Context<'_> {
-    /// Compares the chosen entries in a node's promise with the own ones, and returns whether they fit. `applied` must not
-    /// exceed the own applied length, unless no leadership begins in between.
+    /// Compares the chosen entries in a node's promise with this node's ones, and returns whether they fit. `applied`
+    /// must not exceed this node's applied length, unless no leadership begins in between.
     pub(super) fn compare_logs(&mut self, node: NodeId, promise: &Promise, applied: Slot) -> bool {
         let evidence = &promise.evidence;
-        let past = &mut self.common.past;
-        let lacks = |mark: LogMark| past.lineage.contradicts(applied, mark);
+        let detector = &mut self.common.past;
+        let lacks = |mark: LogMark| detector.lineage.contradicts(applied, mark);
         let is_lacked = |own: LogMark| evidence.lineage.contradicts(Slot(0), own);
-        let forks = evidence.mark.is_some_and(lacks) || past.lineage.mark(applied).is_some_and(is_lacked);
-        if planted!(Bug::OldCopyVotes => true, else !forks) {
-            past.forks.remove(&node);
+        let has_forked = evidence.mark.is_some_and(lacks) || detector.lineage.mark(applied).is_some_and(is_lacked);
+        if planted!(Bug::OldCopyVotes => true, else !has_forked) {
+            detector.forks.remove(&node);
             return true;
         }
-        if past.forks.insert(node) {
+        if detector.forks.insert(node) {
             let detail = format!(
                 "the logs of {node} and of this node have diverged, because a node started from an old copy of its disk: keep \
                  all data directories of the group"
@@ -80,7 +81,8 @@ impl Context<'_> {
         false
     }
 
-    /// Takes the chosen entries in a promise that does not count as a claim of its node, if that has a voter's place.
+    /// Turns the chosen entries of a discounted promise into a claim, so that no leader overwrites them. Only a node
+    /// with a voter's place can make one.
     pub(super) fn claim_writes_of(&mut self, node: NodeId, promise: &Promise, applied: Slot) {
         let Some(mark) = promise.evidence.mark else { return };
         // Further entries may be acknowledged writes, although this replica has not heard that they are chosen.

@@ -1,7 +1,8 @@
 //! Delays the first election after a start, because a replica that has just started may run on an old copy of its disk.
 //!
-//! A quorum that needs such a replica waits for the missing voters and for the other groups, which may know better. The wait
-//! begins with the first election in which the replica's process takes part, and later elections do not prolong it.
+//! A quorum that needs such a replica waits for the missing voters and for the other groups, which may know better. The
+//! wait begins with the first election in which the replica's process takes part, and later elections do not prolong
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use crate::time::Time;
 /// What a leader role waits for.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StartWait {
-    /// Whether the own replica has asked the other groups what they remember, and lacks answers.
+    /// Whether the local replica has asked the other groups what they remember, and lacks answers.
     pub(super) awaits_groups: bool,
     // The process of each voter that no leader has checked, and since when it takes part in elections.
     unchecked: BTreeMap<NodeId, (u64, Time)>,
@@ -19,9 +20,9 @@ pub(super) struct StartWait {
 
 impl StartWait {
     /// Records that an unchecked process has promised in the election that began at `began`.
-    pub(super) fn on_unchecked(&mut self, node: NodeId, life: u64, began: Time) {
-        if self.unchecked.get(&node).is_none_or(|(known, _)| *known != life) {
-            self.unchecked.insert(node, (life, began));
+    pub(super) fn on_unchecked(&mut self, node: NodeId, process_nonce: u64, began: Time) {
+        if self.unchecked.get(&node).is_none_or(|(known, _)| *known != process_nonce) {
+            self.unchecked.insert(node, (process_nonce, began));
         }
     }
 

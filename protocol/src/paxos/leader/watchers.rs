@@ -28,9 +28,9 @@ impl Watchers {
     /// Responds at once if this node leads, or trusts another leader than the silent one.
     pub(super) fn on_call(&mut self, origin: Origin, call: LeaderCall, by: &Grant, cx: &mut Context<'_>) {
         let common = &*cx.common;
-        let is_news =
+        let is_usable =
             |node: &NodeId| *node == common.config.node || (*node != call.silent && !common.has_lost_leader());
-        if let Some(leader) = common.leader.map(|(_, node)| node).filter(is_news) {
+        if let Some(leader) = common.leader.map(|(_, node)| node).filter(is_usable) {
             return cx.effects.reply(origin, Response::Leader(LeaderDone { leader: Some(leader) }));
         }
         if !by.may_take(1, Tally::pool(&[&self.users], by.user(), WATCHERS_LIMIT)) {

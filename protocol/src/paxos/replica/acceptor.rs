@@ -1,4 +1,17 @@
-//! The acceptor: responds to candidates and leaders.
+//! The acceptor: stores the promise and the log, and responds to candidates and leaders.
+//!
+//! This is the acceptor of Sequence Paxos (Haridi, Kroll and Carbone, 2020). It has one accepted ballot for its whole
+//! log, rather than one per slot.
+//!
+//! # Invariants
+//!
+//! - The promise never decreases, and entries are accepted only under exactly the promised ballot.
+//! - Promises and acknowledgements are sent only when the records behind them are on disk.
+//! - Chosen entries are never removed or replaced.
+//! - After a start, nothing is accepted until a leader has synchronised the log.
+//! - While the log is synchronised, it is a prefix of the leader's, its length is `reached`, and only this length is
+//!   acknowledged.
+//! - While the log may be truncated, every promise says so.
 
 use std::collections::BTreeMap;
 
@@ -28,12 +41,7 @@ const KEEP_BYTES: usize = 4 * 1024 * 1024;
 
 /// The promise and the log of a replica.
 ///
-/// - `accepted <= promise`.
-/// - After a start it accepts nothing until a leader has synchronised it.
-/// - While it is synchronised, the length of its log is `reached`, and only this length is acknowledged.
-/// - While `maybe_truncated`, its promises say so.
-///
-/// In some methods, `led` is the ballot of the last leader whose first entry is applied.
+/// In some methods, `last_leader` is the ballot of the last leader whose first entry is applied.
 #[derive(Clone, Debug)]
 pub(super) struct Acceptor {
     promise: Ballot,
@@ -156,13 +164,13 @@ impl Acceptor {
     }
 
     /// The highest ballot that this replica has promised, or that has led.
-    pub(super) fn highest_known(&self, led: Ballot) -> Ballot {
-        self.promise.max(led)
+    pub(super) fn highest_known(&self, last_leader: Ballot) -> Ballot {
+        self.promise.max(last_leader)
     }
 
     /// Whether an election can plausibly have used this ballot.
-    pub(super) fn believes(&mut self, ballot: Ballot, led: Ballot) -> bool {
-        self.horizon.reaches(ballot, self.highest_known(led))
+    pub(super) fn believes(&mut self, ballot: Ballot, last_leader: Ballot) -> bool {
+        self.horizon.reaches(ballot, self.highest_known(last_leader))
     }
 
     /// Whether no leader has compared the disk with what earlier processes had acknowledged.
@@ -186,11 +194,15 @@ impl Acceptor {
     /// Responds to a candidate whose ballot is promised, once the promise is on disk.
     pub(super) fn send_promise(&mut self, node: NodeId, prepare: &Prepare, evidence: &Evidence, cx: &mut Context<'_>) {
         assert_eq!(prepare.ballot, self.promise, "a promise is recorded before it is sent");
-        let is_it =
-            |message: &PaxosMessage| matches!(message, PaxosMessage::Promise(it) if it.get().ballot == prepare.ballot);
-        if self.disk.gate.held().any(|(to, message)| to == node && is_it(message)) {
+        let is_same_promise = |message: &PaxosMessage| match message {
+            PaxosMessage::Promise(held) => held.get().ballot == prepare.ballot,
+            _ => false,
+        };
+        if self.disk.gate.held().any(|(to, message)| to == node && is_same_promise(message)) {
             return; // A repeated request while the disk is slow: one response is enough, and may be large.
         }
+
+        // The candidate can only adopt this log if it is better than its own, so other promises carry no entries.
         let length = self.log.length();
         let start = self.log.chosen().max(prepare.chosen);
         let better = (self.accepted, length) > (prepare.accepted, prepare.length);
@@ -225,19 +237,20 @@ impl Acceptor {
         self.disk.release(cx);
     }
 
-    /// Whether this replica has promised exactly this ballot; if not, tells the leader. It accepts nothing under other
-    /// ballots. So if it was made anew under a running leader, and the promise is lost, the next
-    /// promise reveals this (hazard S25).
-    pub(super) fn has_promised(&self, node: NodeId, ballot: Ballot, led: Ballot, cx: &mut Context<'_>) -> bool {
+    /// Whether this replica has promised exactly this ballot; if not, refuses it.
+    ///
+    /// Classical Paxos would also accept a higher ballot. Requiring a promise first makes a replica that was wiped
+    /// under a running leader show its new incarnation before it acknowledges anything.
+    pub(super) fn has_promised(&self, node: NodeId, ballot: Ballot, last_leader: Ballot, cx: &mut Context<'_>) -> bool {
         if ballot != self.promise {
-            self.refuse(node, ballot, led, cx);
+            self.refuse(node, ballot, last_leader, cx);
         }
         ballot == self.promise
     }
 
     /// Refuses a candidate's or leader's ballot, because it is not the promised one.
-    pub(super) fn refuse(&self, node: NodeId, ballot: Ballot, led: Ballot, cx: &mut Context<'_>) {
-        let promised = self.highest_known(led);
+    pub(super) fn refuse(&self, node: NodeId, ballot: Ballot, last_leader: Ballot, cx: &mut Context<'_>) {
+        let promised = self.highest_known(last_leader);
         let incarnation = cx.common.config.incarnation;
         let accepted = self.accepted;
         let reached = (!self.doubt.maybe_truncated).then_some(self.reached);
@@ -246,14 +259,20 @@ impl Acceptor {
     }
 
     /// Replaces the log from the chosen length on by the leader's.
-    pub(super) fn on_synchronise(&mut self, node: NodeId, message: Synchronise, led: Ballot, cx: &mut Context<'_>) {
-        if !self.has_promised(node, message.ballot, led, cx) {
+    pub(super) fn on_synchronise(
+        &mut self,
+        node: NodeId,
+        message: Synchronise,
+        last_leader: Ballot,
+        cx: &mut Context<'_>,
+    ) {
+        if !self.has_promised(node, message.ballot, last_leader, cx) {
             return;
         }
         // Entries of a later leader were learned since the promise, so this one can get nothing chosen any more.
-        let led = self.log.leader_before(self.log.chosen()).max(led);
-        if led > message.ballot {
-            return self.refuse(node, message.ballot, led, cx);
+        let last_leader = self.log.leader_before(self.log.chosen()).max(last_leader);
+        if last_leader > message.ballot {
+            return self.refuse(node, message.ballot, last_leader, cx);
         }
         let is_next_part = planted!(Bug::SynchronisedInParts => message.start > message.from, else false);
         if self.is_synchronised(message.ballot) && !is_next_part {
@@ -262,16 +281,17 @@ impl Acceptor {
         }
         // A synchronisation for an earlier process may be older than what that one accepted since, or meant for another
         // disk.
-        let is_meant = message.life == cx.common.config.seed;
-        if message.from > self.log.chosen() || !is_meant {
+        let is_for_this_process = message.life == cx.common.config.seed;
+        if message.from > self.log.chosen() || !is_for_this_process {
             self.ask(node, message.ballot, cx);
             return;
         }
         if !are_well_formed(node, &message.entries, cx) {
             return;
         }
+
         let ballot = message.ballot;
-        let chosen_there = message.chosen;
+        let leader_chosen = message.chosen;
         let Some((from, entries)) = self.collect(message) else { return };
         let end = from.plus(entries.len());
         let chosen = self.log.chosen();
@@ -281,9 +301,13 @@ impl Acceptor {
             return;
         }
         let entries: Vec<Bytes> = entries.into_iter().skip(chosen.distance_from(from)).collect();
-        if !follow(node, &entries, led, ballot, cx) {
+        if !follow(node, &entries, last_leader, ballot, cx) {
             return;
         }
+
+        // The old suffix can be dropped, because the leader has adopted whatever part of it may be chosen. One record
+        // replaces it and sets the ballot, so a crash cannot leave a partial log under the new ballot, which would win
+        // the next election without having all chosen entries.
         self.accepted = ballot;
         self.cut(chosen);
         for entry in entries.iter() {
@@ -296,7 +320,7 @@ impl Acceptor {
         self.persist(vec![Record::Synchronise(record)], cx.effects);
         self.asked = None;
         self.acknowledge(node, cx);
-        self.choose(chosen_there);
+        self.choose(leader_chosen);
     }
 
     /// Adds a part. Returns the whole synchronisation once the last part has arrived.
@@ -319,10 +343,10 @@ impl Acceptor {
 
     /// Handles an entry. One that arrives too early is kept for a while, because the previous ones may only be delayed,
     /// and the leader should not have to resend all that follow.
-    pub(super) fn on_accept(&mut self, node: NodeId, accept: Accept, led: Ballot, cx: &mut Context<'_>) {
+    pub(super) fn on_accept(&mut self, node: NodeId, accept: Accept, last_leader: Ballot, cx: &mut Context<'_>) {
         let mut next = Some((node, accept));
         while let Some((node, accept)) = next.take() {
-            self.accept(node, accept, led, cx);
+            self.accept(node, accept, last_leader, cx);
             let length = self.log.length();
             self.early.retain(|slot, (_, early)| *slot >= length && early.ballot == self.accepted);
             next = self.early.remove(&length);
@@ -330,11 +354,14 @@ impl Acceptor {
     }
 
     /// Accepts the next entry.
-    fn accept(&mut self, node: NodeId, accept: Accept, led: Ballot, cx: &mut Context<'_>) {
-        if planted!(Bug::PromiseIgnored => false, else !self.has_promised(node, accept.ballot, led, cx)) {
+    fn accept(&mut self, node: NodeId, accept: Accept, last_leader: Ballot, cx: &mut Context<'_>) {
+        if planted!(Bug::PromiseIgnored => false, else !self.has_promised(node, accept.ballot, last_leader, cx)) {
             return;
         }
         planted!(Bug::AcceptedUnsynchronised => self.synchronise_at_once(&accept), else ());
+
+        // An entry may only extend a prefix of the leader's log, without a gap. Otherwise the acknowledged length would
+        // vouch for entries that the leader has never proposed.
         if !self.is_synchronised(accept.ballot) || accept.slot > self.log.length() {
             self.ask(node, accept.ballot, cx);
             if self.is_synchronised(accept.ballot) && accept.slot < self.log.length().plus(EARLY_SLOTS) {
@@ -342,10 +369,13 @@ impl Acceptor {
             }
             return;
         }
+
+        // An earlier slot is a duplicate: one ballot has only one entry per slot, so it is just acknowledged again.
         if accept.slot == self.log.length() {
             let entries = std::slice::from_ref(&accept.entry);
             let before = self.log.leader_before(accept.slot);
-            if !are_well_formed(node, entries, cx) || !follow(node, entries, before.max(led), accept.ballot, cx) {
+            if !are_well_formed(node, entries, cx) || !follow(node, entries, before.max(last_leader), accept.ballot, cx)
+            {
                 return;
             }
             let record = AcceptRecord { slot: accept.slot, chosen: self.log.chosen(), entry: accept.entry.clone() };
@@ -357,9 +387,10 @@ impl Acceptor {
         self.choose(accept.chosen);
     }
 
-    /// Updates the chosen length. Only valid for a log synchronised under the same ballot (hazard S20).
-    pub(super) fn on_commit(&mut self, node: NodeId, commit: &Commit, led: Ballot, cx: &mut Context<'_>) {
-        if !self.has_promised(node, commit.ballot, led, cx) {
+    /// Updates the chosen length, if the log is synchronised under the same ballot. Any other log may have different
+    /// entries in those slots, which must not be applied.
+    pub(super) fn on_commit(&mut self, node: NodeId, commit: &Commit, last_leader: Ballot, cx: &mut Context<'_>) {
+        if !self.has_promised(node, commit.ballot, last_leader, cx) {
             return;
         }
         if planted!(Bug::CommitAcrossBallots => true, else self.is_synchronised(commit.ballot)) {
@@ -370,7 +401,7 @@ impl Acceptor {
     }
 
     /// Whether this log is the leader's under `ballot`. A replica that has just started accepts nothing but a complete
-    /// synchronisation, which restores what a truncated log has lost (hazard S28), and which the leader only sends
+    /// synchronisation, which restores what a truncated log has lost, and which the leader only sends
     /// after checking that the disk is not an old copy. The same applies after learning entries, because a replica only
     /// acknowledges what it has accepted.
     pub(super) fn is_synchronised(&self, ballot: Ballot) -> bool {
@@ -384,7 +415,7 @@ impl Acceptor {
         let now = cx.common.now;
         let from = if synchronised { self.log.length() } else { self.log.chosen() };
         let missing = Missing { ballot, synchronised, from, life: cx.common.config.seed };
-        if self.asked.as_ref().is_some_and(|asked| asked.missing == missing && now < asked.at + ASK_AGAIN) {
+        if self.asked.as_ref().is_some_and(|last| last.missing == missing && now < last.at + ASK_AGAIN) {
             return;
         }
         self.asked = Some(Asked { missing: missing.clone(), at: now });
@@ -394,8 +425,8 @@ impl Acceptor {
     /// Acknowledges the length of the log, once it is on disk.
     pub(super) fn acknowledge(&mut self, node: NodeId, cx: &mut Context<'_>) {
         assert!(self.synchronised, "only accepted entries are acknowledged");
-        let life = cx.common.config.seed;
-        let accepted = Accepted { ballot: self.accepted, length: self.log.length(), life };
+        let process_nonce = cx.common.config.seed;
+        let accepted = Accepted { ballot: self.accepted, length: self.log.length(), life: process_nonce };
         self.disk.gate.hold(node, accepted, PaxosMessage::Accepted);
         self.disk.release(cx);
     }
@@ -406,6 +437,9 @@ impl Acceptor {
     }
 
     /// Adds entries known to be chosen, and drops entries that contradict them.
+    ///
+    /// A contradiction shows that a higher ballot has replaced this log's suffix, so the dropped entries can never be
+    /// chosen. Learning is not accepting: a log that it changes must be synchronised before it is acknowledged again.
     pub(super) fn learn(&mut self, entries: Vec<Bytes>, effects: &mut Effects) {
         assert!(!entries.is_empty(), "something is learned");
         let start = self.log.chosen();
@@ -444,7 +478,7 @@ impl Acceptor {
         self.trim_before(self.disk.length());
     }
 
-    /// The same, but keeps all entries from `slot` on.
+    /// Frees entries that are on disk, but keeps all from `slot` on.
     pub(super) fn trim_before(&mut self, slot: Slot) {
         self.log.trim(self.disk.length().min(slot), KEEP_BYTES);
     }
@@ -496,10 +530,10 @@ pub(super) fn are_well_formed(node: NodeId, entries: &[Bytes], cx: &mut Context<
 /// Whether entries can be applied after those of the leader `after`: leaders' first entries must have ascending
 /// ballots, up to `until`.
 pub(super) fn follow(node: NodeId, entries: &[Bytes], after: Ballot, until: Ballot, cx: &mut Context<'_>) -> bool {
-    let good = node == cx.common.config.node || are_in_order(entries, after, until);
-    if !good {
+    let is_ordered = node == cx.common.config.node || are_in_order(entries, after, until);
+    if !is_ordered {
         let detail = format!("{node} sends a leader's first entry that does not follow {after}");
         cx.effects.note(Event::IgnoreMalformed, detail);
     }
-    good
+    is_ordered
 }

@@ -1,7 +1,7 @@
 //! Stores the [claims](crate::wal::claim) about this replica's group, so that no restart forgets a loss.
 //!
-//! An open claim is in every promise, and goes to every leader, until a leader says that its log has the entries, or an operator
-//! dismisses it. `leader/past.rs` decides whether the group stops.
+//! An open claim is in every promise, and goes to every leader, until a leader says that its log has the entries, or an
+//! operator dismisses it. `leader/forks.rs` decides whether the group stops.
 
 use std::collections::VecDeque;
 
@@ -46,7 +46,7 @@ impl StoredClaims {
         self.claims.open().any(|claim| claim.is_confirmed)
     }
 
-    /// Handles a claim of a source that is believed.
+    /// Handles a claim from a trusted source.
     pub(super) fn add(&mut self, claim: Claim, ledger: &Ledger, acceptor: &mut Acceptor, cx: &mut Context<'_>) {
         let mut next = self.claims.clone();
         next.add(claim);

@@ -1,8 +1,9 @@
-//! Decides when a replica [sweeps](crate::ledger::Ledger::needs_sweep) its history after moves, and how fast.
+//! Decides when a replica [collects the garbage](crate::ledger::Ledger::needs_sweep) that moves leave in its history,
+//! and how fast.
 //!
-//! A sweep reads the whole history, so it waits until the group's moves have ended. Its tasks take at most half of the time and
-//! [`RATE`] bytes per second. The files that they replace keep their space until a snapshot links the new ones, so the sweep asks for
-//! snapshots, and waits for them.
+//! A collection reads the whole history, so it waits until the group's moves have ended. Its tasks take at most half of
+//! the time and [`RATE`] bytes per second. The files that they replace keep their space until a snapshot links the new
+//! ones, so the collector asks for snapshots, and waits for them.
 
 use super::common::Context;
 use crate::ids::{Epoch, GroupId};
@@ -11,27 +12,29 @@ use crate::lsm::sweep::SweepStep;
 use crate::role::{Effect, Event};
 use crate::time::{Span, Time};
 
-/// Maximum bytes per second that a sweep reads and writes, on average.
+/// Maximum bytes per second that a collection reads and writes, on average.
 const RATE: u64 = 64 << 20;
-/// A sweep begins when the group has had no move for this long.
+/// A collection begins when the group has had no move for this long.
 const QUIET: Span = Span::from_millis(1_000);
-/// It begins anyway after this many times its own duration, at the latest after [`LONGEST_WAIT`], because a move may be paused.
+/// It begins anyway after this many times its own duration, at the latest after [`LONGEST_WAIT`], because a move may be
+/// paused.
 const WAIT_FACTOR: u64 = 100;
 const LONGEST_WAIT: Span = Span::from_millis(600_000);
-/// A move of accounts frees little, so its sweep waits until this many times the duration have passed since the last one began.
+/// A move of accounts frees little, so its collection waits until this many times the duration have passed since the
+/// last one began.
 const REST_FACTOR: u64 = 20;
-/// The replaced bytes at which a sweep waits for a snapshot, unless snapshots are larger or more frequent.
+/// The replaced bytes at which a collection waits for a snapshot, unless snapshots are larger or more frequent.
 const REPLACED_LIMIT: u64 = 256 << 20;
 /// Free space that is enough for the files of a batch.
 const BATCH_ROOM: u64 = 32 << 20;
 
-/// The clean-up of a replica.
+/// Schedules the garbage collection of a replica.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cleaner {
     /// The epoch and the owners of the shards at the last turn.
     epoch: Option<Epoch>,
     owners: Vec<GroupId>,
-    /// The earliest time for the next sweep.
+    /// The earliest time for the next collection.
     rested: Time,
     /// Since when work has been due, and when the group last had a move; `None` if nothing waits to begin.
     waiting: Option<(Time, Time)>,
@@ -43,14 +46,14 @@ pub(super) struct Cleaner {
     wake: Option<Time>,
 }
 
-/// A snapshot that the clean-up asks for.
+/// A snapshot that garbage collection asks for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Wish {
     /// Moves have ended. The log and the last snapshot may have what has arrived or left.
     AfterMoves,
-    /// The last snapshot has these bytes that were replaced, and the sweep has ended.
+    /// The last snapshot has these bytes that were replaced, and the collection has ended.
     Swept(u64),
-    /// The sweep waits for it.
+    /// The collection waits for it.
     Now,
 }
 
@@ -71,7 +74,7 @@ impl Cleaner {
         }
     }
 
-    /// A whole shard, or its copy, has come or gone, so the next sweep needs no rest.
+    /// Skips the cooldown, because a whole shard or its copy has come or gone.
     pub(super) fn hurry(&mut self) {
         self.rested = Time(0);
     }
@@ -94,6 +97,7 @@ impl Cleaner {
         if has_moved || !self.is_busy() && ledger.needs_sweep() {
             self.waiting.get_or_insert((now, now)).1 = now;
         }
+
         self.wake = None;
         if !self.is_sweeping {
             if !self.has_waited(ledger.files().rows(), ledger.has_moves(), now) {
@@ -127,18 +131,18 @@ impl Cleaner {
     fn sweep(&mut self, ledger: &mut Ledger, snapshot: u64, cx: &mut Context<'_>) -> Option<Wish> {
         let now = cx.common.now;
         let disk = cx.common.space.disk;
-        // Half of the reserve, because the clean-up is what relieves a full disk.
-        let room = disk.free.saturating_sub(disk.reserve / 2);
+        // Half of the reserve, because garbage collection is what relieves a full disk.
+        let space = disk.free.saturating_sub(disk.reserve / 2);
         let limit = cx.common.config.snapshot_every.min(REPLACED_LIMIT).max(snapshot);
         loop {
-            if self.replaced >= limit || room < BATCH_ROOM {
+            if self.replaced >= limit || space < BATCH_ROOM {
                 return (self.replaced > 0).then_some(Wish::Now);
             }
             if now < self.pace.1 {
                 self.wake = Some(self.pace.1);
                 return None;
             }
-            match ledger.sweep(room) {
+            match ledger.sweep(space) {
                 Some(SweepStep::Wait) => return None,
                 Some(SweepStep::Run(task)) => {
                     self.pace.0 = now;
@@ -167,10 +171,10 @@ impl Cleaner {
 mod tests {
     use super::*;
 
-    /// A history whose sweep takes 64 s.
+    /// A history whose collection takes 64 s.
     const ROWS: u64 = 1 << 26;
 
-    /// The seconds at which sweeps begin in an hour, if a move ends every ten seconds.
+    /// The seconds at which collections begin in an hour, if a move ends every ten seconds.
     fn sweeps(is_of_shards: bool) -> Vec<u64> {
         let mut cleaner = Cleaner::default();
         let mut begun = Vec::new();

@@ -30,7 +30,7 @@ pub(super) struct Common {
     pub(super) leader: Option<(NodeId, Ballot)>,
     // The chosen length in that heartbeat.
     pub(super) announced: Option<Slot>,
-    // The own chosen entries, as of the beginning of this step.
+    // This node's chosen entries, as of the beginning of this step.
     pub(super) mark: Option<LogMark>,
     pub(super) space: Space,
     // What this node's leader role knows about other leaders.
@@ -110,8 +110,8 @@ impl Common {
         self.me = self.membership.replica(self.config.node, self.config.incarnation);
     }
 
-    /// Whether the applied entries prove that a candidate is not a voter. Of one with a newer id they know nothing, and it is
-    /// answered (hazard G33).
+    /// Whether the applied entries prove that a candidate is not a voter. A candidate with a newer id is not excluded,
+    /// because this replica may have missed its admission.
     pub(super) fn excludes(&self, node: NodeId, prepare: &Prepare) -> bool {
         let replica = prepare.ballot.replica;
         let is_old = |members: &Members| planted!(Bug::StrangersIgnored => true, else replica <= members.last);
@@ -128,7 +128,8 @@ impl Common {
         self.leader.map(|(node, _)| node)
     }
 
-    /// The other nodes that may have chosen entries. The leader's is among them, because the applied members may be long gone.
+    /// The other nodes that may have chosen entries. The leader's is among them, because the applied members may be
+    /// long gone.
     pub(super) fn others(&self) -> impl Iterator<Item = NodeId> + use<'_> {
         let mut nodes = self.membership.nodes();
         nodes.extend(self.leader_node());

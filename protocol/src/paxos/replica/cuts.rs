@@ -1,7 +1,9 @@
 //! Answers [questions about cuts](crate::message::cut), after a quorum has confirmed the leader.
 //!
-//! A question may have to wait until the group's mark has reached a timestamp or a date. Marks only move with entries, so the replica
-//! has `Advance` logged if the group is behind (hazard B8). An idle cluster that nobody asks writes nothing.
+//! A question may have to wait until the group's watermark has reached a timestamp or a date. The watermark only moves
+//! with entries, so the replica proposes `Advance` if the group is behind. The leader's clock cannot stand in for it: a
+//! deposed leader's clock runs on while its successor writes below it. An idle cluster that gets no questions writes
+//! nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,8 +38,8 @@ const COMPLETE_TIMEOUT: Span = Span::from_millis(250);
 const ADVANCE_EVERY: Span = Span::from_millis(10);
 /// The interval while the last one is not applied.
 const ADVANCE_TIMEOUT: Span = Span::from_millis(1_000);
-/// How far a reader may advance timestamps beyond the date. Beyond that, only as far as another group has come: a reader must not be
-/// able to use up all timestamps.
+/// How far a reader may advance timestamps beyond the date. Beyond that, only as far as another group has come: a
+/// reader must not be able to use up all timestamps.
 const ADVANCE_LIMIT: Span = Span::from_millis(1_000);
 
 /// The questions that are not answered yet.
@@ -77,7 +79,8 @@ enum Step {
     Fence(Fence),
 }
 
-/// How far the groups are. It is computed once for all questions, because the mark depends on all transactions in doubt.
+/// How far the groups are. It is computed once for all questions, because the watermark depends on all transactions in
+/// doubt.
 #[derive(Clone, Copy)]
 struct Progress {
     mark: Moment,
@@ -95,7 +98,7 @@ impl Waiting {
         self.ticket.today + now.since(self.since)
     }
 
-    fn examine(&self, ledger: &mut Ledger, progress: Progress, has_room: bool, now: Time) -> Step {
+    fn examine(&self, ledger: &mut Ledger, progress: Progress, has_capacity: bool, now: Time) -> Step {
         let timeline = ledger.timeline();
         let by = &self.ticket.by;
         match &self.ticket.call.question {
@@ -118,21 +121,23 @@ impl Waiting {
                 let date = Some(wanted.date).filter(|date| *date <= self.today(now)).unwrap_or_default();
                 Step::Wait(Moment { date, ..self.towards(wanted.timestamp, progress.announced, now) })
             }
-            CutQuestion::Sums(it) if by.has_in_ledger(UserRole::Reader, it.ledger) => {
-                let from = self.at_cut(ledger, (it.cut, &it.bookmark), progress, has_room, now);
+            CutQuestion::Sums(request) if by.has_in_ledger(UserRole::Reader, request.ledger) => {
+                let from = self.at_cut(ledger, (request.cut, &request.bookmark), progress, has_capacity, now);
                 from.map_or_else(
                     |step| *step,
-                    |from| Step::Run(Running::Sums(Box::new(Summing::begin(ledger, it, from)))),
+                    |from| Step::Run(Running::Sums(Box::new(Summing::begin(ledger, request, from)))),
                 )
             }
-            CutQuestion::Check(it) if by.reads_everything() => {
-                let from = self.at_cut(ledger, (it.cut, &it.bookmark), progress, has_room, now);
+            CutQuestion::Check(request) if by.reads_everything() => {
+                let from = self.at_cut(ledger, (request.cut, &request.bookmark), progress, has_capacity, now);
                 from.map_or_else(
                     |step| *step,
-                    |from| Step::Run(Running::Check(Box::new(Checking::begin(ledger, it.cut, from)))),
+                    |from| Step::Run(Running::Check(Box::new(Checking::begin(ledger, request.cut, from)))),
                 )
             }
-            CutQuestion::Fence(it) if by.has_in_ledger(UserRole::Manager, it.ledger) => self.at_fence(ledger, *it, now),
+            CutQuestion::Fence(request) if by.has_in_ledger(UserRole::Manager, request.ledger) => {
+                self.at_fence(ledger, *request, now)
+            }
             CutQuestion::Sums(_) | CutQuestion::Check(_) | CutQuestion::Fence(_) => Step::Answer(Err(Why::Denied)),
         }
     }
@@ -164,14 +169,18 @@ impl Waiting {
         &self,
         ledger: &Ledger,
         (cut, bookmark): (Timestamp, &Cursor),
-        Progress { mark, announced }: Progress,
-        has_room: bool,
+        Progress { mark: watermark, announced }: Progress,
+        has_capacity: bool,
         now: Time,
     ) -> Result<HistoryCursor, Box<Step>> {
-        let mark = mark.timestamp;
-        let mark = planted!(Bug::MarkFromLeadersClock => mark.max(self.today(now).into()), else mark);
+        let watermark = watermark.timestamp;
+        let watermark = planted!(Bug::MarkFromLeadersClock => watermark.max(self.today(now).into()), else watermark);
         let from = since_bookmark(ledger, bookmark, BOOKMARK_ROWS_LIMIT).map_err(|why| Step::Answer(Err(why)))?;
-        if mark >= cut && has_room { Ok(from) } else { Err(Step::Wait(self.towards(cut, announced, now)).into()) }
+        if watermark >= cut && has_capacity {
+            Ok(from)
+        } else {
+            Err(Step::Wait(self.towards(cut, announced, now)).into())
+        }
     }
 }
 
@@ -198,11 +207,11 @@ impl Cuts {
 
     /// Makes room for a user that has `own` questions. The others may wait for a date that never comes.
     fn displace(&mut self, own: usize) -> Option<Waiting> {
-        let mut places = BTreeMap::new();
+        let mut counts = BTreeMap::new();
         for waiting in self.waiting.iter().filter(|waiting| !waiting.ticket.by.is_essential()) {
-            *places.entry(waiting.ticket.by.user()).or_default() += 1;
+            *counts.entry(waiting.ticket.by.user()).or_default() += 1;
         }
-        let user = gives_way(places, own)?;
+        let user = gives_way(counts, own)?;
         let newest = self.waiting.iter().rposition(|waiting| waiting.ticket.by.user() == user)?;
         Some(self.waiting.remove(newest))
     }
@@ -220,8 +229,12 @@ impl Cuts {
         let (waiting, running) = &mut self.running[0];
         cx.common.pace.charge(&waiting.ticket.by, cx.common.config.parts * effort::ROW);
         let result = or_lagging(|| match running {
-            Running::Sums(it) => it.go_on(ledger, cx.common.config.parts).map(|sums| sums.map(CutAnswer::Sums)),
-            Running::Check(it) => it.go_on(ledger, cx.common.config.parts).map(|check| check.map(CutAnswer::Check)),
+            Running::Sums(computation) => {
+                computation.go_on(ledger, cx.common.config.parts).map(|sums| sums.map(CutAnswer::Sums))
+            }
+            Running::Check(computation) => {
+                computation.go_on(ledger, cx.common.config.parts).map(|check| check.map(CutAnswer::Check))
+            }
         });
         if let Some(result) = result.transpose() {
             reply(waiting.ticket.origin, result, cx);
@@ -237,8 +250,8 @@ impl Cuts {
     /// Whether sums may begin for this grant's user.
     fn has_room_for(&self, by: &Grant, common: &Common) -> bool {
         let is_own = |(other, _): &(Waiting, Running)| by.user().is_some() && other.ticket.by.user() == by.user();
-        let places = Pool { limit: SUMS_LIMIT, used: self.running.len(), own: None }.with_reserve(by.is_essential());
-        places.admits(1) && !self.running.iter().any(is_own) && common.pace.allows(by.user(), common.now)
+        let pool = Pool { limit: SUMS_LIMIT, used: self.running.len(), own: None }.with_reserve(by.is_essential());
+        pool.admits(1) && !self.running.iter().any(is_own) && common.pace.allows(by.user(), common.now)
     }
 
     fn examine(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut Context<'_>) {
@@ -308,7 +321,8 @@ mod tests {
     use crate::time::LogTime;
     use crate::wire::codec::to_vec;
 
-    /// Asks for sums at a cut, once for each user, and takes a turn in which none ends. Returns whether it has proposed anything.
+    /// Asks for sums at a cut, once for each user, and takes a turn in which none ends. Returns whether it has proposed
+    /// anything.
     fn ask(users: &[&str], cut: u64) -> (Cuts, bool) {
         let mut cuts = Cuts::default();
         let mut ledger = Ledger::new(1, &genesis());
@@ -329,7 +343,10 @@ mod tests {
     #[test]
     fn sums_take_turns_and_a_user_has_one_at_a_time() {
         let (cuts, _) = ask(&["a", "a", "b", "c", "d", "e"], 1);
-        assert_eq!(cuts.running.iter().map(|(it, _)| it.ticket.origin.connection).collect::<Vec<_>>(), [2, 3, 4, 0]);
+        assert_eq!(
+            cuts.running.iter().map(|(waiting, _)| waiting.ticket.origin.connection).collect::<Vec<_>>(),
+            [2, 3, 4, 0]
+        );
         assert_eq!(ask(&["a"; WAITING_LIMIT], 1).0.origins().count(), WAITING_LIMIT / 2);
     }
 

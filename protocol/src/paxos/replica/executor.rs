@@ -1,4 +1,13 @@
 //! Applies chosen entries to the ledger in slices, so that other inputs never wait long.
+//!
+//! This is state machine replication (Schneider, 1990): the ledger is deterministic, so replicas that apply the same
+//! entries reach the same state.
+//!
+//! # Invariants
+//!
+//! - Only chosen entries are applied, in the order of their slots, and none is skipped except by installing a snapshot.
+//! - Reads and snapshots see the state between two entries, never half an entry.
+//! - Outputs reach this node's roles only while the last leader in the applied log is this process.
 
 use std::collections::VecDeque;
 
@@ -31,8 +40,9 @@ const SLICE: usize = 512;
 const LAG_SLOTS: usize = 16;
 /// The same in steps, for entries with costly operations: two entries in which a user spends its whole budget.
 const LAG_STEPS: usize = 8192;
-/// The size from which another thread decodes an entry, in bytes for each part of the ledger's tables. With the default number of parts
-/// that is 16 KiB, or about a millisecond of applying, beside which waking a thread costs little. Tests with small tables decode nearly all.
+/// The size from which another thread decodes an entry, in bytes for each part of the ledger's tables. With the default
+/// number of parts that is 16 KiB, or about a millisecond of applying, beside which waking a thread costs little. Tests
+/// with small tables decode nearly all.
 const DECODED_FROM: usize = 16;
 
 /// The state machine, and the entries to apply.
@@ -45,7 +55,7 @@ pub(super) struct Executor {
     pub(super) refill_at: usize,
     // The number of storage tasks finished so far.
     settled: u64,
-    // The own ballot, if its first entry was the last leader's entry applied. Outputs then go to this node's roles.
+    // This node's ballot, if its first entry was the last leader's entry applied. Outputs then go to this node's roles.
     pub(super) serving: Option<Ballot>,
     // The last progress report to the leader role.
     told: Option<AppliedTo>,
@@ -126,8 +136,9 @@ impl Executor {
         run_tasks(|| decode_ahead(&mut self.ledger, parts * DECODED_FROM, entry_at), effects);
     }
 
-    /// Frees the entries that are no longer needed in memory. A serving leader keeps those that it has yet to apply, which are few. At a
-    /// hole it might have to skip them for a peer's snapshot, and its roles would miss their outputs.
+    /// Frees the entries that are no longer needed in memory. A serving leader keeps those that it has yet to apply,
+    /// which are few. At a hole it might have to skip them for a peer's snapshot, and its roles would miss their
+    /// outputs.
     fn trim(&self, acceptor: &mut Acceptor) {
         let is_leading = self.serving == Some(acceptor.promise());
         acceptor.trim_before(if is_leading { self.ledger.applied() } else { acceptor.written() });
@@ -135,8 +146,12 @@ impl Executor {
 
     /// Whether the last slice has ended a move to this group without the shard.
     fn has_dropped_copy(&self, group: GroupId) -> bool {
-        let is_elsewhere = |shard| self.ledger.view().map().ownership(shard).is_some_and(|it| it.owner != group);
-        let is_dropped = |output: &Output| matches!(output, Output::Txn(TxnOutput::Move(MoveOutput::Ended(id))) if is_elsewhere(id.shard));
+        let is_elsewhere =
+            |shard| self.ledger.view().map().ownership(shard).is_some_and(|ownership| ownership.owner != group);
+        let is_dropped = |output: &Output| match output {
+            Output::Txn(TxnOutput::Move(MoveOutput::Ended(id))) => is_elsewhere(id.shard),
+            _ => false,
+        };
         self.outputs.iter().any(is_dropped)
     }
 
@@ -156,15 +171,19 @@ impl Executor {
             departures: Vec::new(),
         };
         effects.send_local(RoleKind::Leader, LocalMessage::Serve(serve.clone()));
+
+        // Each role also gets the records that it must take over from the previous leader.
         let coordinated = self.ledger.view().coordinated();
         let bundles = self.ledger.bundles().prepared(group, true);
         let bundle_ends = self.ledger.bundles().ends();
         let coordinated = Serve { coordinated, bundles, bundle_ends, ..serve.clone() };
         effects.send_local(RoleKind::Coordinator, LocalMessage::Serve(coordinated));
+
         let in_doubt = self.ledger.view().in_doubt();
         let bundles = self.ledger.bundles().prepared(group, false);
         let in_doubt = Serve { in_doubt, bundles, ..serve.clone() };
         effects.send_local(RoleKind::Participant, LocalMessage::Serve(in_doubt));
+
         self.tell_catalog(Vec::new(), effects);
         effects.send_local(RoleKind::Placer, LocalMessage::Serve(serve.clone()));
         let departures = Serve { departures: self.ledger.view().departures(), ..serve };
@@ -176,7 +195,8 @@ impl Executor {
         effects.send_local(RoleKind::Placer, LocalMessage::Catalog(applied));
     }
 
-    /// Tells the coordinator and the mover if the group has got or lost a shard or accounts, whether this node leads or not.
+    /// Tells the coordinator and the mover if the group has got or lost a shard or accounts, whether this node leads or
+    /// not.
     fn tell_owners(&mut self, effects: &mut Effects) {
         let map = self.ledger.view().map();
         if std::mem::replace(&mut self.epoch, map.epoch) != map.epoch {
@@ -210,15 +230,16 @@ impl Executor {
             lags: backlog > LAG_SLOTS || backlog.saturating_mul(self.ledger.recent_cost()) > LAG_STEPS,
             awaits: self.ledger.is_reading().then_some(self.settled),
         };
-        // A former leader that stands for election again may still serve its old ballot, and waits for applied entries,
-        // too.
-        let news = if self.serving == Some(promise) {
+
+        // Report only if a field has changed that matters in the leader role's phase. A former leader that campaigns
+        // again may still serve its old ballot, so it is the promise that tells the two phases apart.
+        let relevant = if self.serving == Some(promise) {
             let large = applied.applied.min(self.large_end);
             AppliedTo { applied: large, chosen: Slot(0), time: LogTime(0), leader: Ballot::default(), ..applied }
         } else {
             AppliedTo { time: LogTime(0), expiry: None, due: None, lags: false, ..applied }
         };
-        if self.told.replace(news) != Some(news) {
+        if self.told.replace(relevant) != Some(relevant) {
             cx.effects.send_local(RoleKind::Leader, LocalMessage::Applied(applied));
         }
     }
@@ -260,6 +281,7 @@ impl Executor {
                 Output::Catalog(number, result) => placer.push((number, result)),
             }
         }
+
         if !placer.is_empty() {
             self.tell_catalog(placer, cx.effects);
         }
@@ -284,6 +306,7 @@ impl Replica {
         if self.common.is_witness() {
             return self.acceptor.trim();
         }
+
         // Install a fetched state before anything else uses the old one.
         self.install(effects);
         // The members are in the snapshot from which this replica starts.
@@ -292,8 +315,10 @@ impl Replica {
         }
         // Now the acknowledgements only include members of the group.
         self.memory.tell_leader(effects);
+
         self.apply(effects);
-        // After the slice: if it has reached a hole or the end of a fetched part, nothing else would cause the next turn.
+        // After the slice: if it has reached a hole or the end of a fetched part, nothing else would cause the next
+        // turn.
         super::restore::request_next(self, effects);
         self.executor.decode_ahead(&self.acceptor, self.common.config.parts, effects);
         self.report.go_on(&self.executor.ledger, &mut self.acceptor, &mut self.common.with(effects));
@@ -308,12 +333,14 @@ impl Replica {
             self.snapshots.on_move_ended(&self.common);
             self.snapshots.cleaner.hurry();
         }
+
         // Before the outputs, so that a client that gets `Moved` finds the new owner in this node's map.
         self.executor.tell_owners(effects);
         // Respond to reads that went through the log first, before others see a later value.
         self.executor.route(&mut self.reads, &mut self.common.with(effects));
         // Applying may have produced rows to flush, or require pages to be read.
         run_tasks(|| self.executor.ledger.next_task(), effects);
+
         // Reads and snapshots use the newest state between two entries.
         self.reads.serve(&self.executor.ledger, &mut self.common.with(effects));
         let announced = self.memory.neighbours.announced();
@@ -327,12 +354,14 @@ impl Replica {
         self.local_reads.streams.serve(&self.executor.ledger, &mut self.common.with(effects));
         self.local_reads.reports.serve(&self.executor.ledger, &mut self.common.with(effects));
         self.common.pace.settle(self.common.now);
+
         self.scans.go_on(&mut self.executor.ledger, self.common.config.parts, effects);
         // After the outputs, so that the mover knows of a freeze before it gets the seal.
         self.exports.go_on(&mut self.executor.ledger, &mut self.common.with(effects));
         // After all readers, which may have met holes.
         super::row_repair::go_on(self, effects);
         self.executor.trim(&mut self.acceptor);
+
         // Report the progress last, so that it includes everything above.
         self.executor.tell_leader(&self.acceptor, &mut self.common.with(effects));
         if self.executor.has_more(&self.acceptor) {
@@ -343,7 +372,8 @@ impl Replica {
     /// Applies a slice of the chosen entries.
     fn apply(&mut self, effects: &mut Effects) {
         let mut budget = if self.executor.ledger.flush_lags() { 0 } else { SLICE };
-        // Reads are served between two entries. So the slice ends with a long entry, or a backlog of those would starve them.
+        // Reads are served between two entries. So the slice ends with a long entry, or a backlog of those would starve
+        // them.
         let is_resumed = self.executor.ledger.is_busy();
         while budget > 0 && !self.executor.is_quarantined() {
             self.executor.applying = Some(self.executor.ledger.applied());
@@ -370,8 +400,9 @@ impl Replica {
             }
         }
         self.executor.applying = None;
-        // Read ahead, so that the disk works while the backlog is applied. Without a request here, nothing would cause the
-        // next turn when a slice ends with the backlog.
+
+        // Read ahead, so that the disk works while the backlog is applied. Without a request here, nothing would cause
+        // the next turn when a slice ends with the backlog.
         let next = self.executor.end();
         let in_memory = self.acceptor.log().start();
         let is_low = self.executor.backlog.len() <= self.executor.refill_at;
@@ -407,6 +438,7 @@ impl Replica {
         if std::mem::replace(&mut self.executor.leadership, lineage.last()) != lineage.last() {
             effects.send_local(RoleKind::Leader, LocalMessage::Lineage(lineage.clone()));
         }
+
         if !self.is_restoring()
             && ledger.view().members() != self.common.membership.known()
             && let Some(members) = ledger.view().members().cloned()
@@ -414,13 +446,16 @@ impl Replica {
             self.memory.keep(&members);
             self.common.set_members(members.clone());
             self.report.on_members(&members, ledger.applied(), &mut self.acceptor, &mut self.common.with(effects));
-            let belonging = MembersApplied { members, leader: ledger.view().leader(), applied: ledger.applied() };
-            effects.send_local(RoleKind::Leader, LocalMessage::Members(belonging));
+            let applied_members = MembersApplied { members, leader: ledger.view().leader(), applied: ledger.applied() };
+            effects.send_local(RoleKind::Leader, LocalMessage::Members(applied_members));
         }
+
         let leader = ledger.view().leader();
         if self.executor.serving == Some(leader) {
             return;
         }
+        // Serve only a ballot of this process that is still the promised one. Replaying the log after a restart also
+        // applies this node's earlier first entries, and those leaderships are over.
         let is_own = Some(leader.replica) == self.common.me && self.acceptor.is_of_this_life(leader);
         if is_own && leader == self.acceptor.promise() {
             // Outputs from before this ballot's first entry: no client of this node waits for them.
@@ -473,7 +508,8 @@ mod tests {
             for input in [Input::Quarantine(quarantine), Input::Turn, Input::Turn] {
                 replica.step(Time(0), input, &mut effects);
             }
-            let decodes = |it: &Effect| matches!(it, Effect::RunTask(task) if task.priority() == Priority::Decode);
+            let decodes =
+                |effect: &Effect| matches!(effect, Effect::RunTask(task) if task.priority() == Priority::Decode);
             assert_eq!(std::iter::from_fn(|| effects.pop()).filter(decodes).count(), tasks);
         }
     }

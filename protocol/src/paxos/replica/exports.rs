@@ -14,8 +14,8 @@ use crate::time::Time;
 use super::common::Context;
 use super::executor::run_tasks;
 
-/// Rows of tables that all exports together examine per turn, in addition to twice those that the history has got since the last
-/// turn. So an export outruns any load (hazard G22).
+/// Rows of tables that all exports together examine per turn, in addition to twice those that the history has got since
+/// the last turn. So an export outruns any load.
 const SLICE: u64 = 1024;
 
 /// The exports of this node, while it leads.
@@ -74,10 +74,10 @@ impl Exports {
         let grown = self.history_rows.saturating_sub(before);
         self.pass.deal(ledger, self.all.values_mut().map(|(export, _)| export.backlog()), grown);
         let is_waiting = |(export, is_requested): &(Export, bool)| *is_requested && export.is_in_round();
-        let waiting = self.all.values().filter(|it| is_waiting(it)).count() as u64;
+        let waiting = self.all.values().filter(|entry| is_waiting(entry)).count() as u64;
         let steps = (SLICE + 2 * grown).div_ceil(waiting.max(1)) as usize;
         let mut has_more = false;
-        for (export, is_requested) in self.all.values_mut().filter(|it| is_waiting(it)) {
+        for (export, is_requested) in self.all.values_mut().filter(|entry| is_waiting(entry)) {
             match export.next_piece(ledger, steps) {
                 Ok(pulled) => {
                     *is_requested = false;

@@ -1,9 +1,10 @@
 //! Holes in the replica's own log: chosen entries that its disk has lost.
 //!
-//! They do not affect its vote, because a promise has no chosen entries, and a candidate waits until it has them from somewhere.
-//! The replica applies its log up to a hole. There it counts as [restoring](super::restore): it gets the entries from another replica
-//! and applies them without writing them, or installs that replica's snapshot. Meanwhile it serves the entries around the hole.
-//! None of this needs a leader. After the last hole it takes a snapshot, which makes the repair durable.
+//! They do not affect its vote, because a promise has no chosen entries, and a candidate waits until it has them from
+//! somewhere. The replica applies its log up to a hole. There it counts as [restoring](super::restore): it gets the
+//! entries from another replica and applies them without writing them, or installs that replica's snapshot. Meanwhile
+//! it serves the entries around the hole. None of this needs a leader. After the last hole it takes a snapshot, which
+//! makes the repair durable.
 //!
 //! A witness applies nothing, so its holes stay until it deletes these entries.
 
@@ -39,8 +40,8 @@ impl Refusals {
         self.of.entry(node).or_insert((self.count, 0)).1 = self.count;
     }
 
-    /// Whether each node has refused again after all had refused once. A single round proves nothing: n2 refuses, gets the entry from
-    /// n3, and then n3 is damaged and refuses.
+    /// Whether each node has refused again after all had refused once. A single round proves nothing: n2 refuses, gets
+    /// the entry from n3, and then n3 is damaged and refuses.
     fn are_from_all(&self, nodes: &[NodeId]) -> bool {
         let all: Option<Vec<(u64, u64)>> = nodes.iter().map(|node| self.of.get(node).copied()).collect();
         all.is_some_and(|all| all.iter().all(|(_, last)| all.iter().all(|(first, _)| last > first)))
@@ -66,7 +67,7 @@ impl Holes {
         self.damage.until = self.damage.until.max(damage.until);
     }
 
-    /// The disk has not returned the next entry to apply.
+    /// Records that the disk could not return the next entry to apply.
     pub(super) fn on_unreadable(&mut self, slot: Slot, start: Slot) {
         self.add(LogDamage { holes: Vec::from([slot..slot.next()]), until: slot.next() }, start);
         self.needed = Some((slot, Refusals::default()));
@@ -92,7 +93,7 @@ impl Holes {
 
     /// A node has offered a snapshot, so earlier refusals are outdated.
     pub(super) fn on_offer(&mut self) {
-        for (_, refusals) in self.needed.iter_mut() {
+        if let Some((_, refusals)) = &mut self.needed {
             *refusals = Refusals::default();
         }
     }
@@ -107,15 +108,16 @@ impl Holes {
     }
 }
 
-/// The length up to which the replica has all chosen entries on its disk. Witnesses delete what every full replica has, so counting a hole
-/// could delete its last copy (hazard D28).
+/// The length up to which the replica has all chosen entries on its disk. Witnesses delete what every full replica has,
+/// so counting a hole could delete its last copy.
 pub(super) fn kept(replica: &Replica) -> Slot {
     let chosen = replica.acceptor.written_chosen();
     let first = replica.learner.holes.open(replica.snapshots.start()).next();
     planted!(Bug::KeptBeyondHole => chosen, else first.map_or(chosen, |hole| hole.start.min(chosen)))
 }
 
-/// The nodes to ask for chosen entries. The members that were applied before a hole may be long gone, so those in the map count, too.
+/// The nodes to ask for chosen entries. The members that were applied before a hole may be long gone, so those in the
+/// map count, too.
 pub(super) fn sources(replica: &Replica) -> Vec<NodeId> {
     let mut nodes: BTreeSet<NodeId> = replica.common.others().collect();
     nodes.extend(replica.learner.rows.mapped.iter().filter(|_| replica.is_restoring()).flat_map(GroupFact::nodes));
@@ -128,8 +130,8 @@ pub(super) fn is_lost(replica: &Replica) -> bool {
     if *slot != replica.executor.end() || !replica.transfer.is_idle() {
         return false;
     }
-    // Only the present members count, because a former one may never respond. The map may lag, and the entries from the hole on may have
-    // admitted a node that was joining.
+    // Only the present members count, because a former one may never respond. The map may lag, and the entries from the
+    // hole on may have admitted a node that was joining.
     let newest = replica.learner.rows.newest(&replica.executor.ledger, &replica.common.config);
     let members = |fact: GroupFact| [fact.voters, fact.joining, fact.read_only].concat();
     let mut members = newest.map_or_else(|| sources(replica), members);
@@ -149,9 +151,9 @@ pub(super) fn status(replica: &Replica) -> DamageStatus {
         let hole = Hole { is_covered, ..Hole::range("log entries", slots.start.0..slots.end.0) };
         status.add(hole.lost_if(is_lost && slots.contains(&applied)));
     }
-    let doubt = replica.acceptor.doubt();
-    if doubt.lost_tail || doubt.is_hopeless {
-        status.add(Hole::whole("the end of the log").lost_if(doubt.is_hopeless));
+    let tail = replica.acceptor.doubt();
+    if tail.lost_tail || tail.is_hopeless {
+        status.add(Hole::whole("the end of the log").lost_if(tail.is_hopeless));
     }
     status
 }

@@ -1,4 +1,12 @@
 //! The learner: fetches chosen entries from other replicas, and provides them to others.
+//!
+//! A chosen entry is the same everywhere, so any replica may provide it, and catching up needs no leader.
+//!
+//! # Invariants
+//!
+//! - Only entries below the chosen length are sent, and never to a replica whose log is known to have forked from this
+//!   one.
+//! - Learned entries extend the chosen prefix without a gap, and leave the accepted ballot unchanged.
 
 use std::collections::VecDeque;
 
@@ -96,7 +104,7 @@ impl Learner {
 
     /// Postpones the repetition, because the response takes longer.
     pub(super) fn put_off(&mut self, now: Time) {
-        for catch_up in self.catch_up.iter_mut() {
+        if let Some(catch_up) = &mut self.catch_up {
             catch_up.retry = now + RETRY;
         }
     }
@@ -143,8 +151,8 @@ impl Learner {
         true
     }
 
-    /// Shows chosen entries to an operator. `start` is the beginning of the log on disk; earlier entries only exist in a
-    /// snapshot.
+    /// Shows chosen entries to an operator. `start` is the beginning of the log on disk; earlier entries only exist in
+    /// a snapshot.
     pub(super) fn show(&mut self, origin: Origin, call: PageCall, start: Slot, log: &Window, effects: &mut Effects) {
         let from = Slot(call.from).max(start.min(log.start()));
         let chosen = log.chosen();
@@ -161,15 +169,15 @@ impl Learner {
         }
     }
 
-    fn fetch(&mut self, why: Fetch, from: Slot, until: Slot, effects: &mut Effects) {
+    fn fetch(&mut self, purpose: Fetch, from: Slot, until: Slot, effects: &mut Effects) {
         assert!(from < until, "at least one entry is requested");
-        self.fetches.push_back(why);
+        self.fetches.push_back(purpose);
         effects.push(Effect::Fetch { from, until, bytes: PART_BYTES });
     }
 }
 
 /// Asks all known nodes for entries beyond the `chosen` length, if this replica is not a voter. Without a leader, a new
-/// member does not learn otherwise that its admission is chosen, and the old ones may be unable to stand (hazard G34).
+/// member does not learn otherwise that its admission is chosen, and the old ones may be unable to campaign.
 pub(super) fn ask_around(chosen: Slot, cx: &mut Context<'_>) {
     if planted!(Bug::AdmissionNotSought => false, else cx.common.me.is_none() && !cx.common.is_witness()) {
         let others: Vec<NodeId> = cx.common.others().collect();
@@ -179,8 +187,8 @@ pub(super) fn ask_around(chosen: Slot, cx: &mut Context<'_>) {
     }
 }
 
-/// Whether a replica requests entries that it has had itself. If they cannot be sent, it gets a response without entries, so that it
-/// can tell when nobody has them.
+/// Whether a replica requests entries that it has had itself. If they cannot be sent, it gets a response without
+/// entries, so that it can tell when nobody has them.
 fn is_filling(fetch: &FetchChosen) -> bool {
     fetch.mark.is_some_and(|mark| fetch.from < mark.length)
 }
@@ -202,7 +210,7 @@ pub(super) fn own_mark(replica: &Replica) -> Option<LogMark> {
     log.mark().or_else(|| replica.executor.ledger.lineage().mark(log.chosen()).filter(|_| has_state))
 }
 
-/// Whether the own chosen entries continue those of `mark`, as far as this replica can tell. While it reads its log
+/// Whether this node's chosen entries continue those of `mark`, as far as this replica can tell. While it reads its log
 /// back after a start, it may not know yet.
 pub(super) fn continues(replica: &Replica, mark: LogMark) -> bool {
     let own = replica.common.mark;
@@ -214,8 +222,9 @@ pub(super) fn continues(replica: &Replica, mark: LogMark) -> bool {
     planted!(Bug::OldCopyVotes => true, else !is_early && !forks)
 }
 
-/// Another replica has `length` chosen entries, of which the last is by the leader with the ballot `theirs`. Marks the own entries as
-/// chosen as far as they must be the same. Returns the last leader of the own entries up to there.
+/// Another replica has `length` chosen entries, of which the last is by the leader with the ballot `theirs`. Marks this
+/// node's entries as chosen as far as they must be the same. Returns the last leader of this node's entries up to
+/// there.
 pub(super) fn choose_like(replica: &mut Replica, length: Slot, theirs: Ballot) -> Ballot {
     let acceptor = &mut replica.acceptor;
     let skipped = replica.snapshots.skipped();
@@ -226,8 +235,10 @@ pub(super) fn choose_like(replica: &mut Replica, length: Slot, theirs: Ballot) -
     let earlier = if chosen >= skipped.applied { skipped.leader } else { Ballot::default() };
     let earlier = earlier.max(replica.executor.ledger.view().leader());
     let leader = acceptor.log().leader_before(common.max(chosen)).max(earlier);
-    // Entries that were accepted under a lower ballot stay behind a fetched snapshot, but are not that leader's. A snapshot
-    // hides no later leader of them, because a leader proposes nothing more until its first entry is chosen.
+
+    // One ballot has only one sequence, so two logs whose entries up to here come from the same leader are equal.
+    // Entries that were accepted under a lower ballot stay behind a fetched snapshot, but are not that leader's. A
+    // snapshot hides no later leader of them, because a leader proposes nothing more until its first entry is chosen.
     if accepted == theirs || accepted > theirs && leader == theirs {
         acceptor.choose(common);
     }
@@ -242,9 +253,11 @@ impl Replica {
         }
         let is_beyond = planted!(Bug::AcceptedCopyRefused => false, else fetch.from >= self.acceptor.log().chosen());
         if let Some(mark) = fetch.mark.filter(|_| is_beyond && is_filling(fetch)) {
-            // The last copy may be an entry that only the damaged replicas know to be chosen (hazard D30).
+            // The last copy may be an entry that only the damaged replicas know to be chosen.
             choose_like(self, mark.length, mark.leadership.ballot);
         }
+
+        // Answer a request that this replica cannot serve, so that the requester turns to another.
         let start = self.snapshots.start();
         let has_no_state = lacks_state(self) || self.common.is_witness();
         let ledger = &self.executor.ledger;
@@ -256,10 +269,13 @@ impl Replica {
             return send_chosen(node, fetch.from, Vec::new(), self.acceptor.log(), cx);
         }
         if fetch.mark.is_none() && fetch.from < start && has_no_state {
-            // A replica that has lost its snapshot may have no mark. This tells it of no further entries, so it does not ask again at once.
+            // A replica that has lost its snapshot may have no mark. This tells it of no further entries, so it does
+            // not ask again at once.
             let none = ChosenEntries { start: fetch.from, entries: Vec::new(), chosen: fetch.from };
             return cx.send(node, PaxosMessage::ChosenEntries(none));
         }
+
+        // Send the entries if the log still has them, and otherwise what replaces them.
         if self.learner.serve(node, fetch, start, self.acceptor.log(), cx) || has_no_state {
             return;
         }
@@ -316,6 +332,7 @@ impl Replica {
             }
             return;
         }
+
         // The end of a hole may be unknown, so all entries are welcome that would be read from the disk.
         let until = if lacks_state(self) { self.snapshots.start() } else { self.acceptor.log().start() };
         let is_earlier = self.is_restoring() && message.start < until;
@@ -323,6 +340,7 @@ impl Replica {
         if message.start > chosen {
             return; // A response to an earlier request.
         }
+
         let cx = &mut self.common.with(effects);
         if !are_well_formed(node, &message.entries, cx) {
             return;
@@ -330,8 +348,8 @@ impl Replica {
         let skip = chosen.distance_from(message.start);
         let entries: Vec<Bytes> = message.entries.into_iter().skip(skip).collect();
         let highest = entries.iter().filter_map(|entry| Entry::leader(entry)).max().unwrap_or_default();
-        let led = self.executor.ledger.view().leader();
-        if !self.acceptor.believes(highest, led) {
+        let last_leader = self.executor.ledger.view().leader();
+        if !self.acceptor.believes(highest, last_leader) {
             return cx.effects.note(Event::IgnoreMalformed, format!("{node}: no election can have used {highest}"));
         }
         // While the state is being restored, entries are appended to the backlog instead of the log.
@@ -340,18 +358,21 @@ impl Replica {
         } else {
             self.acceptor.log().leader_before(chosen)
         };
-        if !follow(node, &entries, before.max(led), highest, cx) {
+        if !follow(node, &entries, before.max(last_leader), highest, cx) {
             return;
         }
+
         if is_earlier {
-            // Entries that the own log lacks are applied, but not written.
+            // Entries that the local log lacks are applied, but not written.
             let wanted = until.distance_from(lacks_from(self));
             effects.trace(Event::Restored, || format!("{} entries from {node}", entries.len().min(wanted)));
             self.executor.backlog.extend(entries.into_iter().take(wanted));
-            // The next part is requested once these are applied. A snapshot offered by another replica is no longer needed.
+            // The next part is requested once these are applied. A snapshot offered by another replica is no longer
+            // needed.
             self.learner.end_catch_up();
             return self.transfer.give_up_fetching();
         }
+
         if !entries.is_empty() {
             self.acceptor.learn(entries, effects);
         }
@@ -402,7 +423,8 @@ impl Replica {
     pub(super) fn retry_catch_up(&mut self, effects: &mut Effects) {
         let lacks = lacks_from(self);
         let now = self.common.now;
-        let Some(CatchUp { from, target, .. }) = self.learner.catch_up.clone().filter(|it| now >= it.retry) else {
+        let Some(CatchUp { from, target, .. }) = self.learner.catch_up.clone().filter(|catch_up| now >= catch_up.retry)
+        else {
             return;
         };
         if lacks >= target && self.transfer.is_idle() && !self.is_restoring() {
@@ -419,10 +441,11 @@ impl Replica {
         if self.transfer.retry(&mut self.learner, cx) {
             return;
         }
+
         let index = others.iter().position(|node| *node == from).map_or(0, |index| index + 1);
         // The entries applied so far may be from a time when this node was the only member.
         let next = others.get(index % others.len().max(1)).copied().unwrap_or(from);
-        for catch_up in self.learner.catch_up.iter_mut() {
+        if let Some(catch_up) = &mut self.learner.catch_up {
             catch_up.from = next;
         }
         self.learner.request(cx.common.fetch(lacks), cx);

@@ -1,7 +1,7 @@
 //! Reads by any replica. At level `session`, a read waits until the replica has applied everything that the session has
 //! seen, and nothing it reads is in doubt. At level `any`, it returns the current state with its age.
 //!
-//! **Age.** Neither a leader's timestamps nor wall clocks tell how old a state is (hazard A3). So the replica requests
+//! **Age.** Neither a leader's timestamps nor wall clocks tell how old a state is. So the replica requests
 //! the current chosen length from its leader, and notes the time of the request. The leader responds after a quorum has
 //! confirmed it, in a round that began after the request arrived. So the returned length includes everything
 //! acknowledged before the request, and once that is applied here, the state is no older than the request. A replica
@@ -120,8 +120,8 @@ impl LocalReads {
         }
         let ReplicaReadCall { operations, after, settled, deadline, .. } = call;
         let now = cx.common.now;
-        let patience = if settled { PATIENCE } else { AGE_PATIENCE };
-        let until = now + patience.min(deadline);
+        let timeout = if settled { PATIENCE } else { AGE_PATIENCE };
+        let until = now + timeout.min(deadline);
         let read = Waiting { origin, by, operations: operations.into(), after, settled, until };
         self.arrived.push(user, |queue| queue.push_back(read));
         let is_young = |fresh: Time| now.since(fresh) < YOUNG;
@@ -131,8 +131,8 @@ impl LocalReads {
     }
 
     /// Handles the leader's response with the chosen length.
-    pub(super) fn on_aged(&mut self, aged: &ReadIndexReply, common: &Common) {
-        let ReadIndexReply { question, chosen } = *aged;
+    pub(super) fn on_aged(&mut self, reply: &ReadIndexReply, common: &Common) {
+        let ReadIndexReply { question, chosen } = *reply;
         if question.nonce != common.config.seed || question.asked > common.now {
             return; // A response to an earlier process, which had another clock.
         }
@@ -202,7 +202,7 @@ impl LocalReads {
         );
     }
 
-    /// Returns the cost of the response.
+    /// Answers a read, or keeps it waiting. Returns the cost of the response.
     fn serve_or_keep(&mut self, waiting: Waiting, state: &State<'_>, cx: &mut Context<'_>) -> usize {
         let ledger = state.ledger;
         let now = cx.common.now;

@@ -15,7 +15,8 @@ use super::common::Context;
 #[derive(Clone, Debug)]
 pub(super) struct LogDisk {
     pub(super) gate: Gate<PaxosMessage>,
-    // The log's length when each token was issued, and the chosen length in its records. They are on disk once the token is confirmed.
+    // The log's length when each token was issued, and the chosen length in its records. They are on disk once the
+    // token is confirmed.
     lengths: VecDeque<(PersistToken, Slot, Slot)>,
     length: Slot,
     chosen: Slot,
@@ -67,7 +68,7 @@ impl LogDisk {
         }
     }
 
-    /// Sends the messages whose claims are on disk. One sync may confirm thousands of entries; of several
+    /// Sends the messages whose records are on disk. One sync may confirm thousands of entries; of several
     /// acknowledgements for one log, only the last is sent.
     pub(super) fn release(&mut self, cx: &mut Context<'_>) {
         let is_early = |message: &PaxosMessage| match message {

@@ -1,13 +1,17 @@
 //! The replica: accepts and learns the entries of a group's log, and applies them to its state machine.
 //!
-//! [`acceptor`] responds to candidates and leaders, once [`log_disk`] has persisted the log. [`learner`] exchanges
-//! chosen entries with other replicas. [`executor`] runs the ledger in slices. [`snapshots`] bounds the log, and
-//! [`snapshot_transfer`] writes and fetches snapshots. [`reads`] serves reads that the leader has confirmed, [`cuts`] those that wait for its mark,
-//! [`local_reads`] those at other consistency levels, [`streams`] readers of changes, [`report_pages`] reports, and [`operator`] the command line. [`scans`] computes totals.
-//! [`restore`] rebuilds a lost state, [`row_repair`] fills holes in the history, [`holes`] those in the log,
-//! [`exports`] reads shards that move away, [`cleaner`] frees their space, and [`report`] tells others of the
-//! members. [`space`] keeps copies from filling the disk. [`neighbours`] watches the other groups, and [`reminders`] and
-//! [`claims`] reveal lost writes. A [`witness`] only has the parts that concern the log.
+//! - **The log.** [`acceptor`] responds to candidates and leaders, once [`log_disk`] has persisted the log. [`learner`]
+//!   exchanges chosen entries with other replicas. A [`witness`] has only these parts.
+//! - **The state.** [`executor`] runs the ledger in slices. [`snapshots`] bounds the log, [`snapshot_transfer`] writes
+//!   and fetches snapshots, and [`report`] announces the members.
+//! - **Reads.** [`reads`] serves those that the leader has confirmed, [`cuts`] those that wait for its watermark, and
+//!   [`local_reads`] those at other consistency levels. [`streams`] serves the change stream, [`report_pages`] reports,
+//!   and [`operator`] the command line. [`scans`] computes totals.
+//! - **Moves.** [`exports`] reads shards that move away, [`cleaner`] frees their space, and [`space`] keeps copies from
+//!   filling the disk.
+//! - **Repair.** [`restore`] rebuilds a lost state, [`row_repair`] fills holes in the history, and [`holes`] those in
+//!   the log.
+//! - **Lost writes.** [`neighbours`] watches the other groups, and [`reminders`] and [`claims`] reveal a rollback.
 
 mod acceptor;
 mod claims;
@@ -39,7 +43,6 @@ mod snapshot_transfer;
 mod snapshots;
 mod space;
 mod streams;
-mod summary;
 mod witness;
 
 use crate::ids::{Ballot, GroupId, Incarnation, NodeId, Origin, Slot};
@@ -88,7 +91,7 @@ pub struct ReplicaConfig {
     pub snapshot_every: u64,
     /// The number of parts of the ledger's large tables, a power of two.
     pub parts: usize,
-    /// The highest [format level](crate::format) that the node knows.
+    /// The highest [format version](crate::format) that the node knows.
     pub known_level: u8,
     /// Seeds the ledger's hash tables, and identifies this process of the replica. Must differ at each start.
     pub seed: u64,
@@ -185,22 +188,22 @@ impl Replica {
             return;
         }
         if self.report.level() > self.common.config.known_level {
-            // It could accept nothing, so it neither promises nor counts as alive (hazard G47). Its node reports that.
+            // It could accept nothing, so it neither promises nor counts as alive. Its node reports that.
             return effects.trace(Event::IgnoreNewer, || format!("{} from {}", message.kind(), from.node));
         }
         if !self.believes(from.node, &message, effects) || self.common.has_no_room_for(&message) {
             return;
         }
         let node = from.node;
-        let led = self.executor.ledger.view().leader();
+        let last_leader = self.executor.ledger.view().leader();
         let is_witness = self.common.is_witness();
         let mut cx = self.common.with(effects);
         match message {
-            PaxosMessage::Synchronise(sync) => self.acceptor.on_synchronise(node, sync, led, &mut cx),
-            PaxosMessage::Accept(accept) => self.acceptor.on_accept(node, accept, led, &mut cx),
-            PaxosMessage::Commit(commit) => self.acceptor.on_commit(node, &commit, led, &mut cx),
+            PaxosMessage::Synchronise(sync) => self.acceptor.on_synchronise(node, sync, last_leader, &mut cx),
+            PaxosMessage::Accept(accept) => self.acceptor.on_accept(node, accept, last_leader, &mut cx),
+            PaxosMessage::Commit(commit) => self.acceptor.on_commit(node, &commit, last_leader, &mut cx),
             PaxosMessage::FetchSnapshot(fetch) if !is_witness => self.snapshots.on_fetch(node, &fetch, &mut cx),
-            PaxosMessage::ReadIndexReply(aged) => self.local_reads.on_aged(&aged, &self.common),
+            PaxosMessage::ReadIndexReply(reply) => self.local_reads.on_aged(&reply, &self.common),
             PaxosMessage::Prepare(prepare) => self.on_prepare(node, prepare, effects),
             PaxosMessage::Heartbeat(heartbeat) => self.on_heartbeat(node, heartbeat, effects),
             PaxosMessage::FetchChosen(fetch) => self.on_fetch_chosen(node, &fetch, effects),
@@ -228,8 +231,9 @@ impl Replica {
             effects.trace(Event::IgnoreNonMember, || format!("{} from {node} in the name of {other}", message.kind()));
             return false;
         }
-        let led = self.executor.ledger.view().leader();
-        let Some(ballot) = message.highest_ballot().filter(|ballot| !self.acceptor.believes(*ballot, led)) else {
+        let last_leader = self.executor.ledger.view().leader();
+        let Some(ballot) = message.highest_ballot().filter(|ballot| !self.acceptor.believes(*ballot, last_leader))
+        else {
             return true;
         };
         effects.note(Event::IgnoreMalformed, format!("{node}: no election can have used {ballot}"));
@@ -241,30 +245,33 @@ impl Replica {
         let chosen = self.acceptor.log().chosen();
         let hint = PaxosMessage::ChosenEntries(ChosenEntries { start: prepare.chosen, entries: Vec::new(), chosen });
         if self.common.excludes(node, &prepare) {
-            // The candidate's replica learns from the chosen entries that it is out (hazard G39).
+            // The candidate's replica learns from the chosen entries that it is out.
             effects.note(Event::IgnoreNotMember, format!("a candidate on {node} that is not a voter"));
             return self.common.with(effects).send(node, hint);
         }
-        // A late founder must be able to stand, because only a witness may be left with the entries.
+
+        // A founder that starts late must be able to campaign, because only a witness may be left with the entries.
         let config = &self.common.config;
         let may_be_late = node == config.node && config.has_fixed_founders && config.founders.len() > 1;
         if self.report.has_begun() && !may_be_late && prepare.length.max(self.acceptor.log().length()) == Slot(0) {
-            // Empty logs would found the group again. An added group needs every founder for that, so one that knows
-            // better prevents it (hazard G35).
+            // Empty logs would bootstrap the group again. An added group needs every founder for that, so one that
+            // knows better prevents it.
             return effects.trace(Event::IgnoreNotMember, || format!("an empty candidate on {node}"));
         }
         if node == self.common.config.node && (self.is_restoring() || self.ledger().files().awaited().is_some()) {
             return; // The candidate could not lead, and the others would wait for it.
         }
-        let led = self.executor.ledger.view().leader();
+
+        let last_leader = self.executor.ledger.view().leader();
         // A majority has promised the ballot of every leader whose first entry is applied. That binds new members, too.
-        if prepare.ballot < self.acceptor.highest_known(led) {
-            return self.acceptor.refuse(node, prepare.ballot, led, &mut self.common.with(effects));
+        if prepare.ballot < self.acceptor.highest_known(last_leader) {
+            return self.acceptor.refuse(node, prepare.ballot, last_leader, &mut self.common.with(effects));
         }
         if self.acceptor.promise_to(prepare.ballot, effects) {
             self.executor.forget_told(); // The new candidate has not received any report.
         }
         reminders::on_prepare(self, node, &prepare, effects);
+
         let evidence = Evidence {
             is_unchecked: self.acceptor.is_unchecked(),
             remembered: self.memory.rows(),
@@ -281,16 +288,18 @@ impl Replica {
 
     /// Handles a leader's heartbeat.
     fn on_heartbeat(&mut self, node: NodeId, heartbeat: Heartbeat, effects: &mut Effects) {
-        let own_kept = holes::kept(self);
+        let intact_chosen = holes::kept(self);
         let Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept, excuses_exhausted } = heartbeat;
         let has_hole = operator::needs_peer(self);
         let ledger = &mut self.executor.ledger;
         let acceptor = &mut self.acceptor;
-        let led = ledger.view().leader();
+        let last_leader = ledger.view().leader();
         let cx = &mut self.common.with(effects);
+
+        // An acknowledgement confirms the leader's reads, so a leader below the promise must not get one.
         let is_deposed = planted!(Bug::HeartbeatBelowPromise => false, else ballot < acceptor.promise());
         if is_deposed {
-            return acceptor.refuse(node, ballot, led, cx);
+            return acceptor.refuse(node, ballot, last_leader, cx);
         }
         cx.common.leader = Some((node, ballot));
         cx.common.announced = Some(chosen);
@@ -298,18 +307,19 @@ impl Replica {
         let heard = HeartbeatSeen { ballot, node, succession };
         cx.effects.send_local(RoleKind::Leader, LocalMessage::HeartbeatSeen(heard));
         self.memory.claims.on_heartbeat(node, cx);
-        if !planted!(Bug::HeartbeatBelowPromise => true, else acceptor.has_promised(node, ballot, led, cx)) {
+        if !planted!(Bug::HeartbeatBelowPromise => true, else acceptor.has_promised(node, ballot, last_leader, cx)) {
             return;
         }
-        let life = cx.common.config.seed;
+
+        let process_nonce = cx.common.config.seed;
         let clock = cx.common.clock();
         let digest = self.scans.digest();
         let ack = HeartbeatAck {
             ballot,
             round,
-            chosen: own_kept,
+            chosen: intact_chosen,
             members: self.report.version(cx.common.is_witness()),
-            life,
+            life: process_nonce,
             clock,
             digest,
             room: cx.common.space.disk.room(),
@@ -320,6 +330,8 @@ impl Replica {
             disk: cx.common.space.disk.pressure(),
         };
         cx.send_leader(node, PaxosMessage::HeartbeatAck(ack));
+
+        // The leader's chosen length only applies to a log that it has synchronised.
         let synchronised = acceptor.is_synchronised(ballot);
         if synchronised {
             acceptor.choose(chosen);
@@ -338,6 +350,7 @@ impl Replica {
                 acceptor.acknowledge(node, cx);
             }
         }
+
         if synchronised && chosen <= acceptor.log().length() {
             cx.common.space.wanted = 0;
         }
@@ -426,7 +439,8 @@ impl Role for Replica {
     fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
         assert!(now >= self.common.now, "time does not go back");
         snapshots::on_time(self, now, effects);
-        (self.common.now, self.common.mark) = (now, learner::own_mark(self));
+        self.common.mark = learner::own_mark(self);
+        self.common.now = now;
         match input {
             Input::Message { from, message: Message::Paxos(message) } => self.on_paxos(from, message, effects),
             Input::Message { message: Message::Local(message), .. } => self.on_local(message, effects),

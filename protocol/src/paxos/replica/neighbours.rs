@@ -1,12 +1,13 @@
 //! Remembers how far the other groups have come, in case one of them is set back to copies of its disks.
 //!
 //! Such a group agrees with itself, but has forgotten transfers, so its money could be spent twice. Each leader
-//! therefore tells the replicas of all other groups how far its log has come, and they keep that on their disks. A position is
-//! only replaced by one that includes it, unless an operator has dismissed it. Any other report is answered with a
-//! [reminder](super::reminders).
+//! therefore tells the replicas of all other groups how far its log has come, and they keep that on their disks. A
+//! position is only replaced by one that includes it, unless an operator has dismissed it. Any other report is answered
+//! with a [reminder](super::reminders).
 //!
-//! A leader whose log does not grow soon reports to only a few replicas at a time, so that an idle node's traffic does not depend on
-//! the size of the cluster. The placement group takes part, because it could otherwise forget a revocation.
+//! A leader whose log does not grow soon reports to only a few replicas at a time, so that an idle node's traffic does
+//! not depend on the size of the cluster. The placement group takes part, because it could otherwise forget a
+//! revocation.
 //!
 //! This is not in the replicated state, because groups that log each other's positions would never be idle.
 
@@ -32,7 +33,8 @@ const REPORT_EVERY: Span = Span::from_millis(1_000);
 const REPEATS: usize = 3;
 /// The number of replicas that get each later report.
 const IDLE_RECEIVERS: usize = 8;
-/// The number of such reports after which the next replicas get their turn. High, because each may need a new connection.
+/// The number of such reports after which the next replicas get their turn. High, because each may need a new
+/// connection.
 const IDLE_TURN: usize = 60;
 /// Minimum interval between two writes: short enough that no report waits for the next one of its group.
 const WRITE_AGAIN: Span = Span::from_millis(900);
@@ -98,8 +100,8 @@ impl Neighbours {
         self.reported.1 = 0;
     }
 
-    /// Tells the other groups how far this one has come, if that is due. Only for the leader's replica, whose heartbeats give it
-    /// enough turns.
+    /// Tells the other groups how far this one has come, if that is due. Only for the leader's replica, whose
+    /// heartbeats give it enough turns.
     pub(super) fn report(&mut self, ledger: &Ledger, claims: &Claims, cx: &mut Context<'_>) {
         if cx.common.now < self.report_at || self.replicas.is_empty() {
             return;

@@ -10,7 +10,7 @@ use crate::message::load::Measurement;
 use crate::message::moves::MOVED_ACCOUNTS_LIMIT;
 use crate::message::operator::{OperatorAnswer, OperatorCall, ReplicaStatus};
 use crate::model::BATCH_LIMIT;
-use crate::role::Effects;
+use crate::role::{Effects, Summary};
 use crate::time::Time;
 
 use super::Replica;
@@ -100,6 +100,35 @@ impl Replica {
         status.merge(self.learner.rows.status(&self.executor.ledger));
         status.merge(super::holes::status(self));
         status
+    }
+
+    /// A summary of its state.
+    pub fn shown(&self) -> Summary {
+        let acceptor = &self.acceptor;
+        let executor = &self.executor;
+        let mut summary = vec![
+            ("promised", acceptor.promise().to_string()),
+            ("log accepted under", acceptor.accepted().to_string()),
+            ("log length", acceptor.log().length().to_string()),
+            ("of it on disk", acceptor.written().to_string()),
+            ("chosen", acceptor.log().chosen().to_string()),
+        ];
+        let leader = self.common.leader;
+        let leader = leader.map_or_else(|| "none heard".to_owned(), |(node, ballot)| format!("{node} ({ballot})"));
+        summary.push(("leader", leader));
+        if let Some(ballot) = executor.serving {
+            summary.push(("serves under", ballot.to_string()));
+        }
+        if let Some(source) = self.learner.source() {
+            summary.push(("catches up from", source.to_string()));
+        }
+        if !self.may_vote() {
+            let maybe_truncated = acceptor.is_maybe_truncated();
+            let why = if maybe_truncated { "its log tail may be lost" } else { "it is not a voter" };
+            summary.push(("not voting", why.to_owned()));
+        }
+        summary.extend(executor.ledger.view().shown());
+        summary
     }
 
     pub(in crate::paxos) fn status(&self) -> ReplicaStatus {

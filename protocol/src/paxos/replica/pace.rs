@@ -14,7 +14,8 @@ use crate::time::{Span, Time};
 
 /// The effort of receiving and answering a call for a page or a cut, in nanoseconds.
 pub(super) const CALL: usize = 10_000;
-/// Readers with bounds get less than one of this many parts of the time together.
+/// The price factor for users that may read only part of the data. Together they get less than its inverse as their
+/// share of the time.
 const PARTS: u64 = 4;
 /// What a user may owe without waiting, so that occasional requests never do.
 const CREDIT: Span = Span::from_millis(50);
@@ -26,7 +27,8 @@ const DEBT_LIMIT: Span = Span::from_millis(1_000);
 pub(super) struct Pace {
     /// When each user's debt ends.
     debts: BTreeMap<UserName, Time>,
-    /// The charges of this turn in nanoseconds. They count from its end, or a user's first queue would starve its others.
+    /// The charges of this turn in nanoseconds. They count from its end, or a user's first queue would starve its
+    /// others.
     charges: BTreeMap<UserName, u64>,
     /// When the next user that has to wait may continue.
     wake_at: Option<Time>,

@@ -53,8 +53,8 @@ impl PeerMemory {
     }
 
     /// Handles the acknowledged lengths in a heartbeat of the leader of `ballot`, and occasionally writes them to the
-    /// log, with the chosen length. Otherwise only the next entry records that, and after a restart the last acknowledged
-    /// write of a quiet group would look like one that any leader may replace.
+    /// log, with the chosen length. Otherwise only the next entry records that, and after a restart the last
+    /// acknowledged write of a quiet group would look like one that any leader may replace.
     pub(super) fn on_acknowledged(
         &mut self,
         ballot: Ballot,
@@ -75,8 +75,8 @@ impl PeerMemory {
         self.memory.limit(|replica| rows.iter().any(|row| row.replica == replica));
         self.told &= self.memory == before;
         let chosen = acceptor.log().chosen();
-        let is_news = |written: &Memory| *written != self.memory || acceptor.written_chosen() < chosen;
-        let is_due = |(written, at): &(Memory, Time)| is_news(written) && common.now >= *at + WRITE_AGAIN;
+        let has_changed = |written: &Memory| *written != self.memory || acceptor.written_chosen() < chosen;
+        let is_due = |(written, at): &(Memory, Time)| has_changed(written) && common.now >= *at + WRITE_AGAIN;
         if self.memory != Memory::default() && self.written.as_ref().is_none_or(is_due) {
             self.written = Some((self.memory.clone(), common.now));
             acceptor.persist(vec![Record::Chosen(chosen), Record::Remember(self.memory.rows())], cx.effects);

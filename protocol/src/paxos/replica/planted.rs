@@ -1,5 +1,4 @@
-//! Wrong reads that do not wait until nothing is in doubt (hazards S1b, S1c), for the bugs of that name. Not part of
-//! other builds.
+//! Planted bugs: reads that do not wait until nothing is in doubt. Not part of other builds.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,10 @@
 //! Linearizable reads, after a quorum has confirmed the leader.
 //!
-//! A read must be evaluated at a log position where nothing that it reads is in doubt (hazard S1). Usually that is the
-//! current one. Otherwise the read is parked, because most transactions are resolved within a round trip. If that does
-//! not happen, one command in the log serves all waiting reads of the account. There it holds back younger prepares, so
-//! that even a hot account reaches such a position (hazard L4). This happens at most every 20 ms per account.
+//! A read must be evaluated at a log position where nothing that it reads is in doubt, because such a transaction may
+//! already be visible in another group. Usually that is the current one. Otherwise the read is parked, because most
+//! transactions are resolved within a round trip. If that does not happen, one command in the log serves all waiting
+//! reads of the account. There it holds back younger prepares, so that even a hot account reaches such a position. This
+//! happens at most every 20 ms per account.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -85,23 +86,22 @@ impl Reads {
         if !self.queued.skip_to(|user| common.pace.allows(user.as_ref(), common.now)) {
             return None;
         }
+        // A state before the confirmed slot could lack a write that was acknowledged before the read began.
         let (_, read) = self.queued.pop(|queue| queue.pop_front_if(|(at, _)| *at <= applied))?;
         Some(read)
     }
 
-    /// Queues a read until `at` is applied; returns false if there is no room for its user.
+    /// Queues a read until `at` is applied; returns false if there is no space for its user.
     fn queue(&mut self, at: Slot, read: Read) -> bool {
         let user = read.by().user().cloned();
         let own = self.queued.get(&user).map_or(0, VecDeque::len);
-        let has_room = read.by().may_take(1, Pool { limit: LIMIT, used: self.queued.len(), own: Some(own) });
-        if has_room {
+        let has_capacity = read.by().may_take(1, Pool { limit: LIMIT, used: self.queued.len(), own: Some(own) });
+        if has_capacity {
             self.queued.push(user, |queue| queue.push_back((at, read)));
         }
-        has_room
+        has_capacity
     }
-}
 
-impl Reads {
     /// Handles reads that a quorum has confirmed. `serves`: this node leads, and its first entry is applied.
     pub(super) fn on_confirmed(&mut self, reads: ConfirmedReads, serves: bool, cx: &mut Context<'_>) {
         let serves = planted!(Bug::ServesUnapplied => true, else serves);
@@ -209,7 +209,8 @@ impl Reads {
     }
 
     /// Serves a read of several keys and accounts at this position. If something is in doubt, the client reads again in
-    /// a transaction, which waits. Transactions cannot read lists, so these wait here. Returns the cost of the response.
+    /// a transaction, which waits. Transactions cannot read lists, so these wait here. Returns the cost of the
+    /// response.
     fn serve_query(
         &mut self,
         ticket: QueryTicket,
@@ -219,9 +220,9 @@ impl Reads {
         cx: &mut Context<'_>,
     ) -> usize {
         let own = self.lists.iter().filter(|(other, ..)| other.by.user() == ticket.by.user()).count();
-        let has_room = ticket.by.may_take(1, Pool { limit: LISTS, used: self.lists.len(), own: Some(own) });
+        let has_capacity = ticket.by.may_take(1, Pool { limit: LISTS, used: self.lists.len(), own: Some(own) });
         let lacks = || readable(|| ledger.view().lacks(&ticket.operations, &ticket.by, asked)) == Ok(true);
-        if cx.common.now < end && has_room && lacks() {
+        if cx.common.now < end && has_capacity && lacks() {
             self.lists.push((ticket, asked, end));
             return 0;
         }
@@ -273,6 +274,7 @@ impl Reads {
             expire(ticket.origin, effects);
         }
         self.drained.retain(|_, at| now < *at + DRAIN_EVERY);
+
         let mut commands = Vec::new();
         for (account, parked) in &mut self.parked {
             if now < parked.first_end && parked.ask_at.is_none_or(|at| now < at) {
@@ -326,10 +328,12 @@ fn read_done(account: Option<Account>, slot: Slot) -> Response {
 /// The response for a user. Checked last, because the account may be created while the read waits.
 fn shown_to(by: &Grant, response: Response) -> Response {
     match &response {
-        Response::Read(ReadDone { account: Some(it), slot }) if by.is_blind_to(it.id, it.ledger) => {
+        Response::Read(ReadDone { account: Some(account), slot }) if by.is_blind_to(account.id, account.ledger) => {
             read_done(None, *slot)
         }
-        Response::Read(ReadDone { account: Some(it), .. }) if !by.has_in_ledger(UserRole::Reader, it.ledger) => {
+        Response::Read(ReadDone { account: Some(account), .. })
+            if !by.has_in_ledger(UserRole::Reader, account.ledger) =>
+        {
             Response::refused(Why::Denied)
         }
         _ => response,
@@ -399,7 +403,7 @@ mod tests {
                 Effect::Reply { to, .. } => Some(to.connection),
                 _ => None,
             });
-            assert_eq!(served.into_iter().collect::<Vec<_>>(), [0, 8, 1], "one in each turn");
+            assert_eq!(served.collect::<Vec<_>>(), [0, 8, 1], "one in each turn");
         }
     }
 

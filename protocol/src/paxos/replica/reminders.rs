@@ -1,10 +1,11 @@
-//! Exchanges reminders of chosen entries with other replicas, and decides which of them become [claims](super::claims).
+//! Exchanges *reminders*, which tell a group how far its log is known to have come, and decides which of them become
+//! [claims](super::claims).
 //!
-//! A replica asks the other groups before its first election, and compares with the replicas of its own group whenever one
-//! becomes reachable. Every node gets an answer, because an old copy may still count itself among the members.
+//! A replica asks the other groups before its first election, and compares with the replicas of its own group whenever
+//! one becomes reachable. Every node gets an answer, because an old copy may still count itself among the members.
 //!
-//! The voters of any group are believed. But old copies have an old cluster map, which lacks the voters that were added since.
-//! So for a short time after a start without a leader, a node that is in no known group is believed, too.
+//! The voters of any group are trusted. But old copies have an old cluster map, which lacks the voters that were added
+//! since. So for a short time after a start without a leader, a node that is in no known group is trusted, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +27,7 @@ const ASK_AGAIN: Span = Span::from_millis(100);
 /// The age of a process up to which it may believe a node that is in no known group.
 const STRANGERS_UNTIL: Time = Time(600_000_000);
 
-/// Whom a replica believes, and whose answers it awaits.
+/// The nodes that a replica trusts, and those whose answers it awaits.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reminders {
     own: Option<GroupFact>,
@@ -40,7 +41,7 @@ pub(super) struct Reminders {
     is_awaited: bool,
     // Whether this process has started with a log, and has met an election before any leader.
     is_cold_start: bool,
-    // The last claim of a node in no known group, until that is known.
+    // The last claim of a node in no known group, kept until it is clear whether this is a cold start.
     hearsay: Option<Claim>,
     is_forked: bool,
 }
@@ -62,7 +63,8 @@ impl Reminders {
         }
     }
 
-    /// Whether a node is a voter of this group by the log or by the map. Either may lag, and a witness has only the map.
+    /// Whether a node is a voter of this group by the log or by the map. Either may lag, and a witness has only the
+    /// map.
     pub(super) fn is_own_voter(&self, node: NodeId, common: &Common) -> bool {
         common.membership.electorate().contains(&node)
             || self.own.as_ref().is_some_and(|own| own.voters.contains(&node))
@@ -116,14 +118,14 @@ fn believe(replica: &mut Replica, claim: Option<Claim>, effects: &mut Effects) {
     replica.memory.claims.add(claim, &replica.executor.ledger, &mut replica.acceptor, cx);
 }
 
-/// Asks the other groups if this node stands for election, and has just started.
+/// Asks the other groups if this node campaigns, and has just started.
 pub(super) fn on_prepare(replica: &mut Replica, node: NodeId, prepare: &Prepare, effects: &mut Effects) {
     let is_election = prepare.accepted != prepare.ballot;
     let is_cold = is_election && replica.acceptor.is_unchecked() && replica.acceptor.accepted() != Ballot::default();
     if is_cold {
         replica.memory.reminders.is_cold_start = true;
-        let hearsay = replica.memory.reminders.hearsay.take();
-        believe(replica, hearsay, effects);
+        let deferred = replica.memory.reminders.hearsay.take();
+        believe(replica, deferred, effects);
     }
     if node != replica.common.config.node {
         return;
@@ -139,8 +141,8 @@ pub(super) fn on_prepare(replica: &mut Replica, node: NodeId, prepare: &Prepare,
     }
 }
 
-/// Compares with a node that has become reachable, if it has or once had a replica of this group. Paxos messages would not do,
-/// because those of former members are dropped.
+/// Compares with a node that has become reachable, if it has or once had a replica of this group. Paxos messages would
+/// not do, because those of former members are dropped.
 pub(super) fn on_link(replica: &Replica, node: NodeId, effects: &mut Effects) {
     let Some(own) = &replica.memory.reminders.own else { return };
     if replica.ledger().lineage().last().is_some() && (own.voters.contains(&node) || own.founders.contains(&node)) {
@@ -148,7 +150,8 @@ pub(super) fn on_link(replica: &Replica, node: NodeId, effects: &mut Effects) {
     }
 }
 
-/// Asks a group that reports its position from a node in no known group. It gets no reports from here, so it cannot notice a loss.
+/// Asks a group that reports its position from a node in no known group. It gets no reports from here, so it cannot
+/// notice a loss.
 pub(super) fn on_report(replica: &Replica, from: Address, effects: &mut Effects) {
     let reminders = &replica.memory.reminders;
     if reminders.is_cold_start && reminders.may_be_new_voter(from.node, replica.common.now) {

@@ -1,6 +1,6 @@
 //! Reports the applied members to the leader and to the node's cluster map, once they are on disk; and the access list.
 //!
-//! Replicas are deleted because of these reports. So a report must stay true after a loss of power (hazard G36).
+//! Replicas are deleted because of these reports. So a report must stay true after a loss of power.
 
 use crate::ids::{GroupId, ReplicaId, Slot};
 use crate::ledger::Ledger;
@@ -20,7 +20,7 @@ pub(super) struct MembersReport {
     version: ReplicaId,
     // The version of the members in the node's cluster map, once the node has told it.
     mapped: Option<ReplicaId>,
-    // The group's format level in that map.
+    // The group's format version in that map.
     level: u8,
     // The next report, which is due when the disk has this chosen length.
     next: Option<(Slot, GroupFact)>,
@@ -30,16 +30,16 @@ pub(super) struct MembersReport {
 }
 
 impl MembersReport {
-    /// The version of the last members that a restart would find, in the log and in the node's cluster map. An older map may
-    /// still make the node delete this replica, so it must not become a voter yet. A witness applies no members, and only has
-    /// the map.
+    /// The version of the last members that a restart would find, in the log and in the node's cluster map. An older
+    /// map may still make the node delete this replica, so it must not become a voter yet. A witness applies no
+    /// members, and only has the map.
     pub(super) fn version(&self, is_witness: bool) -> ReplicaId {
         let applied = if is_witness { ReplicaId(u32::MAX) } else { self.version };
         self.mapped.map_or(applied, |mapped| mapped.min(applied))
     }
 
-    /// The group's format level in the node's cluster map; 0 until the node has told it. A replica that does not know that level
-    /// cannot learn of it from the log.
+    /// The group's format version in the node's cluster map; 0 until the node has provided it. A replica that does not
+    /// know that version cannot learn of it from the log.
     pub(super) fn level(&self) -> u8 {
         self.level
     }
@@ -95,8 +95,8 @@ impl MembersReport {
             self.version = fact.version;
             cx.effects.push(Effect::Group(fact));
         }
-        // It is chosen, so it need not wait for this replica's disk. The node believes its replicas, so the log of a data group must
-        // not speak for the placement group (hazard D19).
+        // It is chosen, so it need not wait for this replica's disk. The node believes its replicas, so the log of a
+        // data group must not speak for the placement group.
         let is_new = |version: AccessVersion| version.group == cx.common.config.group && version.number > self.access;
         if let Some(list) = ledger.catalog().access.as_ref().filter(|list| is_new(list.version)) {
             self.access = list.version.number;

@@ -1,5 +1,6 @@
-//! Queues the [calls of reports](crate::message::report), and answers them between two entries, whether this node leads or not. All
-//! that it keeps for readers is the names of their ledgers' accounts, as long as the node has memory to spare.
+//! Queues the [calls of reports](crate::message::report), and answers them between two entries, whether this node leads
+//! or not. All that it keeps for readers is the names of their ledgers' accounts, as long as the node has memory to
+//! spare.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +17,15 @@ use crate::role::MemoryState;
 use crate::time::{Span, Time};
 use crate::wire::codec::Nothing;
 
-/// Minimum interval between two pages of all reports together. A page takes about half of it, so payments keep the rest.
+/// Minimum interval between two pages of all reports together. A page takes about half of it, so payments keep the
+/// rest.
 const PAGE_EVERY: Span = Span::from_millis(1);
 /// How long a ledger's names are kept after their last use.
 const NAMES_LIFETIME: Span = Span::from_millis(3_600_000);
 /// Maximum number of ledgers with names in memory. The one that was used least recently makes room.
 const LEDGERS_LIMIT: usize = 256;
-/// The bytes that names may take while memory is low, for each part of the ledger's tables: 8 MiB with the default number.
+/// The bytes that names may take while memory is low, for each part of the ledger's tables: 8 MiB with the default
+/// number.
 const SPARE_BYTES_PER_PART: usize = 8 << 10;
 /// Memory counts as low for this long after it was. Otherwise names would be dropped and reloaded in an endless loop.
 const LOW_MEMORY_LASTS: Span = Span::from_millis(60_000);
@@ -35,8 +38,8 @@ pub(super) struct Reports {
     // By ledger, with the time of their last use.
     names: BTreeMap<u32, (Names, Time)>,
     low_until: Time,
-    // The ledgers whose names were dropped since memory became low. A reader gives up only when all replicas refuse, so they must not
-    // take turns in loading again.
+    // The ledgers whose names were dropped since memory became low. A reader gives up only when all replicas refuse, so
+    // they must not take turns in loading again.
     dropped: BTreeSet<u32>,
 }
 
@@ -85,7 +88,7 @@ impl Reports {
         self.trim(config, now);
     }
 
-    /// Drops the largest tables while memory is low, long before the node would refuse writes (hazard R34).
+    /// Drops the largest tables while memory is low, long before the node would refuse writes.
     fn trim(&mut self, config: &ReplicaConfig, now: Time) {
         if now >= self.low_until {
             self.dropped.clear();
@@ -112,7 +115,7 @@ mod tests {
     use crate::role::{Effect, Effects};
     use crate::wire::codec::to_vec;
 
-    /// A replica with one named account in ledger 1, and no room for names while memory is low.
+    /// A replica with one named account in ledger 1, and no space for names while memory is low.
     struct Served(Reports, Ledger, Common);
 
     impl Served {

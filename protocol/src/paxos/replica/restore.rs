@@ -6,7 +6,7 @@
 //! entries. Nothing of this has to be written: it takes its own snapshot as soon as possible, and starts over if it
 //! crashes before.
 //!
-//! Until then it cannot serve anything from its state, and does not stand for election, because a leader must have
+//! Until then it cannot serve anything from its state, and does not campaign, because a leader must have
 //! applied the chosen entries. It takes the current members from messages, because the ones in the entries on its way
 //! are outdated.
 
@@ -15,7 +15,7 @@ use crate::role::{Effects, Event};
 
 use super::{Replica, holes};
 
-/// Whether the state ends before the own log begins.
+/// Whether the state ends before the local log begins.
 pub(super) fn lacks_state(replica: &Replica) -> bool {
     replica.executor.ledger.applied() < replica.snapshots.start() && !replica.common.is_witness()
 }
@@ -26,7 +26,8 @@ pub(super) fn lacks_from(replica: &Replica) -> Slot {
 }
 
 impl Replica {
-    /// Whether the next entry to apply is not in the own log: the state ends before that begins, or at a [hole](super::holes).
+    /// Whether the next entry to apply is not in the local log: the state ends before that begins, or at a
+    /// [hole](super::holes).
     pub(super) fn is_restoring(&self) -> bool {
         lacks_state(self) || self.learner.holes.needs(self.executor.ledger.applied())
     }
@@ -235,8 +236,8 @@ mod tests {
         }
     }
 
-    /// Starts a replica with the whole log, of which its disk gives `entries`, `part` at a time. It gets no other inputs. Returns
-    /// the first slot of each read, with the number of entries that were applied by then.
+    /// Starts a replica with the whole log, of which its disk gives `entries`, `part` at a time. It gets no other
+    /// inputs. Returns the first slot of each read, with the number of entries that were applied by then.
     fn read_back(entries: &[Bytes], part: usize) -> (Replica, Vec<(Slot, Slot)>) {
         let me = Address { node: config().node, group: GROUP, role: RoleKind::Replica };
         let mut replica =

@@ -1,10 +1,11 @@
 //! Repairs the history with the rows of other replicas, and lends them its own.
 //!
-//! One damaged file is repaired at a time, first the one that an entry waits for. An *attempt* reads what is left of it, asks each
-//! full replica in turn for every chunk with a hole, and writes a [new file](crate::lsm::repair). That needs no leader, no progress in
-//! applying, and not the thread of long merges (hazard D6). Holes that stay are tried again for ever, with growing pauses.
+//! One damaged file is repaired at a time, first the one that an entry waits for. An *attempt* reads what is left of
+//! it, asks each full replica in turn for every chunk with a hole, and writes a [new file](crate::lsm::repair). That
+//! needs no leader, no progress in applying, and not the thread of long merges. Holes that stay are tried again
+//! forever, with growing pauses.
 //!
-//! A chunk with gaps is only used once the entries that allow them are applied here (hazard D3). If a hole keeps this replica from
+//! A chunk with gaps is only used once the entries that allow them are applied here. If a hole keeps this replica from
 //! getting there, it installs another's snapshot over its own rows, and repairs then.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +27,8 @@ use crate::placement::cluster::GroupFact;
 use crate::role::{Effect, Effects, Event};
 use crate::time::{Span, Time};
 
-/// How long an attempt waits for a response, and the pause after it. Both double with each failure, [`DOUBLINGS`] times.
+/// How long an attempt waits for a response, and the pause after it. Both double with each failure, [`DOUBLINGS`]
+/// times.
 const TIMEOUT: Span = Span::from_millis(200);
 const PAUSE: Span = Span::from_millis(100);
 const DOUBLINGS: u32 = 5;
@@ -63,7 +65,8 @@ struct Progress {
     since: Time,
     failures: u32,
     next: Time,
-    /// The chunks of which no replica had a copy in the last attempt, and those for which that has been confirmed by another.
+    /// The chunks of which no replica had a copy in the last attempt, and those for which that has been confirmed by
+    /// another.
     denied: BTreeSet<u64>,
     lost: BTreeSet<u64>,
 }
@@ -193,7 +196,7 @@ impl RowRepair {
         let files = ledger.files();
         let is_awaited = |(log, part)| files.origin_of(log, part).map(|(number, _)| number) == files.awaited();
         let rows = self.open.iter().filter(|((_, part), _)| matches!(part, Part::Rows(_)));
-        let next = rows.min_by_key(|(file, it)| (it.next.max(now), !is_awaited(**file), it.next));
+        let next = rows.min_by_key(|(file, progress)| (progress.next.max(now), !is_awaited(**file), progress.next));
         let Some((&(log, Part::Rows(batch)), progress)) = next else { return };
         if now < progress.next {
             self.wake = Some(progress.next);
@@ -258,8 +261,8 @@ impl RowRepair {
         true
     }
 
-    /// Ends the requests of an attempt, and returns the chunks that are lost. That takes two attempts in which none of the `members`
-    /// had a copy, because one may be repaired while another is damaged.
+    /// Ends the requests of an attempt, and returns the chunks that are lost. That takes two attempts in which none of
+    /// the `members` had a copy, because one may be repaired while another is damaged.
     fn judge(&mut self, file: (Log, Part), asking: &Asking, members: &[NodeId], cx: &mut Context<'_>) -> BTreeSet<u64> {
         let now = cx.common.now;
         let open = asking.patch.open_chunks();
@@ -273,6 +276,7 @@ impl RowRepair {
         let denied: BTreeSet<u64> = hopeless().filter(|at| members.iter().all(|node| has_none(*at, *node))).collect();
         let is_lost = |at: &u64| progress.lost.contains(at) || denied.contains(at) && progress.denied.contains(at);
         let lost: BTreeSet<u64> = hopeless().filter(is_lost).collect();
+
         if let Some(first) = lost.difference(&progress.lost).next() {
             cx.effects.note(Event::RowsLost, format!("{}, in the chunk at {first}", file.0.name()));
         }
@@ -286,7 +290,8 @@ impl RowRepair {
 
     /// The members by the applied entries or by the map, whichever are newer.
     pub(super) fn newest(&self, ledger: &Ledger, config: &ReplicaConfig) -> Option<GroupFact> {
-        let applied = ledger.view().members().map(|it| GroupFact::of(config.group, config.founders.clone(), it));
+        let applied =
+            ledger.view().members().map(|members| GroupFact::of(config.group, config.founders.clone(), members));
         applied.into_iter().chain(self.mapped.clone()).max_by_key(|fact| fact.version)
     }
 
@@ -327,6 +332,7 @@ pub(super) fn go_on(replica: &mut Replica, effects: &mut Effects) {
     if damaged.is_empty() && repair.open.is_empty() && repair.replaced.is_none() {
         return;
     }
+
     repair.wake = None;
     repair.skip.take_if(|slot| *slot <= ledger.applied() || damaged.is_empty());
     repair.take_stock(&damaged, ledger, cx);
@@ -341,6 +347,7 @@ pub(super) fn go_on(replica: &mut Replica, effects: &mut Effects) {
     if repair.attempt.is_none() {
         repair.begin(ledger, cx);
     }
+
     let is_idle = repair.attempt.is_none();
     if repair.replaced.take_if(|since| is_idle || cx.common.now.since(*since) >= SNAPSHOT_DELAY).is_some() {
         replica.snapshots.on_files_replaced(replica.transfer.is_idle(), cx.effects);
@@ -379,7 +386,8 @@ pub(super) fn on_fetch(replica: &mut Replica, node: NodeId, fetch: &FetchRows, e
     }
 }
 
-/// Whether a piece belongs to a snapshot that gets this replica past a hole. Begins to fetch it if the piece is an offer.
+/// Whether a piece belongs to a snapshot that gets this replica past a hole. Begins to fetch it if the piece is an
+/// offer.
 pub(super) fn skips_with(replica: &mut Replica, node: NodeId, piece: &SnapshotPiece) -> bool {
     let is_wanted = replica.learner.rows.skip.is_some_and(|slot| slot <= piece.slot);
     // A leader's roles need the outputs of all entries. It steps down while an entry waits.

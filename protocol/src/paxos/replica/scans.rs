@@ -152,18 +152,18 @@ mod tests {
         let own = Address { node: NodeId(1), group: genesis().group, role: RoleKind::Replica };
         let mut effects = Effects::new(own);
         replica.step(Time(1), input, &mut effects);
-        let mut told = None;
+        let mut reported = None;
         let mut again = false;
         while let Some(effect) = effects.pop() {
             match effect {
                 Effect::Reply { response: Response::Operator(OperatorAnswer::Totals(totals)), .. } => {
-                    told = Some(totals)
+                    reported = Some(totals)
                 }
                 Effect::Continue => again = true,
                 _ => {}
             }
         }
-        (told, again)
+        (reported, again)
     }
 
     fn ask() -> Input {
@@ -191,8 +191,9 @@ mod tests {
         step(&mut replica, Input::Turn);
         assert!(replica.executor.ledger.is_busy(), "half of the entry is applied");
         assert_eq!(step(&mut replica, ask()).0, None);
-        let told = (0..20).find_map(|_| step(&mut replica, Input::Turn).0).expect("the totals follow after the entry");
-        assert_eq!((told.applied, told.ids), (Slot(1), 1000));
+        let reported =
+            (0..20).find_map(|_| step(&mut replica, Input::Turn).0).expect("the totals follow after the entry");
+        assert_eq!((reported.applied, reported.ids), (Slot(1), 1000));
     }
 
     #[test]
@@ -202,12 +203,12 @@ mod tests {
         assert_eq!(step(&mut replica, ask()).0, None, "the second request waits for the next totals");
         step(&mut replica, Input::Turn);
         step(&mut replica, Input::Fetched { start: Slot(0), entries: vec![entry()] });
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for _ in 0..30 {
             let (totals, again) = step(&mut replica, Input::Turn);
-            told.extend(totals.map(|totals| (totals.applied, replica.ledger().applied())));
-            assert!(again || told.len() == 2, "the replica requests turns while a client waits");
+            reported.extend(totals.map(|totals| (totals.applied, replica.ledger().applied())));
+            assert!(again || reported.len() == 2, "the replica requests turns while a client waits");
         }
-        assert_eq!(told, [(Slot(0), Slot(1)), (Slot(1), Slot(1))]);
+        assert_eq!(reported, [(Slot(0), Slot(1)), (Slot(1), Slot(1))]);
     }
 }

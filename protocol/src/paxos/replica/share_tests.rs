@@ -72,7 +72,8 @@ fn user(number: u64, role: UserRole, ledger: u32) -> Grant {
     Grant::new(format!("user{number}").parse().unwrap(), &[role], Some(vec![ledger]), None).unwrap()
 }
 
-/// Handles an input, and for a turn all that it asks for. Returns each response's connection, and whether it is an answer.
+/// Handles an input, and for a turn all that it asks for. Returns each response's connection, and whether it is an
+/// answer.
 fn step(replica: &mut Replica, now: Time, input: Input) -> Vec<(u64, bool)> {
     let mut responses = Vec::new();
     let mut next = Some(input);

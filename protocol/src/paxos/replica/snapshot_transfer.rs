@@ -85,14 +85,15 @@ impl InTransit {
         self.stored.retained_since
     }
 
-    /// The format level of the snapshot at which the log begins. A witness has no state that a later build would have to read.
+    /// The format version of the snapshot at which the log begins. A witness has no state that a later build would have
+    /// to read.
     pub(super) fn stored_level(&self, common: &Common) -> u8 {
         if common.is_witness() { common.config.known_level } else { self.stored.level }
     }
 
-    /// The group's first entry has this level, so the log has nothing older, even without a snapshot.
-    pub(super) fn on_founded(&mut self, level: u8) {
-        self.stored.level = self.stored.level.max(level);
+    /// Records the format version of the group's first entry. The log has nothing older, even without a snapshot.
+    pub(super) fn on_founded(&mut self, version: u8) {
+        self.stored.level = self.stored.level.max(version);
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -149,21 +150,23 @@ impl InTransit {
         self.known = None;
     }
 
-    /// The bytes of history that a fetch of the snapshot at `slot` need not write again. `own` is the state that it will
-    /// replace.
+    /// The bytes of history that a fetch of the snapshot at `slot` need not write again. `own` is the state that it
+    /// will replace.
     fn reused_bytes(&self, slot: Slot, own: &Ledger) -> u64 {
         let fetched = match &self.state {
-            SnapshotTransfer::Fetching(fetching) => fetching.loader.files().map(|it| (fetching.loader.slot(), it)),
+            SnapshotTransfer::Fetching(fetching) => {
+                fetching.loader.files().map(|files| (fetching.loader.slot(), files))
+            }
             _ => self.known.as_ref().map(|(at, rows)| (*at, rows.files())),
         };
         // Only rows that `accept` keeps count, and only their files: rows in memory still need room.
         let kept = fetched.filter(|(at, files)| !self.refused && *at <= slot && files.rows() > own.files().rows());
-        // The fetched rows begin with the own ones, so a sum would count those twice.
+        // The fetched rows begin with this node's ones, so a sum would count those twice.
         kept.map_or(0, |(_, files)| files.size().0).max(own.files().disk_bytes())
     }
 
-    /// Accepts another replica's offer of a snapshot, unless another transfer is in progress. `own` is the state that it
-    /// will replace.
+    /// Accepts another replica's offer of a snapshot, unless another transfer is in progress. `own` is the state that
+    /// it will replace.
     fn accept(&mut self, node: NodeId, offer: &SnapshotPiece, own: &Ledger, cx: &mut Context<'_>) {
         let SnapshotPiece { slot, version, .. } = *offer;
         match &self.state {
@@ -208,6 +211,7 @@ impl InTransit {
         if loader.flush_lags() {
             return None; // The piece will be requested again.
         }
+
         if loader.lacks_rows() {
             cx.effects.trace(Event::SnapshotRows, || format!("{} at {}", message.slot, message.offset));
         }
@@ -237,12 +241,12 @@ impl InTransit {
         }
     }
 
-    /// Handles a completely fetched state. The own log begins at `start`.
+    /// Handles a completely fetched state. The local log begins at `start`.
     fn on_fetched(&mut self, mut ledger: Box<Ledger>, start: Slot, effects: &mut Effects) {
         assert!(matches!(self.state, SnapshotTransfer::Fetching(_)), "the state was requested");
         self.known = None;
         if ledger.applied() < start {
-            // It only leads up to the own log, and no restart will begin with it, so it need not be durable.
+            // It only leads up to the local log, and no restart will begin with it, so it need not be durable.
             self.state = SnapshotTransfer::Ready(ledger);
             return effects.push(Effect::Continue);
         }
@@ -339,6 +343,7 @@ impl Replica {
         if !is_wanted || !is_newer && !skips {
             return;
         }
+
         self.learner.holes.on_offer();
         let cx = &mut self.common.with(effects);
         // It reuses the own history or the rows fetched so far, and needs some room for each piece.

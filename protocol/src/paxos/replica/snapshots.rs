@@ -8,8 +8,13 @@
 //!
 //! **Sending one.** A replica that no longer has the requested entries offers its snapshot instead. The other replica
 //! requests it piece by piece, each with a checksum, and repeats requests for lost pieces. Meanwhile no newer snapshot
-//! replaces this one, unless it turns out to be damaged; the state itself is in memory. A replica that keeps starting over loses
-//! that privilege, because repairs and the deletion of the node's log wait for the next snapshot.
+//! replaces this one, unless it turns out to be damaged; the state itself is in memory. A replica that keeps starting
+//! over loses that privilege, because repairs and the deletion of the node's log wait for the next snapshot.
+//!
+//! # Invariants
+//!
+//! - A snapshot contains only chosen entries.
+//! - The log's start only moves to a snapshot that is durable, so a crash never leaves a gap between the two.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,14 +41,14 @@ use super::common::{Common, Context};
 
 /// A snapshot that was requested this recently is not replaced, unless the log gets very long.
 const HOLD: Span = Span::from_millis(1_000);
-/// The number of offers of one snapshot that hold it, and of attempts by one replica to fetch it.
+/// The number of offers of one snapshot, and of attempts by one replica to fetch it, that keep it from being replaced.
 const HOLD_LIMIT: u8 = 16;
 /// A group with history files takes a snapshot at least this often, unless it has applied nothing.
 const DAY: Span = Span::from_millis(86_400_000);
 /// Maximum number of requests for pieces that wait for the disk.
 const READ_LIMIT: usize = 16;
 
-/// Minimum bytes for which a move or a sweep causes a snapshot.
+/// Minimum bytes for which a move or a garbage collection causes a snapshot.
 const WORTH_FREEING: u64 = 1 << 20;
 /// The bytes of a history row in a snapshot, about.
 const ROW_BYTES: u64 = 45;
@@ -59,7 +64,7 @@ pub(super) struct OwnSnapshots {
     applied: u64,
     // Those before the snapshot that is being written. The log has them until it is durable.
     covered: u64,
-    // The size of the last snapshot with its twin; unknown after a start.
+    // The size of the last snapshot with its mirror; unknown after a start.
     size: u64,
     // Whether the node's log needs a new snapshot of this group.
     due: bool,
@@ -67,7 +72,8 @@ pub(super) struct OwnSnapshots {
     sending: Sending,
     // How often this process has begun to replace a snapshot by one of the same slot, and whether it is doing so.
     rewrites: (u64, bool),
-    // Whether it has files that a sweep or a repair has replaced. The next one is then due, even at the same slot.
+    // Whether it has files that garbage collection or a repair has replaced. The next one is then due, even at the same
+    // slot.
     is_swept: bool,
     // Whether one is due or being written that frees disk space after a move.
     is_freeing: bool,
@@ -90,7 +96,7 @@ struct Damage {
 }
 
 impl Damage {
-    /// Returns whether this is new.
+    /// Records damage, and returns whether it is new.
     fn note(&mut self) -> bool {
         let is_new = !std::mem::replace(&mut self.is_open, true);
         self.found += u64::from(is_new);
@@ -221,8 +227,8 @@ impl OwnSnapshots {
         effects.trace(Event::SnapshotDue, || format!("{} bytes after the last", self.applied));
     }
 
-    /// The snapshot links damaged files that the history no longer uses. So may one that is being written, unless the transfer
-    /// `is_idle`.
+    /// The snapshot links damaged files that the history no longer uses. So may one that is being written, unless the
+    /// transfer `is_idle`.
     pub(super) fn on_files_replaced(&mut self, is_idle: bool, effects: &mut Effects) {
         if self.start > Slot(0) || !is_idle {
             self.is_swept = true;
@@ -236,11 +242,11 @@ impl OwnSnapshots {
         self.due |= self.applied.saturating_add(self.size) >= WORTH_FREEING.min(common.config.snapshot_every);
     }
 
-    /// Continues the clean-up of the history, which may make a snapshot due.
+    /// Continues the garbage collection of the history, which may make a snapshot due.
     pub(super) fn clean_up(&mut self, ledger: &mut Ledger, cx: &mut Context<'_>) {
-        let Some(wish) = self.cleaner.go_on(ledger, self.size, cx) else { return };
+        let Some(request) = self.cleaner.go_on(ledger, self.size, cx) else { return };
         self.on_move_ended(cx.common);
-        self.is_swept |= match wish {
+        self.is_swept |= match request {
             Wish::AfterMoves => false,
             Wish::Swept(bytes) => bytes >= WORTH_FREEING.min(cx.common.config.snapshot_every),
             Wish::Now => true,
@@ -248,7 +254,7 @@ impl OwnSnapshots {
         self.is_freeing |= self.is_swept || self.due && ledger.applied() > self.start;
     }
 
-    /// The replica's disk space and clean-up, for operators.
+    /// The replica's disk space and garbage collection, for operators.
     pub(super) fn history_status(&self, ledger: &Ledger, rows_read: u64) -> HistoryStatus {
         let (files, rows) = ledger.files().size();
         let is_unknown = self.size == 0 && self.start > Slot(0);
@@ -257,26 +263,26 @@ impl OwnSnapshots {
         HistoryStatus { disk_bytes: files + snapshot + self.covered + self.applied, rows_read, is_cleaning }
     }
 
-    /// Whether the node's log has asked for that since the last call.
+    /// Whether the node's log has asked for a snapshot since the last call.
     pub(super) fn take_due(&mut self) -> bool {
         std::mem::take(&mut self.due)
     }
 
     /// Whether to take the next snapshot at this applied length.
     fn is_due(&self, applied: Slot, common: &Common) -> bool {
-        let patience = self.patience(common);
-        let held = self.sending.is_held(common.now) && self.applied / 4 < patience;
+        let interval = self.patience(common);
+        let is_pinned = self.sending.is_held(common.now) && self.applied / 4 < interval;
         self.damage.is_urgent
             || self.damage.is_open
-            || !held && (self.is_swept || (self.applied >= patience || self.due) && applied > self.start)
+            || !is_pinned && (self.is_swept || (self.applied >= interval || self.due) && applied > self.start)
     }
 
     /// The number of bytes to apply between two snapshots. Replicas take turns, and the leader comes last.
     fn patience(&self, common: &Common) -> u64 {
         let Some(Members { voters: nodes, .. }) = common.membership.known() else { return u64::MAX };
-        let place = |node: NodeId| nodes.iter().position(|other| other.node == node).unwrap_or(0);
-        let leader = common.leader_node().map_or(0, place);
-        let turn = (place(common.config.node) + nodes.len() - leader - 1) % nodes.len();
+        let position = |node: NodeId| nodes.iter().position(|other| other.node == node).unwrap_or(0);
+        let leader = common.leader_node().map_or(0, position);
+        let turn = (position(common.config.node) + nodes.len() - leader - 1) % nodes.len();
         self.patience_of(common.config.snapshot_every, turn, nodes.len())
     }
 
@@ -354,17 +360,18 @@ impl Replica {
     pub(super) fn take_snapshot(&mut self, effects: &mut Effects) {
         let slot = self.executor.ledger.applied();
         let is_busy = self.executor.ledger.is_busy() || !self.transfer.is_idle() || self.is_restoring();
-        let level = self.executor.ledger.level();
-        // A snapshot follows each raise, so that a later build need not read entries and snapshots of the level before.
-        let is_raised = level > self.transfer.stored_level(&self.common);
+        let version = self.executor.ledger.level();
+        // A snapshot follows each finalized upgrade, so that a later build need not read the previous format version.
+        let is_upgraded = version > self.transfer.stored_level(&self.common);
         let is_repair = self.learner.holes.are_repaired_at(slot, self.snapshots.start);
-        if is_busy || !is_raised && !is_repair && !self.snapshots.is_due(slot, &self.common) {
+        if is_busy || !is_upgraded && !is_repair && !self.snapshots.is_due(slot, &self.common) {
             return;
         }
         let files = self.executor.ledger.files();
         if planted!(Bug::HoleStopsSnapshots => !files.holes().is_empty(), else files.has_unlinked_holes()) {
             return;
         }
+
         self.snapshots.damage.is_urgent = false;
         self.snapshots.due = false;
         self.snapshots.is_swept = false;
@@ -374,6 +381,7 @@ impl Replica {
             self.snapshots.rewrites = (self.snapshots.rewrites.0 + 1, true);
         }
         self.snapshots.cleaner.on_snapshot();
+
         self.transfer.begin_writing(&self.executor.ledger);
         let snapshot = self.executor.ledger.snapshot();
         if snapshot.files().next().is_some() {
@@ -400,8 +408,9 @@ impl Replica {
     }
 }
 
-/// Makes a snapshot due once a day. The scrubber only reads the files that a snapshot links, so those of a quiet group could otherwise
-/// decay on all replicas, until a snapshot links them and releases the entries from which a start would rebuild them.
+/// Makes a snapshot due once a day. The scrubber only reads the files that a snapshot links, so those of a quiet group
+/// could otherwise rot on all replicas, until a snapshot links them and releases the entries from which a start would
+/// rebuild them.
 pub(super) fn on_time(replica: &mut Replica, now: Time, effects: &mut Effects) {
     if is_another_day(replica.common.now, now) && replica.executor.ledger.files().size().0 > 0 {
         replica.snapshots.on_due(effects);
@@ -413,7 +422,8 @@ fn is_another_day(before: Time, now: Time) -> bool {
     before.0 / DAY.0 < now.0 / DAY.0
 }
 
-/// Handles a snapshot that has met a hole. One of the own state is taken again after the repair; a fetched one is fetched again.
+/// Handles a snapshot that has met a hole. One of the own state is taken again after the repair; a fetched one is
+/// fetched again.
 pub(super) fn on_abandoned(replica: &mut Replica, effects: &mut Effects) {
     let snapshots = &mut replica.snapshots;
     if replica.transfer.on_abandoned() {
@@ -431,7 +441,8 @@ mod tests {
     #[test]
     fn each_day_begins_once_however_often_the_replica_steps() {
         for step in [DAY.0 / 1_000, DAY.0 / 3, DAY.0] {
-            let days = (0..3 * DAY.0 / step).filter(|it| is_another_day(Time(it * step), Time((it + 1) * step)));
+            let days =
+                (0..3 * DAY.0 / step).filter(|index| is_another_day(Time(index * step), Time((index + 1) * step)));
             assert_eq!(days.count(), 3);
         }
     }
@@ -449,14 +460,15 @@ mod tests {
             }
             held
         };
-        let start_over = |it: &mut Sending, now: Time| {
-            it.on_fetch(NodeId(1), 0, now);
-            it.on_fetch(NodeId(1), 64, now);
+        let start_over = |sending: &mut Sending, now: Time| {
+            sending.on_fetch(NodeId(1), 0, now);
+            sending.on_fetch(NodeId(1), 64, now);
         };
         for _ in 0..2 {
             assert_eq!(holds(&mut sending, &Sending::on_offer), u32::from(HOLD_LIMIT));
             assert_eq!(holds(&mut sending, &start_over), u32::from(HOLD_LIMIT));
-            assert_eq!(holds(&mut sending, &|it, now| it.on_fetch(NodeId(2), 64, now)), 300, "one long attempt");
+            let continue_fetch = |sending: &mut Sending, now: Time| sending.on_fetch(NodeId(2), 64, now);
+            assert_eq!(holds(&mut sending, &continue_fetch), 300, "one long attempt");
             sending.on_replaced();
         }
     }

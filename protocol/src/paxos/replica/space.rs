@@ -1,8 +1,9 @@
 //! Prevents a replica from filling the disk, which would also stop the node's other groups.
 //!
-//! No replica fetches a snapshot that the disk cannot hold. One that does not vote also leaves the node's reserve alone: it takes
-//! no entries until there is room again. A voter stops only when its disk is exhausted, and only while its leader says
-//! that the group can do without it. Ignoring entries is always safe, because the network may lose them, too.
+//! No replica fetches a snapshot that the disk cannot hold. One that does not vote also leaves the node's reserve
+//! alone: it takes no entries until there is space again. A voter stops only when its disk is exhausted, and only while
+//! its leader says that the group can do without it. Ignoring entries is always safe, because the network may lose
+//! them, too.
 
 use crate::ledger::{compress_history, history_rows, limit_backlog};
 use crate::message::PaxosMessage;
@@ -32,13 +33,14 @@ pub(super) fn on_disk(replica: &mut Replica, disk: FreeSpace, effects: &mut Effe
     }
 }
 
-/// Handles a report about the node's memory. An idle group compresses its newest rows, which no flush will take, a chunk at a time.
+/// Handles a report about the node's memory. An idle group compresses its newest rows, which no flush will take, a
+/// chunk at a time.
 pub(super) fn on_memory(replica: &mut Replica, memory: MemoryState) {
     replica.local_reads.reports.on_memory(memory, &replica.common.config, replica.common.now);
     let space = &mut replica.common.space;
     let ledger = &mut replica.executor.ledger;
     space.is_memory_full = memory.is_full;
-    // Reads wait for applying, so it must not wait for a flush that has no room, as long as memory can hold the rows.
+    // Reads wait for applying, so it must not wait for a flush that has no space, as long as memory can hold the rows.
     let waits_for_flushes = memory.is_low || !space.disk.pressure().is_full();
     limit_backlog(ledger, waits_for_flushes.then_some(memory.backlog));
     let rows = history_rows(ledger);
@@ -84,13 +86,13 @@ impl Common {
         is_excused || self.is_spare() && self.space.disk.room() == 0
     }
 
-    /// Whether a message has entries for which this replica has no room.
+    /// Whether a message has entries for which this replica has no space.
     pub(super) fn has_no_room_for(&self, message: &PaxosMessage) -> bool {
         use PaxosMessage::{Accept, ChosenEntries, Synchronise};
         matches!(message, Accept(_) | Synchronise(_) | ChosenEntries(_)) && self.is_out_of_room()
     }
 
-    /// The bytes that this replica lacks to continue copying; 0 if it has room.
+    /// The bytes that this replica lacks to continue copying; 0 if it has space.
     pub(super) fn lacks_space(&self) -> u64 {
         let wanted = self.space.wanted.max(self.is_out_of_room().into());
         if wanted == 0 { 0 } else { self.lacks(wanted) }

@@ -1,5 +1,5 @@
-//! Queues the [calls of the change stream](crate::message::changes), and answers them between two entries, whether this node leads
-//! or not. Nothing else is kept for a reader, so one that is slow or gone costs nothing (hazards B9, B10).
+//! Queues the [calls of the change stream](crate::message::changes), and answers them between two entries, whether this
+//! node leads or not. Nothing else is kept for a reader, so one that is slow or gone costs nothing.
 
 use std::collections::VecDeque;
 
@@ -24,7 +24,7 @@ const ROWS_PER_PART: usize = 2;
 /// With very few parts, as in the simulator, smaller pages would keep a reader from ever catching up.
 pub(super) const LEAST_ROWS: usize = 64;
 
-/// Calls that are not answered yet. Users take turns, at their [pace].
+/// Calls that are not answered yet. Users take turns, as far as their read throttle allows.
 #[derive(Clone, Debug)]
 pub(super) struct Calls<C> {
     calls: Turns<Option<UserName>, VecDeque<(Origin, C, Grant)>>,
@@ -60,7 +60,8 @@ impl<C> Calls<C> {
         self.calls.push(user, |queue| queue.push_back((origin, call, by)));
     }
 
-    /// The call whose turn it is; none before `earliest`. Within an entry there is only one while that entry waits for the disk.
+    /// The call whose turn it is; none before `earliest`. Within an entry there is only one while that entry waits for
+    /// the disk.
     pub(super) fn next(&mut self, ledger: &Ledger, earliest: Time, common: &Common) -> Option<(Origin, C, Grant)> {
         if ledger.is_busy() && !ledger.view().awaits_disk() {
             return None;
@@ -100,9 +101,8 @@ impl Streams {
         let rows = (config.parts * ROWS_PER_PART).max(LEAST_ROWS);
         let (answer, spent) = effort::measure(|| {
             if ledger.is_busy() {
-                Err(Why::Lagging)
+                Err(Why::Lagging) // The disk may take long.
             } else {
-                // The disk may take long.
                 or_lagging(|| ledger.changes(&call, &by, &config.genesis, rows))
             }
         });

@@ -1,15 +1,16 @@
 //! A witness: a voter that keeps the newest entries, but no state.
 //!
-//! With two full replicas it makes a group that survives the loss of any one node, at the price of two copies. It promises
-//! and accepts like every replica, so the argument for safety is unchanged. It applies nothing, and so it knows no members,
-//! serves no reads and never leads.
+//! With two full replicas it makes a group that survives the loss of any one node, at the price of two copies. It
+//! promises and accepts like every replica, so the argument for safety is unchanged. It applies nothing, and so it
+//! knows no members, serves no reads and never leads.
 //!
-//! It deletes an entry only when every full replica has it on disk, and knows that it is chosen. While one of them is away,
-//! the witness's log grows. If the other one is then lost, the one that returns fetches what it lacks from the witness.
+//! It deletes an entry only when every full replica has it on disk, and knows that it is chosen. While one of them is
+//! away, the witness's log grows. If the other one is then lost, the one that returns fetches what it lacks from the
+//! witness.
 //!
-//! A witness that has fallen behind a snapshot skips entries. Both full replicas have accepted those, but one may not know yet
-//! that they are chosen, and it cannot lead until it does. So the witness keeps the [`LogStart`] that identifies them, and
-//! passes it on instead of the entries.
+//! A witness that has fallen behind a snapshot skips entries. Both full replicas have accepted those, but one may not
+//! know yet that they are chosen, and it cannot lead until it does. So the witness keeps the [`LogStart`] that
+//! identifies them, and passes it on instead of the entries.
 
 use crate::ids::{NodeId, Slot};
 use crate::role::{Effects, Event};
@@ -41,13 +42,14 @@ pub(super) fn on_kept(
     }
 }
 
-/// Handles the response to a request for entries that `node` does not have: a full replica's to a witness, or a witness's.
+/// Handles the response to a request for entries that `node` does not have: a full replica's to a witness, or a
+/// witness's.
 ///
-/// This replica may have accepted them, perhaps as the only one that is left. A ballot has only one sequence, so it recognises
-/// them by their leader. A witness skips them only if the others have chosen a later entry without it, and therefore have all
-/// earlier ones.
+/// This replica may have accepted them, perhaps as the only one that is left. A ballot has only one sequence, so it
+/// recognises them by their leader. A witness skips them only if the others have chosen a later entry without it, and
+/// therefore have all earlier ones.
 pub(super) fn on_log_start(replica: &mut Replica, node: NodeId, other: LogStart, effects: &mut Effects) {
-    // A new voter asks around for its admission, without catching up from anyone (hazard G34).
+    // A new voter asks all its peers about its admission, so it has no single source.
     let is_asked = replica.learner.source().map_or(!replica.common.is_witness(), |source| source == node);
     let applied = replica.executor.ledger.applied();
     if applied < other.start {
@@ -59,6 +61,7 @@ pub(super) fn on_log_start(replica: &mut Replica, node: NodeId, other: LogStart,
     if other.start > other.applied || other.applied > LONGEST_LOG {
         return effects.note(Event::IgnoreMalformed, format!("no log begins at {}", other.start));
     }
+
     let leader = choose_like(replica, other.applied, other.leader);
     let acceptor = &mut replica.acceptor;
     let is_left_out =

@@ -9,8 +9,8 @@
 //! | `create NODE [witness]` | the node starts an empty replica |
 //! | `members NODE WORD NODE..` | an operator orders a change at the first node: `add`, `witness`, `read-only`, `remove`, each with nodes; `even`, `cancel` |
 //! | `version NODE new`, `version NODE old` | the node restarts with a program that knows the test level, or does not |
-//! | `raise NODE LEVEL`, `raised RESULT` | an operator orders a format level; the last response must have this result |
-//! | `level NODE LEVEL` | the node's applied state must have this format level |
+//! | `raise NODE LEVEL`, `raised RESULT` | an operator orders a format version; the last response must have this result |
+//! | `level NODE LEVEL` | the node's applied state must have this format version |
 //! | `map NODE VERSION [LEVEL]` | the node tells its replica which members its cluster map has; until then the map limits nothing |
 //! | `voters NODE` | shows the members that the node has applied |
 //! | `forks` | shows the nodes that report a fork or a stop |

@@ -1,7 +1,7 @@
 //! The steps of a move of accounts.
 //!
-//! The order has a number that follows from the event and the goal, and the source starts one move for each number. So any placer
-//! may repeat it.
+//! The order has a number that follows from the event and the goal, and the source starts one move for each number. So
+//! any placer may repeat it.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -75,7 +75,7 @@ fn start(goal: &AccountsGoal, order: Order, cx: &mut Context<'_>) -> Decision {
 fn watch(goal: &AccountsGoal, order: Order, cx: &mut Context<'_>) -> Decision {
     let from = goal.from;
     let to = goal.to;
-    let Some(running) = moves(from, cx)?.accounts.iter().find(|it| it.order == order.version) else {
+    let Some(running) = moves(from, cx)?.accounts.iter().find(|status| status.order == order.version) else {
         return Ok(ended(goal, outcome(order, cx)?));
     };
     let MoveStatus { phase, waits_for, .. } = running.progress;
@@ -115,7 +115,7 @@ fn outcome<'a>(order: Order, cx: &mut Context<'a>) -> Result<&'a AccountOrderSta
     status.ok_or_else(|| Progress::Silence(format!("{} has not said how a move of accounts has ended", order.group)))
 }
 
-/// How a step ends, if its move has. One that has left accounts behind counts as skipped, so that the event names them (hazard P16).
+/// How a step ends, if its move has. One that has left accounts behind counts as skipped, so that the event names them.
 fn ended(AccountsGoal { from, to, .. }: &AccountsGoal, status: &AccountOrderStatus) -> Progress {
     match (status.phase, status.cancelled) {
         (MovePhase::Done, _) if status.skipped.is_empty() => Progress::done(),

@@ -1,4 +1,4 @@
-//! The steps that found or close a group, or transfer its leadership. None of them can be undone.
+//! The steps that bootstrap or close a group, or transfer its leadership. None of them can be undone.
 
 use super::{Context, Decision, Progress, Report, no_leader};
 use crate::balancer::check_zones;
@@ -43,10 +43,10 @@ fn order_all<'a>(order: ClusterOrder, is_asked: impl Fn(NodeId) -> bool, cx: &mu
     tally
 }
 
-/// Reserves the group's id at a majority of the nodes, so that no second group gets it (hazard G43). Then founds the group, and
+/// Reserves the group's id at a majority of the nodes, so that no second group gets it. Then bootstraps the group, and
 /// waits for its first leader.
 pub(super) fn found(fact: &GroupFact, stage: &Stage, cx: &mut Context<'_>) -> Decision {
-    // A placement group is spread over the zones as well as its nodes allow, and must not be missing for their sake.
+    // The placement group is exempt from the zone rule: a badly spread one is better than none.
     if *stage == Stage::PLANNED && fact.is_data() && cx.around.map.group(fact.group).is_none() {
         cx.unless_forced(check_zones(cx.around.map, fact.group, &[], &fact.voters))?;
     }
@@ -89,7 +89,7 @@ pub(super) fn found(fact: &GroupFact, stage: &Stage, cx: &mut Context<'_>) -> De
     })
 }
 
-/// Closes a group that has no shards. Waits while another group may still need it (hazard G31).
+/// Closes a group that has no shards. Waits while another group may still need it.
 pub(super) fn close(group: GroupId, stage: &Stage, cx: &mut Context<'_>) -> Decision {
     // The group may have ended before it could respond.
     if cx.is_closed(group) || matches!(stage, Stage::Cancelling(_)) {
@@ -122,14 +122,14 @@ pub(super) fn close(group: GroupId, stage: &Stage, cx: &mut Context<'_>) -> Deci
 
 /// Closes a group that has never had a leader, and so has no shard, and no log in which it could close.
 ///
-/// Its first entry needs the promises of all founders, and a majority of them to be chosen. So it cannot begin while one is
-/// missing, and should that one return just now, the nodes that have seen the beginning refuse to abandon it.
+/// Its first entry needs the promises of all founders, and a majority of them to be chosen. So it cannot begin while
+/// one is missing, and should that one return just now, the nodes that have seen the beginning refuse to abandon it.
 pub(super) fn abandon(group: GroupId, stage: &Stage, cx: &mut Context<'_>) -> Decision {
     logged(group, stage)?;
     let founders = cx.around.map.group(group).map_or(&[][..], |fact| &fact.founders);
     let mut agreed = 0;
     let waiting = || Progress::Silence(format!("no node has confirmed the removal of {group}"));
-    // The founders first, because they would know of a beginning.
+    // Ask the founders first, because only they know whether an election has begun.
     for are_founders in [true, false] {
         let tally = order_all(ClusterOrder::AbandonGroup(group), |node| founders.contains(&node) == are_founders, cx);
         if tally.refusals.iter().any(|refusal| matches!(refusal, ClusterResult::InUse(_))) {

@@ -21,8 +21,8 @@ pub enum GoalRefusal {
     OtherRole(NodeId, MemberRole, MemberRole),
 }
 
-/// The order that a goal still needs, if any. The leader judges it again; it is judged here so that a dry run tells the truth,
-/// and a plan for several groups is refused before it has changed the first.
+/// The order that a goal still needs, if any. The leader validates it again. It is checked here so that a dry run is
+/// accurate, and a plan for several groups is refused before it changes the first one.
 ///
 /// # Errors
 /// Why the group cannot have these members, or not now.
@@ -62,7 +62,7 @@ pub fn members_order(
 pub fn check_members_zones(goal: &MembersGoal, members: &Members, map: &ClusterMap) -> Result<(), String> {
     let before: Vec<NodeId> = members.voters.iter().map(|member| member.node).collect();
     let after = goal.result(members).into_iter().filter(|(_, role)| *role != MemberRole::ReadOnly);
-    check_zones(map, goal.group, &before, &after.map(|(node, _)| node).into_iter().collect::<Vec<_>>())
+    check_zones(map, goal.group, &before, &after.map(|(node, _)| node).collect::<Vec<_>>())
 }
 
 /// Whether a group can work with these members.
@@ -143,7 +143,7 @@ struct Change<'a> {
 impl Change<'_> {
     /// The number of entries that a replica lacks, if the leader hears it.
     fn lag(&self, node: NodeId) -> Option<u64> {
-        self.followers.iter().find(|it| it.node == node && it.is_heard).map(|it| it.lag)
+        self.followers.iter().find(|follower| follower.node == node && follower.is_heard).map(|follower| follower.lag)
     }
 
     fn refused(&self, refusal: GoalRefusal) -> Progress {
@@ -174,18 +174,21 @@ impl Change<'_> {
                 cx.unless_forced(check_members_zones(self.goal, self.members, cx.around.map))?;
                 Progress::To(Stage::Sending(order))
             }
-            // These members have the order already.
+            // The group has already accepted such an order.
             Ok(None) => Progress::To(Stage::Running(Order { version: order.version.saturating_sub(1), ..order })),
-            Err(refusal) => match (self.refused(refusal), self.members.change.joining().find(|it| !is_heard(*it))) {
-                // No event may own that change, and then nothing ends it.
-                (Progress::Wait(text), Some(node)) => Progress::Silence(format!("{text}; no response from {node}")),
-                (progress, _) => progress,
-            },
+            Err(refusal) => {
+                match (self.refused(refusal), self.members.change.joining().find(|node| !is_heard(*node))) {
+                    // The blocking change may belong to no event and never end, so this wait must be able to time out.
+                    (Progress::Wait(text), Some(node)) => Progress::Silence(format!("{text}; no response from {node}")),
+                    (progress, _) => progress,
+                }
+            }
         })
     }
 
-    /// The members are those of the order, so this is the call that every placer sends for it.
+    /// Sends the logged order. The membership is still at the order's version, so every placer derives the same call.
     fn send(&self, order: Order, cx: &mut Context<'_>) -> Decision {
+        assert_eq!(u64::from(self.members.last.0), order.version, "the order was planned for other members");
         let Ok(Some(call)) = members_order(self.goal, self.members, |_| true) else {
             return Ok(Progress::To(Stage::PLANNED));
         };
@@ -194,7 +197,7 @@ impl Change<'_> {
         };
         Ok(match (done.result, self.refused(GoalRefusal::Members(done.result))) {
             (MembersResult::Ordered, _) => Progress::To(Stage::Running(order)),
-            // An earlier copy of the order may be the cause. The next report tells.
+            // An earlier copy of the order may be the cause. The next report will show that.
             (MembersResult::Outdated | MembersResult::Busy, waiting) | (_, waiting @ Progress::To(_)) => waiting,
             (_, waiting) => cx.retry(waiting),
         })
@@ -235,10 +238,12 @@ impl Change<'_> {
             parts.push(state.unwrap_or_else(|| format!("no response from {node}")));
         }
         let text = format!("{group}: {}", parts.join("; "));
-        Ok(match is_silent {
-            _ if parts.is_empty() => Progress::done(),
-            true => Progress::Silence(text),
-            false => Progress::Wait(text),
+        Ok(if parts.is_empty() {
+            Progress::done()
+        } else if is_silent {
+            Progress::Silence(text)
+        } else {
+            Progress::Wait(text)
         })
     }
 
@@ -316,8 +321,8 @@ mod tests {
             (&[(1, witness)], "already has the role voter"),
         ];
         for (roles, part) in cases {
-            let said = order(&members(3), roles).unwrap_err();
-            assert!(said.contains(part), "{roles:?}: {said}");
+            let message = order(&members(3), roles).unwrap_err();
+            assert!(message.contains(part), "{roles:?}: {message}");
         }
     }
 

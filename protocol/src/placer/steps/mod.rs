@@ -21,8 +21,8 @@ use crate::placement::event::{Event, EventState, Figures, Goal, Skip, SkipCause,
 use crate::placement::map::ShardMap;
 use crate::time::Span;
 
-/// The rule for disks, which needs reports. Gets an event, a goal, and whether its step is running already; returns why the step must not
-/// begin, or must be cancelled.
+/// Checks a step against the reported disk usage. Takes an event, a goal, and whether the step is already running.
+/// Returns the reason if the step must not begin, or must be cancelled.
 pub type Veto<'a> = &'a dyn Fn(&Event, &Goal, bool) -> Option<String>;
 
 /// The cluster, as the placer knows it. All of it may lag.
@@ -57,7 +57,7 @@ pub struct Next {
 enum Progress {
     /// It enters this stage.
     To(Stage),
-    /// It waits for something that is at work, or for an operator.
+    /// It waits for work in progress, or for an operator. This never times out.
     Wait(String),
     /// It waits for a node or group that does not respond.
     Silence(String),
@@ -87,7 +87,7 @@ struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    /// Has a request sent, and returns what has become of it so far.
+    /// Queues a request, and returns its state so far.
     fn ask(&mut self, node: Option<NodeId>, group: GroupId, call: OperatorCall) -> &'a Report {
         let ask = Ask { node, group, call };
         let report = self.reports.get(&ask);
@@ -128,14 +128,15 @@ impl<'a> Context<'a> {
         self.event.state == EventState::Running
     }
 
-    /// Whether moves that have begun go on or pause. They go on while their event waits for anything but a repair, because the
-    /// event before it may need their shards, or their places among the [`MOVES_LIMIT`].
+    /// Whether moves that have begun continue or pause. They continue while their event waits for anything but a
+    /// repair, because the event before it may need their shards, or the capacity that they take of [`MOVES_LIMIT`].
     fn move_verb(&self) -> Verb {
-        let goes_on = self.is_running() || self.event.state == EventState::Waiting && !self.around.is_repairing;
-        if goes_on { Verb::Start } else { Verb::Pause }
+        let continues = self.is_running() || self.event.state == EventState::Waiting && !self.around.is_repairing;
+        if continues { Verb::Start } else { Verb::Pause }
     }
 
-    /// A group has refused an order for now. It is repeated, unless the event shall start nothing.
+    /// Handles a temporary refusal: the order is repeated while the event runs, and otherwise the step returns to
+    /// planning.
     fn retry(&self, waiting: Progress) -> Progress {
         if self.is_running() { waiting } else { Progress::To(Stage::PLANNED) }
     }
@@ -147,17 +148,17 @@ fn no_leader(group: GroupId) -> Progress {
 
 /// Decides the next stages of an event's steps, and the requests that they need.
 ///
-/// Steps begin in order. Consecutive moves run together, in waves of [`MOVES_LIMIT`] from each group, which share a pass
-/// over its history. Any other step runs alone: for example, a drain copies one group at a time.
+/// Steps begin in order. Consecutive moves run together, in waves of [`MOVES_LIMIT`] from each group, which share a
+/// pass over its history. Any other step runs alone: for example, a drain copies one group at a time.
 ///
-/// Every open step either advances or says what it waits for, and none waits for a silent node longer than `dead_after` at each
-/// stage (hazard P16).
-pub fn next_steps(event: &Event, around: Surroundings<'_>, reports: &Reports) -> Next {
+/// Every open step either advances or says what it waits for, and none waits for a silent node longer than `dead_after`
+/// at each stage.
+pub fn next_steps(event: &Event, cluster: Surroundings<'_>, reports: &Reports) -> Next {
     let mut next = Next::default();
     // For each source: the number of its moves so far, and the wave of the first open one.
     let mut sources: BTreeMap<GroupId, (usize, Option<usize>)> = BTreeMap::new();
     let mut is_first = true;
-    let mut are_moves = true;
+    let mut only_moves_so_far = true;
     for (index, (goal, step)) in (0..).zip(event.goals()) {
         let (count, current) = sources.entry(goal.groups()[0]).or_default();
         let wave = *count / MOVES_LIMIT;
@@ -165,21 +166,30 @@ pub fn next_steps(event: &Event, around: Surroundings<'_>, reports: &Reports) ->
         if step.stage.has_ended() {
             continue;
         }
-        are_moves &= goal.is_move();
+
+        // A planned step may begin if it is the first open one, or a move in its source's current wave.
+        only_moves_so_far &= goal.is_move();
         let is_in_wave = *current.get_or_insert(wave) == wave;
-        let has_turn = std::mem::take(&mut is_first) || are_moves && is_in_wave;
+        let has_turn = std::mem::take(&mut is_first) || only_moves_so_far && is_in_wave;
         if step.stage == Stage::PLANNED && !(has_turn && event.state == EventState::Running) {
             continue;
         }
-        let asked = next.asks.len();
-        let mut cx = Context { event, around, reports, asks: &mut next.asks, status: None };
+
+        let earlier_requests = next.asks.len();
+        let mut cx = Context { event, around: cluster, reports, asks: &mut next.asks, status: None };
         let progress = decide(goal, &step.stage, &mut cx).unwrap_or_else(|early| early);
+        // A successor knows only the logged stages, so it could not cancel an order that was sent before its stage.
+        assert!(
+            step.stage != Stage::PLANNED || !cx.asks[earlier_requests..].iter().any(|request| request.call.is_change()),
+            "a step sends an order that is not logged"
+        );
+
         let status = cx.status;
-        let is_overdue = reports.silences.get(&index).is_some_and(|silence| *silence >= around.dead_after);
+        let is_overdue = reports.silences.get(&index).is_some_and(|silence| *silence >= cluster.dead_after);
         match progress {
             Progress::To(stage) => {
                 // The same order may be needed again later, and must then get a new answer.
-                next.asks.truncate(asked);
+                next.asks.truncate(earlier_requests);
                 next.stages.push((index, stage));
             }
             Progress::Silence(text) if is_overdue => next.stages.push((index, give_up(&step.stage, text))),
@@ -194,6 +204,7 @@ pub fn next_steps(event: &Event, around: Surroundings<'_>, reports: &Reports) ->
 }
 
 fn decide(goal: &Goal, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+    assert!(!stage.has_ended(), "a step that has ended is run again");
     match stage {
         Stage::Planned(_) => {
             if let Some(text) = (cx.around.veto)(cx.event, goal, false) {

@@ -22,10 +22,10 @@ pub fn cancel_reason(reason: Option<CancelReason>, target: GroupId) -> String {
 }
 
 pub(super) fn decide(goal: MoveGoal, stage: &Stage, cx: &mut Context<'_>) -> Decision {
-    let Some(now) = cx.around.shards.ownership(goal.shard) else {
+    let Some(ownership) = cx.around.shards.ownership(goal.shard) else {
         return Ok(Progress::refused(format!("there is no shard {}", goal.shard)));
     };
-    let step = Move { goal, now };
+    let step = Move { goal, now: ownership };
     match stage {
         Stage::Sending(order) if order.verb == Verb::Pause => step.stop(*order, None, cx),
         Stage::Sending(order) => step.start(*order, cx),
@@ -58,7 +58,7 @@ impl Move {
         }
         // The map may lag, so the owner has to confirm even that there is nothing to do.
         let page = moves(owner, cx)?;
-        if term > Term(1) && !page.owners.iter().any(|it| (it.shard, it.term) == (shard, term)) {
+        if term > Term(1) && !page.owners.iter().any(|known| (known.shard, known.term) == (shard, term)) {
             return Ok(self.arriving());
         }
         self.require_no_rival(page)?;
@@ -92,7 +92,8 @@ impl Move {
         let MoveGoal { shard, to, .. } = self.goal;
         let status = if cx.is_closed(order.group) { None } else { self.status(order, moves(order.group, cx)?) };
         let Some(status) = status else {
-            // The report may be a deposed leader's. A pause goes through the log, so it finds out whether the move exists.
+            // The report may be a deposed leader's. A pause goes through the log, so it finds out whether the move
+            // exists.
             let probe = Progress::To(Stage::Sending(Order { verb: Verb::Pause, ..order }));
             return Ok(self.outcome(order).unwrap_or(probe));
         };
@@ -144,20 +145,22 @@ impl Move {
     }
 
     fn status<'a>(&self, order: Order, page: &'a MovesPage) -> Option<&'a MoveStatus> {
-        page.moves.iter().find(|it| (it.shard, it.term.0, it.target) == (self.goal.shard, order.version, self.goal.to))
+        page.moves.iter().find(|status| {
+            (status.shard, status.term.0, status.target) == (self.goal.shard, order.version, self.goal.to)
+        })
     }
 
     fn require_no_rival(&self, page: &MovesPage) -> Result<(), Progress> {
         let MoveGoal { shard, to, .. } = self.goal;
-        let is_open = |it: &&MoveStatus| !matches!(it.phase, MovePhase::Done | MovePhase::Cancelled);
+        let is_open = |status: &&MoveStatus| !matches!(status.phase, MovePhase::Done | MovePhase::Cancelled);
         let mut open = page.moves.iter().filter(is_open);
-        match open.find(|it| (it.shard, it.term) == (shard, self.now.term) && it.target != to) {
+        match open.find(|status| (status.shard, status.term) == (shard, self.now.term) && status.target != to) {
             Some(rival) => Err(Progress::refused(format!("{shard} is already moving to {}", rival.target))),
             None => Ok(()),
         }
     }
 
-    /// How the step has ended, if the shard has left the term of its order.
+    /// How the step has ended, if the shard's generation has advanced past that of the order.
     fn outcome(&self, order: Order) -> Option<Progress> {
         let MoveGoal { shard, to, .. } = self.goal;
         let owner = self.now.owner;
@@ -173,7 +176,7 @@ impl Move {
         let reason = status.and_then(|status| status.cancelled);
         let why = status
             .filter(|_| reason.is_some())
-            .map_or_else(String::new, |it| format!(" ({})", cancel_reason(it.cancelled, to)));
+            .map_or_else(String::new, |status| format!(" ({})", cancel_reason(status.cancelled, to)));
         let is_ordered = reason.is_none_or(|reason| reason == CancelReason::Ordered);
         let cause = if is_ordered { SkipCause::Cancelled } else { SkipCause::Refused };
         let text = format!("the move of {shard} to {to} was cancelled{why}; it stays in {}", order.group);

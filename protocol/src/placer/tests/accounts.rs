@@ -32,16 +32,17 @@ impl World {
     }
 
     pub(super) fn account_moves(&self) -> Vec<AccountMoveStatus> {
-        let open = self.accounts.iter().filter(|(_, it)| matches!(it.phase, MovePhase::Copying | MovePhase::Paused));
-        let status = |(order, it): (&u64, &AccountOrderStatus)| {
-            let progress = MoveStatus { phase: it.phase, ..copying(ShardId::NONE, Term(0), G2) };
-            AccountMoveStatus { order: *order, accounts: it.accounts, progress }
+        let open =
+            self.accounts.iter().filter(|(_, state)| matches!(state.phase, MovePhase::Copying | MovePhase::Paused));
+        let status = |(order, state): (&u64, &AccountOrderStatus)| {
+            let progress = MoveStatus { phase: state.phase, ..copying(ShardId::NONE, Term(0), G2) };
+            AccountMoveStatus { order: *order, accounts: state.accounts, progress }
         };
         open.map(status).collect()
     }
 
     fn account_phases(&self) -> Vec<MovePhase> {
-        self.accounts.values().map(|it| it.phase).collect()
+        self.accounts.values().map(|state| state.phase).collect()
     }
 }
 
@@ -66,8 +67,8 @@ fn a_reshard_names_the_accounts_that_stay_and_moves_the_others() {
     world.submit(EventKind::Reshard, (0..=MOVES_LIMIT as u128).map(account).collect());
     world.accounts.first_entry().unwrap().get_mut().skipped.push((AccountId(7), Skip::Missing));
     for _ in 0..2 {
-        for it in world.accounts.values_mut() {
-            it.phase = MovePhase::Done;
+        for order_status in world.accounts.values_mut() {
+            order_status.phase = MovePhase::Done;
         }
         world.run(1_000);
     }

@@ -1,4 +1,7 @@
 //! A transaction attempt: collects the votes, and derives the verdict.
+//!
+//! An attempt commits only if every participant has voted yes. It may be aborted at any time before its decision,
+//! because an abort gives the transaction's id no outcome.
 
 use smallvec::{SmallVec, smallvec};
 
@@ -11,7 +14,7 @@ use crate::time::{Moment, Time};
 /// An attempt from its proposal to its decision.
 ///
 /// - `votes` has one element per participant, in the transaction's order: this group's own vote is the first.
-/// - A verdict is proposed at most once, and only when `begun`: a decision never overtakes its `Begin` (hazard S9).
+/// - A verdict is proposed at most once, and only when `begun`: a decision never overtakes its `Begin`.
 #[derive(Clone, Debug)]
 pub(super) struct AttemptState {
     pub(super) attempt: Attempt,
@@ -62,7 +65,7 @@ pub(crate) fn merge(known: &mut Vec<OperationReply>, answers: Vec<OperationReply
 }
 
 impl AttemptState {
-    pub(super) fn new(attempt: Attempt, participants: usize, give_up: Time) -> AttemptState {
+    pub(super) fn new(attempt: Attempt, participants: usize, deadline: Time) -> AttemptState {
         assert!(participants > 0, "the coordinator's group is a participant");
         AttemptState {
             attempt,
@@ -70,7 +73,7 @@ impl AttemptState {
             votes: smallvec![None; participants],
             at: Moment::default(),
             answers: Vec::new(),
-            give_up,
+            give_up: deadline,
             given_up: false,
             proposed: None,
         }
@@ -91,16 +94,20 @@ impl AttemptState {
 
     /// The verdict that follows from the votes, if any.
     pub(super) fn judge(&self) -> Option<Verdict> {
+        // A `Decide` that is applied before its `Begin` would have no effect.
         if !self.begun {
             return None;
         }
-        // Report the first rejection in the transaction's order, not the first to arrive (hazard A8).
+
+        // Report the first rejection in the transaction's order, not the first to arrive, so that the reason does not
+        // depend on timing.
         let decisive = self.votes.iter().find(|vote| **vote != Some(VoteKind::Yes));
         match decisive {
             None => return Some(Verdict::Commit),
             Some(Some(VoteKind::No(rejection))) => return Some(Verdict::Reject(*rejection)),
             Some(_) => {}
         }
+
         let aborted = self.votes.iter().flatten().any(|vote| !matches!(vote, VoteKind::Yes | VoteKind::No(_)));
         if aborted {
             return Some(Verdict::Abort);
@@ -108,7 +115,7 @@ impl AttemptState {
         self.given_up.then(|| self.last_word())
     }
 
-    // Preparing has ended: a known rejection still counts.
+    /// The verdict when preparing ends with votes missing: a rejection if one is known, and otherwise an abort.
     fn last_word(&self) -> Verdict {
         let rejection = self.votes.iter().flatten().find_map(|vote| match vote {
             VoteKind::No(rejection) => Some(*rejection),
@@ -194,11 +201,11 @@ mod tests {
 
     #[test]
     fn the_first_vote_of_a_group_counts() {
-        let mut a_try = a_try(&[YES, None]);
-        a_try.vote(1, VoteKind::Die);
-        a_try.vote(1, VoteKind::Yes);
-        assert_eq!(a_try.judge(), Some(Verdict::Abort));
-        assert_eq!(a_try.cause(), Cause::Again);
+        let mut attempt = a_try(&[YES, None]);
+        attempt.vote(1, VoteKind::Die);
+        attempt.vote(1, VoteKind::Yes);
+        assert_eq!(attempt.judge(), Some(Verdict::Abort));
+        assert_eq!(attempt.cause(), Cause::Again);
     }
 
     #[test]

@@ -5,15 +5,15 @@
 //!             +-> target: Bundle logged -> votes -----+                                              +-> target: BundleEnd logged
 //! ```
 //!
-//! The votes are applied state of both groups, and nothing but them decides (no deadline, no cancellation, no new leader). So
-//! every leader computes the same end from them, and the client gets its response as soon as both are known. If both groups
-//! refuse a transfer, the home's reason counts. The end is sent to the target after it is applied at home; until then, the
-//! target keeps its votes (hazard S36). Afterwards it gives no vote from which a deposed leader would draw another final
-//! answer (hazard S37).
+//! The votes are applied state of both groups, and nothing but them decides (no deadline, no cancellation, no new
+//! leader). So every leader computes the same end from them, and the client gets its response as soon as both are
+//! known. If both groups refuse a transfer, the home's reason counts. The end is sent to the target after it is applied
+//! at home; until then, the target keeps its votes. Afterwards it gives no vote from which a deposed leader would draw
+//! another final answer.
 //!
-//! Nothing in a bundle waits for an account. A transfer that would have to continues as a transaction of its own, which can.
-//! While some bundles are in progress with a group, further transfers are gathered for the next one. So bundles grow with
-//! the load, without a timer.
+//! Nothing in a bundle waits for an account. A transfer that would have to continues as a transaction of its own, which
+//! can. While some bundles are in progress with a group, further transfers are gathered for the next one. So bundles
+//! grow with the load, without a timer.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -52,16 +52,16 @@ struct Gathered {
     items: VecDeque<Item>,
     // When the wait for a silent target ends. Meanwhile it counts as a peer with work, and so is probed.
     waits_until: Option<Time>,
-    // When the first client's time is over.
+    // The earliest deadline of a waiting client.
     until: Option<Time>,
 }
 
 impl Gathered {
-    /// Begins, continues or ends the wait for a sign of the target. Returns whether the transfers wait.
+    /// Begins, continues or ends the wait for a message from a silent target. Returns whether the transfers wait.
     ///
-    /// A bundle cannot be aborted, so none begins with a group that may be down. But a target that is only slow must not get
-    /// separate transactions: they cost it five times as much, so it would fall further behind. Transfers to a group that is
-    /// known to be unavailable do not wait.
+    /// A bundle cannot be aborted, so none begins with a group that may be down. But a target that is only slow must
+    /// not get separate transactions: they cost it five times as much, so it would fall further behind. Transfers to a
+    /// group that is known to be unavailable do not wait.
     fn await_sign(&mut self, target: GroupId, is_silent: bool, peers: &mut Peers, cx: &mut Context<'_>) -> bool {
         let has_time = self.waits_until.is_none_or(|until| cx.now < until);
         let waits = is_silent && has_time && !cx.shared.leaders.unavailable(target);
@@ -93,12 +93,12 @@ struct Voting {
     items: Vec<(Option<RequestItem>, Transfer)>,
     own: Option<(Moment, Refusals)>,
     other: Option<(Moment, Refusals)>,
-    // When the first client's time is over.
+    // The earliest deadline of a waiting client.
     until: Option<Time>,
 }
 
-/// The refusals of both groups. The home's comes first: otherwise a second copy of a transfer in progress could be rejected
-/// for the room that the first one holds.
+/// Merges the refusals of both groups. The home's takes precedence: otherwise a duplicate of a transfer in progress
+/// could be rejected because of the amount that the original has reserved.
 fn merge(own: Refusals, other: Refusals) -> Refusals {
     if own.is_empty() || other.is_empty() {
         return if own.is_empty() { other } else { own };
@@ -108,7 +108,7 @@ fn merge(own: Refusals, other: Refusals) -> Refusals {
     all.into_iter().collect()
 }
 
-/// The result for a client whose time is over.
+/// The result for a client whose deadline has passed.
 fn late_result(target: GroupId, cx: &Context<'_>) -> TransactionDone {
     let unavailable = cx.shared.leaders.unavailable(target);
     if unavailable { TransferResult::Unavailable.into() } else { TransferResult::Unknown.into() }
@@ -182,14 +182,15 @@ impl Bundles {
                 requests.finish(*item, &late, cx.effects);
                 gathered.items.pop_front();
             }
+
             let is_silent = !gathered.items.is_empty() && !cx.shared.leaders.responds(*target, cx.now);
             if !gathered.await_sign(*target, is_silent, peers, cx) && is_silent {
                 alone.extend(gathered.items.drain(..).map(|(item, transfer)| (item, Action::from(transfer))));
             } else if !is_silent && !gathered.items.is_empty() {
-                let with = || self.progress.iter().filter(|(id, _)| id.target == *target);
-                let voting = with().filter(|(_, progress)| matches!(progress, Progress::Voting(_))).count();
-                let room = BUNDLES_PER_TARGET.saturating_sub(with().count());
-                for _ in 0..cx.shared.limits.bundles.saturating_sub(voting).min(room) {
+                let with_target = || self.progress.iter().filter(|(id, _)| id.target == *target);
+                let voting = with_target().filter(|(_, progress)| matches!(progress, Progress::Voting(_))).count();
+                let capacity = BUNDLES_PER_TARGET.saturating_sub(with_target().count());
+                for _ in 0..cx.shared.limits.bundles.saturating_sub(voting).min(capacity) {
                     if gathered.items.is_empty() {
                         break;
                     }
@@ -240,9 +241,10 @@ impl Bundles {
             }
             Some(Progress::Ending) => return Vec::new(),
             Some(Progress::Ended(end)) => ("I3", BundleEnd { body: Bytes::new(), ..end.clone() }),
-            // A newer leader knows more.
+            // A newer leader began this bundle, so this one cannot know its state.
             None if id.ballot > serving => return Vec::new(),
-            // It had no effect here, or the target has posted what it commits: this is a late copy.
+            // The bundle had no effect here, or the target has already applied its end and this vote is a late copy.
+            // Either way it is safe to tell the target to release it.
             None => (if id.ballot < serving { "I4" } else { "I5" }, BundleEnd { id, ..BundleEnd::default() }),
         };
         cx.effects.trace(Event::Inquiry, || format!("{row} {id}"));
@@ -250,8 +252,8 @@ impl Bundles {
         Vec::new()
     }
 
-    /// Ends a bundle if all votes are there: answers the clients, and prepares the end for the log. Returns transfers that
-    /// have to continue separately.
+    /// Ends a bundle if all votes are there: answers the clients, and prepares the end for the log. Returns transfers
+    /// that have to continue separately.
     fn decide(&mut self, id: BundleId, requests: &mut Requests, cx: &mut Context<'_>) -> Vec<(RequestItem, Action)> {
         let Some(Progress::Voting(voting)) = self.progress.get_mut(&id) else { return Vec::new() };
         if voting.own.is_none() || voting.other.is_none() {
@@ -262,6 +264,9 @@ impl Bundles {
         let at = own.0.latest(other.0);
         let refusals = merge(own.1.clone(), other.1);
         let verdicts = verdicts(&bundle, &refusals, &own.1);
+
+        // Clients can be answered before the end is logged. Both votes are applied state, and any later leader derives
+        // the same verdicts from them.
         let mut alone = Vec::new();
         let mut refused = refusals.iter().peekable();
         let committed = TransactionDone::from(TransferResult::Done(Outcome::Committed));
@@ -290,6 +295,9 @@ impl Bundles {
             };
             requests.finish(item, &done, cx.effects);
         }
+
+        // The target must not get the end before it is applied here: it would forget its votes, which a new leader
+        // still needs.
         let end = BundleEnd { id, count: bundle.count, at: Some(at), refused: verdicts, body: Bytes::new() };
         planted!(Bug::BundleEndTooEarly => cx.send(id.target, None, TxnMessage::BundleEnd(end.clone())), else {});
         self.ends.push(end, cx.now);
@@ -311,12 +319,13 @@ impl Bundles {
         let id = end.id;
         cx.send(id.target, None, TxnMessage::BundleEnd(BundleEnd { body: Bytes::new(), ..end.clone() }));
         self.progress.insert(id, Progress::Ended(end));
+
         let open = self.progress.iter().filter(|(_, progress)| !matches!(progress, Progress::Ended(_)));
         let oldest = open.map(|(open, _)| if open.ballot == id.ballot { open.number } else { 0 }).min();
         let over = |(newest, _): &mut (BundleId, Item)| oldest.is_none_or(|oldest| newest.number < oldest);
         let mut alone = Vec::new();
-        // Most are retries of overloaded clients, for which another bundle finds the outcome at little cost. An id that is
-        // still in progress then belongs to a transaction, and only a transaction can wait for that.
+        // Most are retries of overloaded clients, for which another bundle finds the outcome at little cost. An id that
+        // is still in progress then belongs to a transaction, and only a transaction can wait for that.
         for (BundleId { target, .. }, (mut item, transfer)) in self.busy.extract_if(.., over) {
             if std::mem::replace(&mut item.was_busy, true) {
                 alone.push((item, Action::from(transfer)));
@@ -350,10 +359,13 @@ impl Bundles {
         self.progress.iter().filter(is_owed).map(|(id, _)| *id).collect()
     }
 
-    /// Whether the target's vote on an earlier bundle is missing. It votes in order, so that vote or its bundle is lost.
+    /// Whether the target's vote on an earlier bundle is missing. It votes in order, so that vote or its bundle is
+    /// lost.
     pub(super) fn has_gap_before(&self, id: BundleId) -> bool {
         let first = BundleId { home: id.home, target: id.target, ..BundleId::default() };
-        self.progress.range(first..id).any(|(_, it)| matches!(it, Progress::Voting(voting) if voting.other.is_none()))
+        self.progress
+            .range(first..id)
+            .any(|(_, phase)| matches!(phase, Progress::Voting(voting) if voting.other.is_none()))
     }
 
     /// Resends what a target lacks.
@@ -369,7 +381,7 @@ impl Bundles {
         }
     }
 
-    /// Responds to clients whose time is over. Their transfers continue, and may commit.
+    /// Responds to clients whose deadline has passed. Their transfers continue, and may commit.
     pub(super) fn on_timer(&mut self, requests: &mut Requests, cx: &mut Context<'_>) {
         for (id, progress) in &mut self.progress {
             let Progress::Voting(voting) = progress else { continue };
@@ -437,6 +449,7 @@ impl Voting {
             count += 1;
         }
         assert!(count > 0, "a bundle has transfers");
+
         let mut body = Vec::with_capacity(8 + count * 64);
         encode_array_len(&mut body, count);
         for (_, transfer) in gathered.range(..count) {

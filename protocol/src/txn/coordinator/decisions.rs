@@ -1,4 +1,9 @@
 //! Decided attempts that not all participants have acknowledged.
+//!
+//! # Invariant
+//!
+//! A commit or rejection is forgotten only after every participant has acknowledged it. A participant that inquires
+//! about a forgotten attempt is told that it was aborted, so forgetting a commit earlier would lose one of its sides.
 
 use smallvec::SmallVec;
 
@@ -92,8 +97,8 @@ impl Decisions {
         shown(self.open.len(), all.map(line))
     }
 
-    /// Adds a decision that is applied now, and sends it to the participants in `others`. An abort is sent only once, and
-    /// then presumed: participants that miss it will inquire (row I4 or I5).
+    /// Adds a decision that is applied now, and sends it to the participants in `others`. An abort is sent only once,
+    /// and then presumed: participants that miss it will inquire (row I4 or I5).
     ///
     /// # Panics
     /// If the attempt is present already, because an attempt is decided only once.
@@ -133,8 +138,8 @@ impl Decisions {
     pub(super) fn acknowledged(&mut self, key: Key, group: GroupId, peers: &mut Peers, now: Time) {
         let Some((index, _, endings)) = self.open.get_full_mut(&key.0) else { return };
         let Some(ending) = endings.iter_mut().find(|ending| ending.attempt == key.1) else { return };
-        let Some(place) = ending.unacknowledged.iter().position(|other| *other == group) else { return };
-        ending.unacknowledged.swap_remove(place);
+        let Some(position) = ending.unacknowledged.iter().position(|other| *other == group) else { return };
+        ending.unacknowledged.swap_remove(position);
         peers.sub([group]);
         if ending.unacknowledged.is_empty() {
             endings.retain(|ending| ending.attempt != key.1);
@@ -150,12 +155,15 @@ impl Decisions {
         self.forget_at.get_or_insert(now + FORGET_DELAY);
     }
 
-    /// The decisions that a group has not acknowledged among `limit` transactions before a position, and the position of the first.
+    /// The decisions that a group has not acknowledged among `limit` transactions before a position, and the position
+    /// of the first.
     pub(super) fn owed(&self, group: GroupId, before: usize, limit: usize) -> (Vec<Key>, usize) {
         let end = before.min(self.open.len());
         let start = end.saturating_sub(limit);
-        let all = self.open[start..end].iter().flat_map(|(txn, endings)| endings.iter().map(move |it| (*txn, it)));
-        let owed = all.filter(|(_, it)| it.unacknowledged.contains(&group)).map(|(txn, it)| (txn, it.attempt));
+        let all =
+            self.open[start..end].iter().flat_map(|(txn, endings)| endings.iter().map(move |ending| (*txn, ending)));
+        let owed =
+            all.filter(|(_, ending)| ending.unacknowledged.contains(&group)).map(|(txn, ending)| (txn, ending.attempt));
         (owed.take(limit).collect(), start) // Any further ones are left to the next round.
     }
 
@@ -177,13 +185,13 @@ impl Decisions {
         if late {
             effects.timer(Timer::CoordinatorForget);
         }
-        let is_any = |it: &Decisions| !it.ended.is_empty() || !it.ended_bundles.is_empty();
-        while self.ended.len() >= FORGET_BATCH || (late && is_any(self)) {
+        let has_ended = |decisions: &Decisions| !decisions.ended.is_empty() || !decisions.ended_bundles.is_empty();
+        while self.ended.len() >= FORGET_BATCH || (late && has_ended(self)) {
             let rest = self.ended.split_off(self.ended.len().min(FORGET_BATCH));
             let ended = std::mem::replace(&mut self.ended, rest);
             let bundles = std::mem::take(&mut self.ended_bundles);
             proposals.push(Command::Forget(Forget { ended, bundles }));
-            self.forget_at = is_any(self).then_some(now + FORGET_DELAY);
+            self.forget_at = has_ended(self).then_some(now + FORGET_DELAY);
         }
     }
 

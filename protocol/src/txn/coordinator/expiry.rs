@@ -1,8 +1,8 @@
-//! Expires cross-group pending transfers.
+//! Expires holds whose accounts are in two groups.
 //!
-//! The ledger reports them repeatedly until they have ended, so a new leader needs no handover, and a report that finds
-//! no room here is not lost. But it does so only every few seconds, and any number of transfers may expire at once. So
-//! they wait here for their turn, and an attempt that meets another operation in progress is soon repeated.
+//! The ledger reports an expired hold repeatedly until it has ended, so a new leader needs no handover, and a report
+//! may be dropped. But it does so only every few seconds, and any number of holds may expire at once. So they are
+//! queued here, and an attempt that meets another operation in progress is soon repeated.
 
 use super::serving::{Serving, Waiters, term_of};
 use crate::model::{Action, Expire};
@@ -16,7 +16,7 @@ pub(super) const PATIENCE: Span = Span::from_millis(5_000);
 pub(super) const TRIES: u32 = 10;
 
 impl Serving {
-    /// Handles an expired pending transfer, which a separate transaction of the coordinator has to end.
+    /// Handles an expired hold, which a separate transaction of the coordinator has to end.
     pub(super) fn on_due(&mut self, expire: Expire, cx: &Context<'_>) {
         let participants = cx.shared.participants(&Action::from(expire));
         let (Some(own), Some(other)) = (participants.coordinator(), participants.others().next()) else { return };

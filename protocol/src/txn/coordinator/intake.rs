@@ -23,7 +23,7 @@ enum Asked {
 }
 
 impl Asked {
-    /// Whether all of it must wait until the group has room.
+    /// Whether the whole request is refused under this memory or disk pressure.
     fn is_refused_at(&self, pressure: Pressure) -> bool {
         match self {
             Asked::Transactions(all) => all.iter().all(|transaction| pressure.refuses(transaction)),
@@ -31,8 +31,8 @@ impl Asked {
         }
     }
 
-    /// Decodes a request; `None` if the number of items differs from the envelope's or exceeds the limit. That is checked before
-    /// decoding, because a body of small items takes many times its size when decoded.
+    /// Decodes a request; `None` if the number of items differs from the envelope's or exceeds the limit. That is
+    /// checked before decoding, because a body of small items takes many times its size when decoded.
     fn of(command: &ClientCommand) -> Option<Asked> {
         if command.kind == CommandKind::TransactionAcross {
             return from_slice(&command.body).ok().map(|transaction| Asked::Transactions(vec![transaction]));
@@ -40,11 +40,17 @@ impl Asked {
         let mut reader = Reader::new(&command.body);
         let count = reader.array_len().ok().filter(|count| *count == command.count)? as usize;
         if command.kind != CommandKind::TransactionsAcrossAtOnce {
-            return (1..=BATCH_LIMIT).contains(&count).then(|| from_slice(&command.body).ok().map(Asked::Transfers))?;
+            if !(1..=BATCH_LIMIT).contains(&count) {
+                return None;
+            }
+            return from_slice(&command.body).ok().map(Asked::Transfers);
+        }
+
+        if !(1..=SMALL_TRANSACTIONS_LIMIT).contains(&count) {
+            return None;
         }
         let next = |_| Transaction::decode(&mut reader).ok().filter(Transaction::is_small);
-        let all =
-            (1..=SMALL_TRANSACTIONS_LIMIT).contains(&count).then(|| (0..count).map(next).collect::<Option<_>>())??;
+        let all = (0..count).map(next).collect::<Option<_>>()?;
         reader.finish().ok().map(|()| Asked::Transactions(all))
     }
 }
@@ -57,37 +63,38 @@ pub(super) fn on_command(
     by: Grant,
     cx: &mut Context<'_>,
 ) {
-    let Some(asked) = Asked::of(command) else {
+    let Some(body) = Asked::of(command) else {
         return cx.effects.reply(origin, Response::refused(Why::Malformed));
     };
-    let (count, memory, limit) = match &asked {
+    let (count, memory, limit) = match &body {
         Asked::Transactions(all) if command.kind == CommandKind::TransactionAcross => {
             (1, all[0].memory(), LOCKING_DEADLINE_LIMIT)
         }
         Asked::Transactions(all) => (all.len(), 0, LOCKING_DEADLINE_LIMIT),
         Asked::Transfers(all) => (all.len(), 0, DEADLINE_LIMIT),
     };
-    let has_room = has_places(serving, &by, count, cx.shared.limits.in_progress)
-        && !asked.is_refused_at(cx.shared.limits.pressure)
+    let is_admitted = has_places(serving, &by, count, cx.shared.limits.in_progress)
+        && !body.is_refused_at(cx.shared.limits.pressure)
         && has_memory(serving, &by, memory);
-    if !has_room {
+    if !is_admitted {
         let refused = Refused { why: Why::Overloaded, leader: Some(cx.shared.me.node), after: OVERLOADED_FOR };
         return cx.effects.reply(origin, Response::Refused(refused));
     }
+
     // Reserve a quarter of the deadline for the abort and the response.
     let deadline = command.deadline.min(limit);
-    let give_up = cx.now + Span(deadline.0 - deadline.0 / 4);
+    let prepare_deadline = cx.now + Span(deadline.0 - deadline.0 / 4);
     let review = cx.now + cx.shared.inquire_after;
-    let items = serving.requests.open(origin, by.clone(), (give_up, review), command);
-    match asked {
+    let items = serving.requests.open(origin, by.clone(), (prepare_deadline, review), command);
+    match body {
         Asked::Transactions(all) => {
-            for (item, it) in items.zip(all) {
-                admit(serving, item, (it, memory), &by, cx);
+            for (item, transaction) in items.zip(all) {
+                admit(serving, item, (transaction, memory), &by, cx);
             }
         }
         Asked::Transfers(all) => {
-            for (item, it) in items.zip(all) {
-                admit_transfer(serving, item, it, &by, cx);
+            for (item, transfer) in items.zip(all) {
+                admit_transfer(serving, item, transfer, &by, cx);
             }
         }
     }
@@ -96,15 +103,15 @@ pub(super) fn on_command(
 /// Whether a user may begin `count` more transactions.
 fn has_places(serving: &Serving, by: &Grant, count: usize, limit: usize) -> bool {
     let used = serving.requests.waiting().max(serving.txns.len());
-    let places = Pool { limit, used, own: Some(serving.requests.of_user(by)) };
+    let pool = Pool { limit, used, own: Some(serving.requests.of_user(by)) };
     if limit < 2 * BATCH_LIMIT && count > 1 {
-        // Under such a small limit, a batch may exceed any share, and must not be refused for ever.
-        return used + count <= limit && by.may_take(1, places);
+        // Under such a small limit, a batch may exceed any share, and must not be refused forever.
+        return used + count <= limit && by.may_take(1, pool);
     }
-    by.may_take(count, places)
+    by.may_take(count, pool)
 }
 
-/// `memory` is that of the transaction, or 0 if it is small.
+/// Queues a transaction, unless it is denied or refused. `memory` is its size, or 0 if it is small.
 fn admit(
     serving: &mut Serving,
     item: RequestItem,

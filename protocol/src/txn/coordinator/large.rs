@@ -1,8 +1,8 @@
-//! Limits the memory of large transactions in progress, and of large replies in their votes. For small ones, the limits on
-//! their number suffice.
+//! Limits the memory of large transactions in progress, and of large replies in their votes. For small ones, the limits
+//! on their number suffice.
 //!
-//! The node's budget for requests is not enough: a transaction outlives its request if that has a short deadline, or if a
-//! participant does not acknowledge the decision. And a request of a few bytes may read megabytes.
+//! The node's budget for requests is not enough: a transaction outlives its request if that has a short deadline, or if
+//! a participant does not acknowledge the decision. And a request of a few bytes may read megabytes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -59,10 +59,10 @@ impl LargeTransactions {
                 break;
             }
             match self.entries.pop_front() {
-                Some(it) if is_in_progress(&it) => self.entries.push_back(it),
-                Some(it) => {
-                    self.bytes -= it.bytes;
-                    *self.bytes_of.get_mut(&it.user).expect("every entry was counted") -= it.bytes;
+                Some(entry) if is_in_progress(&entry) => self.entries.push_back(entry),
+                Some(entry) => {
+                    self.bytes -= entry.bytes;
+                    *self.bytes_of.get_mut(&entry.user).expect("every entry was counted") -= entry.bytes;
                 }
                 None => {}
             }
@@ -70,7 +70,7 @@ impl LargeTransactions {
         fits(self)
     }
 
-    /// Adds a transaction or a vote for which there is room.
+    /// Counts a transaction or a vote that has been admitted.
     pub(super) fn add(&mut self, holder: Holder, txn: TxnId, by: &Grant, bytes: usize) {
         if bytes >= LARGE {
             self.bytes += bytes;
@@ -82,14 +82,16 @@ impl LargeTransactions {
 
 /// Whether a user may add a transaction or a vote of this size.
 pub(super) fn has_memory(serving: &mut Serving, by: &Grant, bytes: usize) -> bool {
-    let is_in_progress = |it: &Large| match it.holder {
+    let is_in_progress = |entry: &Large| match entry.holder {
         Holder::Request(request) => {
-            serving.requests.is_open(request) || serving.txns.contains_key(&it.txn) || serving.decisions.has(it.txn)
+            serving.requests.is_open(request)
+                || serving.txns.contains_key(&entry.txn)
+                || serving.decisions.has(entry.txn)
         }
         Holder::Vote(attempt) => {
-            let current = serving.txns.get(&it.txn).and_then(|txn| txn.current.as_ref());
+            let current = serving.txns.get(&entry.txn).and_then(|txn| txn.current.as_ref());
             current.is_some_and(|current| current.attempt == attempt)
-                || serving.decisions.verdict((it.txn, attempt)) == Some(Verdict::Commit)
+                || serving.decisions.verdict((entry.txn, attempt)) == Some(Verdict::Commit)
         }
     };
     bytes < LARGE || serving.queues.large.has_room(by, bytes, is_in_progress)

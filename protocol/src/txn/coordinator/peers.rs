@@ -6,10 +6,10 @@ use crate::ids::{GroupId, NodeId};
 use crate::time::{Span, Time};
 use crate::txn::role::Context;
 
-/// Interval between probes of a group that is at work.
+/// Interval between probes of a group that responds.
 const INTERVAL: Span = Span::from_millis(1_000);
-/// A new leader is probed at once, unless the last change is more recent than this. A deposed leader answers probes, too, so
-/// the alternating replies of two nodes would cause one probe after another.
+/// A new leader is probed at once, unless the last change is more recent than this. A deposed leader answers probes,
+/// too, so the alternating replies of two nodes would cause one probe after another.
 const NEW_LEADER_PAUSE: Span = Span::from_millis(5);
 
 /// All other groups so far.
@@ -18,8 +18,8 @@ pub(super) struct Peers(BTreeMap<GroupId, Peer>);
 
 #[derive(Clone, Debug)]
 struct Peer {
-    // The number of transactions with it that are undecided, or whose decisions it has not acknowledged: while there are
-    // any, it owes responses.
+    // The number of transactions with it that are undecided, or whose decisions it has not acknowledged: while there
+    // are any, it owes responses.
     load: usize,
     // When the next round of probes begins if the group sends nothing until then, and when in any case.
     if_silent: Time,
@@ -30,8 +30,8 @@ struct Peer {
     next: Option<Place>,
 }
 
-/// A position in a round: first the undecided transactions, then the decisions, each from the end of their table. A removal
-/// only moves the last row, to an earlier position, so a round misses none that stays.
+/// A position in a round: first the undecided transactions, then the decisions, each from the end of their table. A
+/// removal only moves the last row, to an earlier position, so a round misses none that stays.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Place {
     Undecided(usize),
@@ -68,7 +68,7 @@ impl Peers {
         }
     }
 
-    /// The first of these groups that has `limit` transactions or more (hazard L14).
+    /// The first of these groups that has `limit` transactions or more.
     pub(super) fn full(&self, mut groups: impl Iterator<Item = GroupId>, limit: usize) -> Option<GroupId> {
         groups.find(|group| self.0.get(group).is_some_and(|peer| peer.load >= limit))
     }
@@ -96,7 +96,7 @@ impl Peers {
         }
     }
 
-    /// The same for all groups, at once.
+    /// Probes all groups at once.
     pub(super) fn probe_all(&mut self, now: Time) {
         for peer in self.0.values_mut() {
             peer.at_latest = now;
@@ -133,7 +133,7 @@ impl Peers {
         self.0.get(&group)?.next
     }
 
-    /// A part of the round is sent.
+    /// Records that a part of the round was sent, and where the round continues.
     pub(super) fn probed(&mut self, group: GroupId, next: Option<Place>, cx: &Context<'_>) {
         if let Some(peer) = self.0.get_mut(&group) {
             peer.next = next;

@@ -1,7 +1,8 @@
-//! Limits the transactions with each other group, so that a group that does not respond takes neither all memory nor the
-//! places of the others (hazard L14).
+//! Limits the transactions in progress with each other group, so that a group that does not respond cannot use up the
+//! coordinator's capacity.
 //!
-//! Transactions beyond the limit wait for a place while the group responds: its client would otherwise send them again.
+//! Transactions beyond the limit are queued as long as the group responds, because their clients would only send them
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,11 +15,11 @@ use crate::model::{Action, Expire, TransferResult, UserName};
 use crate::role::Effect;
 use crate::txn::role::Context;
 
-/// The transactions that wait for a place, by the group that has none. Users take turns.
+/// The queued transactions, by the group that is at its limit. Users take turns.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queues {
     queues: BTreeMap<GroupId, Turns<Option<UserName>, VecDeque<Queued>>>,
-    /// All pending transfers that are being ended or wait for it.
+    /// All holds that are being ended or wait for it.
     pub(super) expiring: BTreeSet<TxnId>,
     /// All large transactions that are in progress or wait for it.
     pub(super) large: LargeTransactions,
@@ -28,12 +29,12 @@ pub(super) struct Queues {
 enum Queued {
     /// A client waits for it.
     Request(RequestItem, Action),
-    /// The end of an expired pending transfer.
+    /// The end of an expired hold.
     Expiry(Expire),
 }
 
 impl Queues {
-    /// Adds an expired pending transfer, whose end needs a place with this group.
+    /// Queues an expired hold, whose release needs a transaction with this group.
     pub(super) fn push_expiry(&mut self, group: GroupId, expire: Expire) {
         self.push(group, None, Queued::Expiry(expire));
     }
@@ -42,16 +43,17 @@ impl Queues {
         self.queues.entry(group).or_default().push(user, |queue| queue.push_back(queued));
     }
 
-    /// The next one for a group, if there is a place, or if the group does not respond and a client waits.
-    fn next(&mut self, group: GroupId, has_place: bool, responds: bool) -> Option<Queued> {
-        let is_next = |queued: &mut Queued| has_place || (!responds && matches!(queued, Queued::Request(..)));
+    /// Takes the next transaction for a group if there is capacity, or if the group does not respond and a client
+    /// waits.
+    fn next(&mut self, group: GroupId, has_capacity: bool, responds: bool) -> Option<Queued> {
+        let is_next = |queued: &mut Queued| has_capacity || (!responds && matches!(queued, Queued::Request(..)));
         self.queues.get_mut(&group)?.pop(|queue| queue.pop_front_if(is_next))
     }
 }
 
 impl Serving {
-    /// Keeps a client's transaction until a group has a place for it. If the group does not respond, the client has to
-    /// retry instead.
+    /// Queues a client's transaction until a group has capacity for it. If the group does not respond, the client has
+    /// to retry instead.
     pub(super) fn queue_request(&mut self, group: GroupId, waiter: RequestItem, action: Action, cx: &mut Context<'_>) {
         if cx.shared.leaders.responds(group, cx.now) {
             return self.queues.push(group, self.requests.by(waiter).user().cloned(), Queued::Request(waiter, action));
@@ -61,14 +63,14 @@ impl Serving {
         self.requests.finish(waiter, &result.into(), cx.effects);
     }
 
-    /// Begins waiting transactions, as far as there are places, and returns those for groups that no longer respond.
+    /// Begins queued transactions as far as there is capacity, and refuses those for groups that no longer respond.
     pub(super) fn begin_queued(&mut self, cx: &mut Context<'_>) {
         let mut left = SLICE;
         for group in self.queues.queues.keys().copied().collect::<Vec<_>>() {
             let responds = cx.shared.leaders.responds(group, cx.now);
             while left > 0 {
-                let has_place = self.peers.full([group].into_iter(), cx.shared.limits.per_peer).is_none();
-                match self.queues.next(group, has_place, responds) {
+                let has_capacity = self.peers.full([group].into_iter(), cx.shared.limits.per_peer).is_none();
+                match self.queues.next(group, has_capacity, responds) {
                     Some(Queued::Request(waiter, action)) => self.start(waiter, action, cx),
                     Some(Queued::Expiry(expire)) => self.expire(expire, cx),
                     None => break,

@@ -9,7 +9,8 @@
 //! before it has been processed, too, or is lost, however busy the group is.
 //!
 //! A group is probed when messages may have been lost: it has sent nothing for a while, its leader has changed, the
-//! connection was lost, or it has skipped a bundle. And at longer intervals in any case, because a busy node may drop messages.
+//! connection was lost, or it has skipped a bundle. And at longer intervals in any case, because a busy node may drop
+//! messages.
 
 use super::decisions::Decisions;
 use super::peers::Place;
@@ -37,9 +38,9 @@ impl Serving {
 
     // Sends the next part of a round, if there is one.
     fn send_probe(&mut self, group: GroupId, cx: &mut Context<'_>) {
-        let Some(place) = self.peers.place(group) else { return };
-        let (mut probe, next) = owed(&self.txns, &self.decisions, group, place);
-        if place == Place::FIRST {
+        let Some(cursor) = self.peers.place(group) else { return };
+        let (mut probe, next) = owed(&self.txns, &self.decisions, group, cursor);
+        if cursor == Place::FIRST {
             probe.bundles = self.bundles.owed(group);
         }
         self.peers.probed(group, next, cx);
@@ -64,21 +65,21 @@ impl Serving {
     }
 }
 
-/// What a group owes from `place` on, and where to continue. Looks at a limited number of transactions.
-fn owed(txns: &Txns, decisions: &Decisions, group: GroupId, mut place: Place) -> (Probe, Option<Place>) {
+/// The responses that a group owes from `cursor` on, and where to continue. Looks at a limited number of transactions.
+fn owed(txns: &Txns, decisions: &Decisions, group: GroupId, mut cursor: Place) -> (Probe, Option<Place>) {
     let mut probe = Probe { group, ..Probe::default() };
     let mut left = PROBE_LIMIT;
-    if let Place::Undecided(before) = place {
+    if let Place::Undecided(before) = cursor {
         let end = before.min(txns.len());
         let start = end.saturating_sub(left);
         probe.undecided.extend(txns[start..end].iter().filter_map(|(id, txn)| Some((*id, txn.awaits(group)?))));
         left -= end - start;
-        place = if start > 0 { Place::Undecided(start) } else { Place::Decided(usize::MAX) };
+        cursor = if start > 0 { Place::Undecided(start) } else { Place::Decided(usize::MAX) };
     }
-    if let Place::Decided(before) = place {
+    if let Place::Decided(before) = cursor {
         let start;
         (probe.decided, start) = decisions.owed(group, before, left);
-        place = Place::Decided(start);
+        cursor = Place::Decided(start);
     }
-    (probe, Some(place).filter(|place| *place != Place::Decided(0)))
+    (probe, Some(cursor).filter(|cursor| *cursor != Place::Decided(0)))
 }

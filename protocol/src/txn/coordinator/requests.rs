@@ -1,6 +1,6 @@
-//! Client requests in progress. Each gets one response when its last transfer has a result, unless it is to be answered at once:
-//! then the response does not wait for transfers that need a transaction of their own, nor for slow transactions, and their
-//! results follow one by one.
+//! Client requests in progress. Each gets one response when its last transfer has a result, unless it is to be answered
+//! at once: then the response does not wait for transfers that need a transaction of their own, nor for slow
+//! transactions, and their results follow one by one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,12 +85,13 @@ impl Open {
 }
 
 impl Requests {
-    /// Adds a request, whose preparing ends at `give_up`. One with transactions is first [reviewed](Requests::review) at `review`.
+    /// Adds a request, whose preparing ends at `deadline`. One with transactions is first [reviewed](Requests::review)
+    /// at `review`.
     pub(super) fn open(
         &mut self,
         origin: Origin,
         by: Grant,
-        (give_up, review): (Time, Time),
+        (deadline, review): (Time, Time),
         command: &ClientCommand,
     ) -> impl Iterator<Item = RequestItem> + use<> {
         let (form, count) = match command.kind {
@@ -99,23 +100,26 @@ impl Requests {
             CommandKind::TransfersAcrossAtOnce => (Form::AtOnce, command.count),
             _ => (Form::Whole, command.count),
         };
-        let request = self.insert(origin, by, (give_up, review), count as usize, form);
+        let request = self.insert(origin, by, (deadline, review), count as usize, form);
         (0..count).map(move |index| RequestItem { request, index, was_busy: false })
     }
 
-    fn insert(&mut self, origin: Origin, by: Grant, (give_up, review): (Time, Time), count: usize, form: Form) -> u64 {
+    fn insert(&mut self, origin: Origin, by: Grant, (deadline, review): (Time, Time), count: usize, form: Form) -> u64 {
         assert!(count > 0, "a request has transfers");
         self.last += 1;
         self.waiting += count;
         if let Some(user) = by.user() {
             *self.of_users.entry(user.clone()).or_default() += count;
         }
-        let (items, deferred, mut has_result) = Default::default();
+        let items = Vec::new();
+        let deferred = BTreeSet::new();
+        let mut has_result = Vec::new();
         if form == Form::Transactions {
             has_result = vec![false; count];
             self.reviews.insert((review, self.last));
         }
-        let open = Open { origin, by, give_up, count, remaining: count, form, items, deferred, has_result, review };
+        let open =
+            Open { origin, by, give_up: deadline, count, remaining: count, form, items, deferred, has_result, review };
         self.open.insert(self.last, open);
         self.last
     }
@@ -180,7 +184,8 @@ impl Requests {
         }
     }
 
-    /// Records that a transfer without a result may take long, so that it delays no others of a request that is answered at once.
+    /// Records that a transfer without a result may take long, so that it delays no others of a request that is
+    /// answered at once.
     pub(super) fn defer(&mut self, waiter: RequestItem, effects: &mut Effects) {
         if let Some(open) =
             self.open.get_mut(&waiter.request).filter(|open| matches!(open.form, Form::AtOnce | Form::Transactions))
@@ -190,8 +195,9 @@ impl Requests {
         }
     }
 
-    /// Responds to the due requests with transactions that withhold a result, or to all of them if a group `is_silent`. A client
-    /// combines transactions by their groups, but cannot know every moved account, so some may need a group that is lost.
+    /// Responds to the due requests with transactions that withhold a result, or to all of them if a group `is_silent`.
+    /// A client combines transactions by their groups, but cannot know every moved account, so some may need a group
+    /// that is lost.
     ///
     /// The others are reviewed again after `interval`. They are only slow, and separate results would add to the load.
     pub(super) fn review(&mut self, now: Time, interval: Span, is_silent: bool, effects: &mut Effects) {

@@ -1,4 +1,13 @@
-//! The coordinator's work while its node leads.
+//! The coordinator of two-phase commit while its node leads: begins attempts, counts votes, and announces decisions.
+//!
+//! The `txn` module describes the protocol and its sources.
+//!
+//! # Invariants
+//!
+//! - A transaction has at most one undecided attempt. A retry begins only when the ledger has reported the end of the
+//!   last one.
+//! - A vote counts only for the attempt that it names.
+//! - The decision that clients and participants receive is the applied one, never the proposed one.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -80,7 +89,7 @@ pub(super) struct Txn {
     encoded: EncodedAction,
     // The grant of all its requests.
     pub(super) by: Grant,
-    // Kept in all attempts (hazard L6).
+    // The same in all attempts, so that the transaction eventually becomes the oldest, and wins its conflicts.
     pub(super) age: Age,
     pub(super) participants: Participants,
     pub(super) waiters: Waiters,
@@ -113,8 +122,8 @@ impl Txn {
     /// The current attempt, if it needs the vote of this group.
     pub(super) fn awaits(&self, group: GroupId) -> Option<Attempt> {
         let current = self.current.as_ref().filter(|current| current.proposed.is_none() && !current.given_up)?;
-        let place = self.participants.groups().position(|other| other == group)?;
-        current.votes[place].is_none().then_some(current.attempt)
+        let position = self.participants.groups().position(|other| other == group)?;
+        current.votes[position].is_none().then_some(current.attempt)
     }
 }
 
@@ -135,7 +144,7 @@ impl Serving {
         }
     }
 
-    /// Continues a record of the previous leader: rows T2 to T5.
+    /// Takes over a record of the previous leader, by the table in `txn/recovery.rs`.
     fn recover(&mut self, record: Coordinated, log_time: LogTime, cx: &mut Context<'_>) {
         let Coordinated { txn, attempt, age, participants, action, deadline, vote, values, verdict, .. } = record;
         let at = record.at;
@@ -153,7 +162,8 @@ impl Serving {
             Bug::UndecidedForgotten => if verdict.is_none() { return },
             else {}
         );
-        let (mut current, past) = match next {
+
+        let (mut current, is_overdue) = match next {
             RecoveryAction::Tell(verdict) => {
                 let decided = Decided { verdict, at, action, by, swapped };
                 return self.decisions.recover(key, decided, others, &mut self.peers, cx.now);
@@ -168,18 +178,19 @@ impl Serving {
             RecoveryAction::Abort => (AttemptState::new(attempt, participants.groups().len(), cx.now), true),
         };
         current.begun = true;
-        current.given_up = past;
+        current.given_up = is_overdue;
         current.answers = values;
         if let Some(vote) = vote {
             current.vote(0, cx.shared.readable(vote));
         }
+
         self.peers.add(others, cx.now);
         if let Action::Expire(expire) = &action {
             self.queues.expiring.insert(expire.named().txn);
         }
-        let give_up = current.give_up;
+        let prepare_deadline = current.give_up;
         let encoded = EncodedAction::from(action.clone());
-        let found = Txn {
+        let recovered = Txn {
             action,
             encoded,
             by,
@@ -190,9 +201,12 @@ impl Serving {
             due: None,
             current: Some(current),
         };
-        assert!(self.txns.insert(txn, Box::new(found)).is_none(), "a transaction has at most one undecided attempt");
+        assert!(
+            self.txns.insert(txn, Box::new(recovered)).is_none(),
+            "a transaction has at most one undecided attempt"
+        );
         self.propose_decision(txn);
-        self.arm(txn, Some(give_up));
+        self.arm(txn, Some(prepare_deadline));
     }
 
     /// Begins a client's transaction, unless its result is known, or it has to wait.
@@ -202,22 +216,28 @@ impl Serving {
             let refused = TransferResult::Done(Outcome::Rejected(Reason::ZeroId));
             return self.requests.finish(waiter, &refused.into(), cx.effects);
         }
-        // The ledger would deny it, but until then it would keep the name's own requests from beginning (hazard H19).
+        // The ledger would deny it, but until then it would keep the name's own requests from beginning.
         if id.first.is_name_home() && action.transaction().is_none_or(|transaction| transaction.naming.is_none()) {
             return self.requests.finish(waiter, &TransferResult::Denied.into(), cx.effects);
         }
         if self.requests.give_up(waiter) <= cx.now {
             return self.requests.finish(waiter, &TransferResult::Unknown.into(), cx.effects);
         }
+
         let own = cx.shared.me.group;
         let within = |transfer: &Transfer| cx.shared.owner_of(transfer.credit) == Some(own);
         // An account without an owner does not exist. Any participant rejects the transaction and records that.
         let participants = cx.shared.participants(&action);
-        // Only `Moved` tells a client that guests have brought its accounts together.
+        // Only `Moved` tells a client that account moves have brought all its accounts into one group.
         let is_together = !participants.are_several() && !participants.share(own).relocated.is_empty();
-        if term_of(id, cx).is_none() || if let Action::Transfer(it) = &action { within(it) } else { is_together } {
+        let is_local = match &action {
+            Action::Transfer(transfer) => within(transfer),
+            _ => is_together,
+        };
+        if term_of(id, cx).is_none() || is_local {
             return self.requests.finish(waiter, &TransferResult::Moved.into(), cx.effects);
         }
+
         match self.attach(id, waiter, &action) {
             // A transfer only comes here if it has to wait.
             Attached::No if action.transaction().is_none() => self.requests.defer(waiter, cx.effects),
@@ -261,7 +281,7 @@ impl Serving {
     fn attach(&mut self, id: TxnId, waiter: RequestItem, action: &Action) -> Attached {
         let by = self.requests.by(waiter);
         if let Some(txn) = self.txns.get_mut(&id) {
-            // The same content in progress: this request gets the same result (hazard S16). Different content: the
+            // The same content in progress: this request gets the same result. Different content: the
             // ledger compares it with the record, once there is one.
             let is_crowded = action.transaction().is_some() && txn.waiters.len() >= REQUESTERS_LIMIT;
             if txn.action == *action && txn.by == *by && !is_crowded {
@@ -270,6 +290,7 @@ impl Serving {
             }
             return Attached::Decided(TransferResult::Retry.into());
         }
+
         let Some((outcome, decided)) = self.decisions.outcome(id) else { return Attached::No };
         // A cancel holds for any content.
         let same = decided.action == *action || outcome == Outcome::Rejected(Reason::Cancelled);
@@ -288,24 +309,26 @@ impl Serving {
 
     // Begins a new attempt. Applied state shows that all earlier ones have ended.
     pub(super) fn begin(&mut self, id: TxnId, cx: &mut Context<'_>) {
-        let Some(term) = term_of(id, cx) else {
+        let Some(generation) = term_of(id, cx) else {
             return self.finish(id, &TransferResult::Moved.into(), cx);
         };
         let Some(txn) = self.txns.get_mut(&id) else { return };
-        assert!(txn.current.is_none(), "a retry begins only when the previous attempt has ended (hazard S7)");
+        assert!(txn.current.is_none(), "a retry begins only when the previous attempt has ended");
+
         // Shards and accounts may have moved since the last attempt.
         if txn.tries > 0 && cx.shared.map.epoch > Epoch(1) {
             self.peers.sub(txn.others());
             txn.participants = cx.shared.participants(&txn.action);
             self.peers.add(txn.others(), cx.now + cx.shared.probe_after);
         }
-        let own = matches!(txn.action, Action::Expire(_)).then_some(cx.now + PATIENCE);
-        let latest = txn.waiters.iter().map(|waiter| self.requests.give_up(*waiter)).chain(own).max();
-        let give_up = latest.unwrap_or(cx.now);
+        let expiry_deadline = matches!(txn.action, Action::Expire(_)).then_some(cx.now + PATIENCE);
+        let latest = txn.waiters.iter().map(|waiter| self.requests.give_up(*waiter)).chain(expiry_deadline).max();
+        let prepare_deadline = latest.unwrap_or(cx.now);
+
         cx.shared.number += 1;
         let number = planted!(Bug::SameAttempt => 1, else cx.shared.number);
-        let attempt = Attempt { term, home: cx.shared.me.group, ballot: self.ballot, number };
-        let current = AttemptState::new(attempt, txn.participants.groups().len(), give_up);
+        let attempt = Attempt { term: generation, home: cx.shared.me.group, ballot: self.ballot, number };
+        let current = AttemptState::new(attempt, txn.participants.groups().len(), prepare_deadline);
         self.proposals.push(Command::Begin(Begin {
             txn: id,
             attempt,
@@ -313,13 +336,16 @@ impl Serving {
             participants: txn.participants.clone(),
             action: txn.encoded.clone(),
             by: txn.by.clone(),
-            deadline: give_up.since(cx.now),
+            deadline: prepare_deadline.since(cx.now),
         }));
         txn.current = Some(current);
+
+        // The prepares need not wait for the `Begin`. If it never takes effect, the attempt cannot commit, and the
+        // participants learn that by presumed abort.
         for group in txn.others() {
             send_prepare(id, txn, group, cx);
         }
-        self.arm(id, Some(give_up));
+        self.arm(id, Some(prepare_deadline));
     }
 
     fn trying(&mut self, txn: TxnId, attempt: Attempt) -> Option<&mut AttemptState> {
@@ -351,13 +377,13 @@ impl Serving {
         let vote = if keeps_replies(self, id, group, &values) { vote } else { VoteKind::Expired };
         let Some(txn) = self.txns.get_mut(&id) else { return };
         let Some(current) = &mut txn.current else { return };
-        let Some(place) = txn.participants.groups().position(|other| other == group) else { return };
+        let Some(position) = txn.participants.groups().position(|other| other == group) else { return };
         if vote == VoteKind::Yes && !values.is_empty() {
             let action = &txn.action;
             let shards = txn.participants.shards_of(group);
-            current.answer(place, values, |operation| has_left(action, operation, shards, &cx.shared.map));
+            current.answer(position, values, |operation| has_left(action, operation, shards, &cx.shared.map));
         }
-        current.vote(place, vote);
+        current.vote(position, vote);
         current.at = current.at.latest(at);
         self.propose_decision(id);
     }
@@ -371,9 +397,11 @@ impl Serving {
             return;
         }
         let Some(mut verdict) = current.judge() else { return };
-        assert!(current.begun, "a decision never overtakes its Begin (hazard S9)");
+        assert!(current.begun, "a decision never overtakes its Begin");
+
         let mut replies = Vec::new();
-        let with_replies = txn.action.transaction().filter(|it| it.operations.iter().any(Operation::has_reply));
+        let with_replies =
+            txn.action.transaction().filter(|transaction| transaction.operations.iter().any(Operation::has_reply));
         if let (Verdict::Commit, Some(transaction)) = (verdict, with_replies) {
             replies = replies_of(transaction, std::mem::take(&mut current.answers));
             if !transaction.takes(&replies) {
@@ -385,6 +413,7 @@ impl Serving {
                 replies.clear();
             }
         }
+
         current.proposed = Some(verdict);
         self.proposals.push(Command::Decide(Decide {
             txn: id,
@@ -395,7 +424,7 @@ impl Serving {
         }));
     }
 
-    // Handles an applied decision. Only the first one counts, whatever this leader has proposed (hazard S9).
+    // Handles an applied decision. Only the first one counts, whatever this leader has proposed.
     fn on_decided(
         &mut self,
         key: Key,
@@ -408,28 +437,32 @@ impl Serving {
         if txn.trying(attempt).is_none() {
             return;
         }
-        let Some(over) = txn.current.take() else { return };
-        let is_own = matches!(txn.action, Action::Expire(_));
-        let had_committed = over.votes.contains(&Some(VoteKind::AlreadyCommitted));
+        let Some(ended) = txn.current.take() else { return };
+        let is_expiry = matches!(txn.action, Action::Expire(_));
+        let had_committed = ended.votes.contains(&Some(VoteKind::AlreadyCommitted));
         if had_committed {
             cx.effects.note(Event::CommittedWithoutRecord, label(id, attempt));
         }
+
+        // The decision is in the replicated log, so no later leader can change it, and others may act on it.
         let decided =
             Decided { verdict, at, action: txn.action.clone(), by: txn.by.clone(), swapped: swapped_of(&replies) };
         let decision = decided.decision();
         self.decisions.tell(key, decided, txn.others().collect(), &mut self.peers, cx);
-        let told = planted!(
-            Bug::AbortIsFinal => if verdict == Verdict::Abort { Verdict::Reject(Reason::Cancelled.into()) } else { verdict },
+
+        let reported = planted!(
+            Bug::AbortIsFinal =>
+                if verdict == Verdict::Abort { Verdict::Reject(Reason::Cancelled.into()) } else { verdict },
             else verdict
         );
-        assert!(verdict != Verdict::Commit || over.begun, "only a transaction that has begun commits");
-        let result = match (told, over.cause()) {
+        assert!(verdict != Verdict::Commit || ended.begun, "only a transaction that has begun commits");
+        let result = match (reported, ended.cause()) {
             (Verdict::Commit, _) => TransferResult::Done(Outcome::Committed),
             (Verdict::Reject(rejection), _) => TransferResult::Done(Outcome::Rejected(rejection.reason)),
             (Verdict::Abort, Cause::Denied) => TransferResult::Denied,
             (Verdict::Abort, Cause::Moved) => TransferResult::Moved,
-            (Verdict::Abort, Cause::Busy) if !is_own => TransferResult::Retry,
-            (Verdict::Abort, Cause::Busy | Cause::Again) => return self.rest(id, &over, cx),
+            (Verdict::Abort, Cause::Busy) if !is_expiry => TransferResult::Retry,
+            (Verdict::Abort, Cause::Busy | Cause::Again) => return self.rest(id, &ended, cx),
         };
         let replies = Some(replies).filter(|_| verdict == Verdict::Commit);
         // The leader that proposed the decision reports the outcome as new.
@@ -459,10 +492,10 @@ impl Serving {
     }
 
     // Handles the end of an attempt without an outcome: retry for clients that still wait, with the same age.
-    fn rest(&mut self, id: TxnId, over: &AttemptState, cx: &mut Context<'_>) {
+    fn rest(&mut self, id: TxnId, ended: &AttemptState, cx: &mut Context<'_>) {
         self.answer_late(id, cx);
         let Some(txn) = self.txns.get_mut(&id) else { return };
-        let is_due = matches!(txn.action, Action::Expire(_)) && !over.given_up && txn.tries < TRIES;
+        let is_due = matches!(txn.action, Action::Expire(_)) && !ended.given_up && txn.tries < TRIES;
         if txn.waiters.is_empty() && !is_due {
             return self.finish(id, &TransferResult::Unknown.into(), cx);
         }
@@ -493,6 +526,8 @@ impl Serving {
         let Some(txn) = self.txns.get(&vote.txn).filter(|txn| txn.current.is_some()) else {
             return self.on_stray_vote(from, vote, cx);
         };
+
+        // A yes vote for an earlier attempt proves nothing, because that attempt's abort releases what it has reserved.
         let counts = |attempt| planted!(Bug::OlderVoteCounted => true, else attempt == vote.attempt);
         let is_current = txn.current.as_ref().is_some_and(|current| counts(current.attempt));
         if is_current && txn.others().any(|group| group == vote.group) {
@@ -528,7 +563,7 @@ impl Serving {
         }
     }
 
-    /// Handles a participant's inquiry: rows I1 to I6.
+    /// Answers a participant's inquiry, by the table in `txn/recovery.rs`.
     fn on_inquire(&mut self, from: Address, inquire: &Inquire, cx: &mut Context<'_>) {
         let Inquire { txn, attempt, group } = *inquire;
         let known = self.known(txn, attempt);
@@ -757,8 +792,9 @@ impl Service for Serving {
     // Begins a slice of the requests that have arrived, and proposes all commands together.
     fn on_turn(&mut self, cx: &mut Context<'_>) {
         planted!(
-            Bug::BundleEndsTogether =>
-                self.txns.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.propose_decision(id)),
+            Bug::BundleEndsTogether => for id in self.txns.keys().copied().collect::<Vec<_>>() {
+                self.propose_decision(id);
+            },
             else {}
         );
         self.begin_queued(cx);
@@ -823,7 +859,7 @@ fn undecided((txn, open): (&TxnId, &Txn)) -> String {
     format!("{}: {}", label(*txn, current.attempt), votes.join(", "))
 }
 
-/// The term of a transaction's home shard; `None` if the shard is not in this group.
+/// The generation of a transaction's home shard; `None` if the shard is not in this group.
 pub(super) fn term_of(id: TxnId, cx: &Context<'_>) -> Option<Term> {
     let home = cx.shared.map.ownership(cx.shared.guests.directory.shard_of(&cx.shared.map, id.first)?)?;
     (home.owner == cx.shared.me.group).then_some(home.term)

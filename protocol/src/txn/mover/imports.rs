@@ -1,7 +1,7 @@
 //! Keeps repeated pieces out of the target's log.
 //!
-//! A source cannot tell a slow target from one that has lost pieces, so it sends them again. If those copies were logged, they would
-//! slow the target down further, and cause ever more of them.
+//! A source cannot tell a slow target from one that has lost pieces, so it sends them again. If those copies were
+//! logged, they would slow the target down further, and cause ever more of them.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::planted::{Bug, planted};
 pub(super) struct Imports(BTreeMap<MoveId, (StreamId, u64)>);
 
 impl Imports {
-    /// This many pieces of a stream are applied.
+    /// Records that this many pieces of a stream are applied.
     pub(super) fn on_progress(&mut self, stream: StreamId, pieces: u64) {
         let proposed = self.0.get(&stream.id).filter(|(known, _)| *known == stream).map_or(0, |(_, next)| *next);
         self.0.insert(stream.id, (stream, pieces.max(proposed)));

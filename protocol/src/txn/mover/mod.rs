@@ -14,55 +14,56 @@
 //!
 //! **Copying.** The source's leader reads the shard in rounds ([`Export`](crate::ledger::Export)), each with what has
 //! changed since the one before, until a round is short. Everything enters the target through its log, so its replicas,
-//! snapshots and digests need nothing new. A new leader of the source continues the history where the target is, and sends
-//! the tables again.
+//! snapshots and digests need nothing new. A new leader of the source continues the history where the target is, and
+//! sends the tables again.
 //!
-//! **Several moves** of a group share one pass over its history, and its rate. They hand over one at a time, so that writes wait
-//! for one shard only.
+//! **Several moves** of a group share one pass over its history, and its rate. They hand over one at a time, so that
+//! writes wait for one shard only.
 //!
-//! **Handing over** is a two-phase commit that the source decides. While the shard *drains*, it takes only writes that the
-//! group can carry out alone and at once; decisions always pass (hazard G8). When nothing in it is in doubt or waits, it is *frozen*:
-//! the source's yes vote. The last round ends with a seal, and the target's vote is that its copy matches the seal. Whatever
-//! the shard refuses is retried by its sender, and nothing waits for a move, so there is no deadlock. If either step takes too
-//! long, the shard is opened again, and the next attempt gets twice the time (hazard G22).
+//! **Handing over** is a two-phase commit that the source decides. While the shard *drains*, it takes only writes that
+//! the group can carry out alone and at once; decisions always pass. When nothing in it is in doubt or waits, it is
+//! *frozen*: the source's yes vote. The last round ends with a seal, and the target's vote is that its copy matches the
+//! seal. Whatever the shard refuses is retried by its sender, and nothing waits for a move, so there is no deadlock. If
+//! either step takes too long, the shard is opened again, and the next attempt gets twice the time.
 //!
-//! **Accounts** move by the same steps, up to 512 at a time, each into a shard of the target, its *host*. Only they drain and freeze.
-//! Their history goes in rounds; their rows and pending transfers go once, in the last one. `docs/internals/account-moves.md` has the
-//! rules M1 to M8 that this adds.
+//! **Accounts** move by the same steps, up to 512 at a time, each into a shard of the target, its *host*. Only they
+//! drain and freeze. Their history goes in rounds; their rows and holds go once, in the last one.
+//! `docs/internals/sharding.md#moving-accounts` has the additional rules.
 //!
-//! **Disk space.** The target's leader knows the free space of its voters from their responses to heartbeats. It refuses an offer
-//! that the fullest disk cannot hold, and a piece once that disk is down to its reserve, because the size of a shard's history is
-//! not known in advance. The source then cancels the move.
+//! **Disk space.** The target's leader knows the free space of its voters from their responses to heartbeats. It
+//! refuses an offer that the fullest disk cannot hold, and a piece once that disk is down to its reserve, because the
+//! size of a shard's history is not known in advance. The source then cancels the move.
 //!
-//! **Format levels.** A stream has the level of its source, and only a target at that level takes it. So a move waits while the
-//! levels differ. A raise of the source ends its attempts, and its streams begin again.
+//! **Format versions.** A stream has the format version of its source, and only a target at that version takes it. So a
+//! move waits while the versions differ. Finalizing an upgrade of the source ends its attempts, and its streams begin
+//! again.
 //!
-//! **Closing.** A group that has given everything away ends with the command `Close`, which the mover proposes, too. See
-//! `txn/closed.rs` for its conditions, and for what the other groups do afterwards.
+//! **Closing.** A group that has given everything away ends with the command `Close`, which the mover proposes, too.
+//! See `txn/closed.rs` for its conditions, and for what the other groups do afterwards.
 //!
 //! # Why it is safe
 //!
-//! **One owner.** The source loses the shard by `Commit`, and the target only hears of a commit that is applied (hazards G9,
-//! G14). Orders, pauses and cancellations are in the same log, and a shard has one undecided move at a time. So there are
-//! never two targets, and a target drops its copy only when the move can no longer commit (hazard G12).
+//! **One owner.** The source loses the shard by `Commit`, and the target only hears of a commit that is applied.
+//! Orders, pauses and cancellations are in the same log, and a shard has one undecided move at a time. So there are
+//! never two targets, and a target drops its copy only when the move can no longer commit.
 //!
-//! **Nothing is lost.** No entry changes a frozen shard: that is checked when commands are applied, not when they arrive
-//! (hazard G18). `Commit` only has an effect in the attempt that it names (hazard G11), and a new leader's first entry ends
-//! every attempt (hazard G10). Pieces apply in order, and only those of the newest stream (hazard G19). A leader sends
-//! nothing after a seal unless the attempt has ended, and begins a stream only when none is in progress. So the copy that the
-//! target has called complete is the one that it will serve.
+//! **Nothing is lost.** No entry changes a frozen shard: that is checked when commands are applied, not when they
+//! arrive. `Commit` only has an effect in the attempt that it names, and a new leader's first entry ends every attempt.
+//! Pieces apply in order, and only those of the newest stream. A leader sends nothing after a seal unless the attempt
+//! has ended, and begins a stream only when none is in progress. So the copy that the target has called complete is the
+//! one that it will serve.
 //!
-//! **Nothing is doubled.** The outcomes of a shard's ids move with it, and none is undecided when it freezes (hazards G5,
-//! G6). A late copy of a request is refused at the source, and finds its outcome at the target.
+//! **Nothing is doubled.** The outcomes of a shard's ids move with it, and none is undecided when it freezes. A late
+//! copy of a request is refused at the source, and finds its outcome at the target.
 //!
-//! **No wrong answers.** Only the group that has a shard when an entry is applied gives final answers; a copy is invisible
-//! (hazard G16). Maps are hints, which the nodes spread, and a wrong one costs a retry (hazard G42).
+//! **No wrong answers.** Only the group that has a shard when an entry is applied gives final answers; a copy is
+//! invisible. Maps are hints, which the nodes spread, and a wrong one costs a retry.
 //!
 //! # Why it terminates
 //!
-//! The source keeps its record until the target has acknowledged the end (hazard G31). While both groups have majorities,
-//! nothing stays in doubt for longer than its deadline and a failover, so an attempt with enough time succeeds. Without the
-//! target's majority the shard keeps serving, unless the move is committed: then it waits for both groups.
+//! The source keeps its record until the target has acknowledged the end. While both groups have majorities,
+//! nothing stays in doubt for longer than its deadline and a failover, so an attempt with enough time succeeds. Without
+//! the target's majority the shard keeps serving, unless the move is committed: then it waits for both groups.
 
 mod imports;
 mod restore;
@@ -110,7 +111,7 @@ pub type Mover = GroupRole<Serving>;
 #[derive(Clone, Debug)]
 pub struct Serving {
     ballot: Ballot,
-    /// The format level of the group.
+    /// The format version of the group.
     level: u8,
     /// One for each record in the applied state.
     sources: BTreeMap<MoveId, Source>,
@@ -118,7 +119,7 @@ pub struct Serving {
     ended: BTreeMap<ShardId, MoveStatus>,
     /// The operators who wait, by the number of their order.
     orders: BTreeMap<u64, Origin>,
-    /// What the leader was last told.
+    /// The open shards as last reported to the leader.
     open: Vec<ShardId>,
     proposals: Vec<MoveCommand>,
     imports: Imports,
@@ -137,7 +138,7 @@ fn answer_for_accounts(origin: Origin, result: OrderResult, cx: &mut Context<'_>
     cx.effects.reply(origin, Response::Operator(OperatorAnswer::MoveAccounts(MoveDone { result })));
 }
 
-/// Tells the source of a stream that a disk has no room for it.
+/// Tells the source of a stream that a disk has no space for it.
 fn refuse(stream: StreamId, cx: &mut Context<'_>) {
     let target = cx.shared.me.group;
     let history = HistoryCursor::default();
@@ -145,8 +146,8 @@ fn refuse(stream: StreamId, cx: &mut Context<'_>) {
     respond(stream.id.source, MoveMessage::Progress(progress), cx);
 }
 
-/// Sends a response to the source of a move. Nothing is expected back, so the silence that follows must not count against its
-/// leader: this group's own next request would go to another node.
+/// Sends a response to the source of a move. Nothing is expected back, so the silence that follows must not count
+/// against its leader: this group's own next request would go to another node.
 fn respond(source: GroupId, message: MoveMessage, cx: &mut Context<'_>) {
     cx.send(source, cx.shared.leaders.rotate(source, 0), TxnMessage::Move(message));
 }
@@ -196,7 +197,8 @@ impl Serving {
     fn on_move(&mut self, from: Address, message: MoveMessage, cx: &mut Context<'_>) {
         let is_new_leader = cx.shared.leaders.heard(from.group, from.node, cx.now);
         match message {
-            // An offer is repeated during the copy, which has used some of the room by then. Its pieces are checked instead.
+            // An offer is repeated during the copy, which has used some of the space by then. Its pieces are checked
+            // instead.
             MoveMessage::Offer(offer)
                 if !self.imports.has_begun(offer.stream.id) && !self.has_room(offer.size.disk_bytes()) =>
             {
@@ -216,13 +218,13 @@ impl Serving {
             MoveMessage::End(end) => self.proposals.push(MoveCommand::End(end)),
             MoveMessage::Progress(progress) => {
                 let source = self.sources.get_mut(&progress.stream.id).filter(|source| source.target() == from.group);
-                for source in source {
+                if let Some(source) = source {
                     source.on_progress(&progress, &mut self.proposals, cx);
                 }
             }
             MoveMessage::Ended((id, _)) => {
                 let source = self.sources.get_mut(&id).filter(|source| source.target() == from.group);
-                for source in source {
+                if let Some(source) = source {
                     source.on_ended(&mut self.proposals);
                 }
             }
@@ -241,8 +243,9 @@ impl Serving {
                 self.sources.values().filter(|source| source.target() == target).map(Source::in_flight).sum()
             };
             let held = self.sources.iter().filter_map(|(id, source)| {
-                let held =
-                    source.held().filter(|it| !it.is_gentle || in_flight(source.target()) < gentle_window(rate))?;
+                let held = source
+                    .held()
+                    .filter(|piece| !piece.is_gentle || in_flight(source.target()) < gentle_window(rate))?;
                 Some((held.since, *id, held.bytes))
             });
             let Some((_, id, bytes)) = held.min() else { return };
@@ -251,7 +254,7 @@ impl Serving {
                 return;
             }
             self.pace.0.add(bytes, rate, cx.now);
-            for source in self.sources.get_mut(&id) {
+            if let Some(source) = self.sources.get_mut(&id) {
                 source.send_held(cx);
             }
         }
@@ -264,7 +267,8 @@ impl Serving {
         }
     }
 
-    /// Tells the leader which shards take every write, before it gets the command that closes one (hazard G29).
+    /// Tells the leader which shards accept every write. It must know before it gets the command that closes one, or it
+    /// could acknowledge a write at level `any` that the frozen shard then drops.
     fn tell_open(&mut self, cx: &mut Context<'_>) {
         let mut open = cx.shared.map.plain_shards_of(cx.shared.me.group);
         open.retain(|shard| !self.restoring.awaited.contains(shard));
@@ -313,12 +317,12 @@ impl Service for Serving {
         let here = cx.shared.me.group;
         match event {
             MoveOutput::Ordered(number, result) => {
-                for origin in self.orders.remove(&number) {
+                if let Some(origin) = self.orders.remove(&number) {
                     answer(origin, result, cx);
                 }
             }
             MoveOutput::AccountsOrdered(number, result) => {
-                for origin in self.orders.remove(&number) {
+                if let Some(origin) = self.orders.remove(&number) {
                     answer_for_accounts(origin, result, cx);
                 }
             }
@@ -327,10 +331,10 @@ impl Service for Serving {
                     cx.effects.reply(origin, Response::Operator(OperatorAnswer::Close(CloseDone { result })));
                 }
             }
-            MoveOutput::Raised(level) => {
-                self.level = level;
+            MoveOutput::Raised(version) => {
+                self.level = version;
                 for source in self.sources.values_mut() {
-                    source.on_raised(level, cx);
+                    source.on_raised(version, cx);
                 }
             }
             MoveOutput::Changed(record) => {
@@ -341,11 +345,13 @@ impl Service for Serving {
                 let of_shard = self.sources.remove(&id).filter(|_| !id.is_of_accounts());
                 self.ended.extend(of_shard.map(|source| (id.shard, source.last_status(cx))));
             }
-            MoveOutput::Progress(it) if it.stream.id.source == GroupId::NONE => self.restoring.on_progress(it, cx),
+            MoveOutput::Progress(progress) if progress.stream.id.source == GroupId::NONE => {
+                self.restoring.on_progress(progress, cx)
+            }
             MoveOutput::Ended(id) if id.source == GroupId::NONE => self.restoring.on_ended(id, cx),
-            MoveOutput::Progress(it) if it.stream.id.source != here => {
-                self.imports.on_progress(it.stream, it.pieces);
-                respond(it.stream.id.source, MoveMessage::Progress(it), cx);
+            MoveOutput::Progress(progress) if progress.stream.id.source != here => {
+                self.imports.on_progress(progress.stream, progress.pieces);
+                respond(progress.stream.id.source, MoveMessage::Progress(progress), cx);
             }
             MoveOutput::Ended(id) if id.source != here => {
                 self.imports.on_ended(id);
@@ -361,8 +367,8 @@ impl Service for Serving {
         }
     }
 
-    fn on_room(&mut self, room: u64) {
-        self.room = room;
+    fn on_room(&mut self, free_space: u64) {
+        self.room = free_space;
     }
 
     fn on_message(&mut self, from: Address, message: TxnMessage, cx: &mut Context<'_>) {

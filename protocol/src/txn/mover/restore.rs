@@ -1,7 +1,7 @@
 //! Takes the messages of a restore from an operator, who acts as the mover of [`GroupId::NONE`].
 //!
-//! A shard is restored only into the group that the founding gives it, and only in its first term. So it cannot get two owners,
-//! whatever operators send, and a shard that has served is never replaced.
+//! A shard is restored only into the group that owns it at bootstrap, and only in its first generation. So it cannot
+//! get two owners, whatever operators send, and a shard that has served is never replaced.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,8 @@ use crate::placement::map::ShardMap;
 use crate::txn::role::Context;
 use crate::wire::codec::from_slice;
 
-/// Empty in a cluster that was not founded for a restore, and once all shards of the group are there.
+/// The state of a restore. Empty unless the cluster was bootstrapped for one, and shards of the group are still
+/// missing.
 #[derive(Clone, Debug)]
 pub(super) struct Restoring {
     /// The shards that the group waits for.
@@ -60,7 +61,9 @@ impl Serving {
         }
         let (id, pieces, command) = match from_slice(&call.message) {
             Ok(MoveMessage::Offer(offer)) => (offer.stream.id, 0, MoveCommand::Expect(offer)),
-            Ok(MoveMessage::Piece(it)) => (it.stream.id, it.number.saturating_add(1), MoveCommand::Import(it)),
+            Ok(MoveMessage::Piece(piece)) => {
+                (piece.stream.id, piece.number.saturating_add(1), MoveCommand::Import(piece))
+            }
             Ok(MoveMessage::End(end @ MoveEnd { committed: Some(_), .. })) => (end.id, u64::MAX, MoveCommand::End(end)),
             _ => return cx.effects.reply(origin, Response::refused(Why::Malformed)),
         };
@@ -70,6 +73,7 @@ impl Serving {
         if !self.restoring.awaited.contains(&id.shard) {
             return answer(origin, None, cx);
         }
+
         // A full disk has its own answer below, which tells the operator what to do.
         let lacks_memory =
             cx.shared.limits.pressure.is_full() && self.room > 0 && matches!(command, MoveCommand::Import(_));

@@ -1,4 +1,11 @@
 //! The source side of a move: copies the shard, attempts the handover, and sends the decision to the target.
+//!
+//! # Invariants
+//!
+//! - A commit is proposed only while the shard is frozen, after the target has confirmed the seal of the same attempt.
+//! - No piece is sent while that commit is pending.
+//! - The target only hears of a decision that is applied here, and the record stays until the target has acknowledged
+//!   it.
 
 use super::stream::{Held, Need, Repeat, Stream, URGENT};
 use crate::ids::{Ballot, GroupId};
@@ -23,7 +30,7 @@ const FOR_DATES: Span = Span::from_millis(1_000);
 /// A move of which this group is the source.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
-    /// As it is applied.
+    /// The move's record in the applied state.
     record: Departure,
     stream: Option<Stream>,
     attempt: Option<Attempt>,
@@ -82,13 +89,13 @@ impl Source {
         self.due
     }
 
-    /// Messages to the target may be lost.
+    /// Repeats unanswered messages at once, because they may be lost.
     pub(super) fn hurry(&mut self, now: Time) {
-        for stream in self.stream.iter_mut() {
+        if let Some(stream) = &mut self.stream {
             stream.hurry(now);
         }
-        for tell in self.tell.iter_mut() {
-            tell.at = now;
+        if let Some(timer) = &mut self.tell {
+            timer.at = now;
         }
     }
 
@@ -115,17 +122,19 @@ impl Source {
             DeparturePhase::Draining(_) | DeparturePhase::Frozen(_) => cx.effects.trace(Event::Move, || detail),
             _ => cx.effects.note(Event::Move, detail),
         }
+
         if before.to != record.to {
-            for stream in self.stream.iter_mut() {
+            if let Some(stream) = &mut self.stream {
                 stream.reset_pace(cx.now);
             }
         }
         if matches!(before.phase, DeparturePhase::Paused(_)) {
             // The last round says nothing about what was written during the pause.
-            for stream in self.stream.iter_mut() {
+            if let Some(stream) = &mut self.stream {
                 stream.rounds.rest(cx.now);
             }
         }
+
         let limit = self.limit();
         match &mut self.attempt {
             Some(attempt) if record.phase.attempt() != Some(attempt.number) => {
@@ -140,17 +149,19 @@ impl Source {
             }
             _ => {}
         }
+
         if record.phase.is_decided() {
             self.tell = Some(Repeat::at(cx.now));
             cx.effects.send_local(RoleKind::Replica, LocalMessage::Release(record.id));
         }
     }
 
-    /// Replaces the stream by one of the new level. The raise has ended every attempt that could be committed.
-    pub(super) fn on_raised(&mut self, level: u8, cx: &mut Context<'_>) {
+    /// Replaces the stream by one of the new format version. Finalizing the upgrade has ended every attempt that could
+    /// be committed.
+    pub(super) fn on_raised(&mut self, version: u8, cx: &mut Context<'_>) {
         if let Some(before) = self.copying().map(Stream::id) {
             cx.shared.number += 1;
-            self.stream = Some(Stream::new(StreamId { number: cx.shared.number, level, ..before }, cx.now));
+            self.stream = Some(Stream::new(StreamId { number: cx.shared.number, level: version, ..before }, cx.now));
         }
     }
 
@@ -160,10 +171,10 @@ impl Source {
         }
     }
 
-    fn fail_attempt(&mut self, rest: Span, now: Time) {
+    fn fail_attempt(&mut self, delay: Span, now: Time) {
         self.end_attempt(now);
-        for stream in self.stream.iter_mut() {
-            stream.rounds.rest(now + rest);
+        if let Some(stream) = &mut self.stream {
+            stream.rounds.rest(now + delay);
         }
     }
 
@@ -198,9 +209,9 @@ impl Source {
 
     /// Sends the piece that has waited.
     pub(super) fn send_held(&mut self, cx: &mut Context<'_>) {
-        let need = self.need();
-        for stream in self.stream.iter_mut() {
-            stream.send(&self.record, need, cx);
+        let urgency = self.need();
+        if let Some(stream) = &mut self.stream {
+            stream.send(&self.record, urgency, cx);
         }
     }
 
@@ -211,7 +222,7 @@ impl Source {
         proposals: &mut Vec<MoveCommand>,
         cx: &mut Context<'_>,
     ) {
-        let need = self.need();
+        let urgency = self.need();
         let is_decided = self.record.phase.is_decided();
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.id() == progress.stream && !is_decided) else {
             return;
@@ -224,10 +235,10 @@ impl Source {
             CopyState::NoRoom => CancelReason::TargetFull,
             CopyState::DiskFull => CancelReason::TargetDiskFull,
             CopyState::Differs => CancelReason::CopyDiffers,
-            CopyState::Partial => return stream.on_progress(progress, need, cx),
+            CopyState::Partial => return stream.on_progress(progress, urgency, cx),
             CopyState::Complete | CopyState::DatesDiffer => {
                 self.dates_differ = progress.state == CopyState::DatesDiffer;
-                stream.on_progress(progress, need, cx);
+                stream.on_progress(progress, urgency, cx);
                 if self.dates_differ && self.attempt.is_some_and(|attempt| !attempt.is_committing) {
                     self.fail_attempt(FOR_DATES, cx.now);
                 }
@@ -249,7 +260,7 @@ impl Source {
     /// Does everything that is due. An attempt begins only if it `may_close`.
     pub(super) fn go_on(
         &mut self,
-        (ballot, level): (Ballot, u8),
+        (ballot, version): (Ballot, u8),
         may_close: bool,
         proposals: &mut Vec<MoveCommand>,
         cx: &mut Context<'_>,
@@ -277,18 +288,20 @@ impl Source {
         // A new stream empties the copy, so no commit may be on its way.
         if self.stream.is_none() && matches!(phase, DeparturePhase::Copying(_)) {
             cx.shared.number += 1;
-            self.stream = Some(Stream::new(StreamId { id, ballot, number: cx.shared.number, level }, cx.now));
+            self.stream = Some(Stream::new(StreamId { id, ballot, number: cx.shared.number, level: version }, cx.now));
         }
-        let need = self.need();
+        let urgency = self.need();
         if self.attempt.is_none_or(|attempt| !attempt.is_committing) {
-            let next = self.stream.as_mut().and_then(|stream| stream.go_on(&self.record, need, cx));
+            let next = self.stream.as_mut().and_then(|stream| stream.go_on(&self.record, urgency, cx));
             self.due = next.into_iter().chain(self.attempt.and_then(|attempt| attempt.until)).min();
         }
     }
 
     /// Begins an attempt, commits it, or gives it up.
     fn advance_attempt(&mut self, proposals: &mut Vec<MoveCommand>, cx: &mut Context<'_>) {
-        let (Some(stream), id, need) = (&self.stream, self.record.id, self.need()) else { return };
+        let Some(stream) = &self.stream else { return };
+        let id = self.record.id;
+        let urgency = self.need();
         let Some(attempt) = &mut self.attempt else {
             let is_open = matches!(self.record.phase, DeparturePhase::Copying(_));
             if is_open && stream.rounds.is_ready() {
@@ -303,25 +316,28 @@ impl Source {
         if attempt.is_committing {
             return;
         }
-        if let Some(summary) = stream.complete(attempt.number).filter(|_| need == Need::Seal(attempt.number)) {
+
+        // Only the seal of this attempt counts. The shard was open between attempts, so an earlier copy may lack
+        // writes.
+        if let Some(summary) = stream.complete(attempt.number).filter(|_| urgency == Need::Seal(attempt.number)) {
             attempt.is_committing = true;
             proposals.push(MoveCommand::Commit((Handover { id, number: attempt.number }, summary.clone())));
         } else if attempt.until.is_some_and(|until| until <= cx.now) {
             cx.effects.timer(Timer::MoverHandover);
             // At random, so that moves that hinder each other do not meet again.
-            let rest = 2 * self.limit().0.max(1);
-            self.fail_attempt(Span(rest + cx.shared.rng.below(rest)), cx.now);
+            let delay = 2 * self.limit().0.max(1);
+            self.fail_attempt(Span(delay + cx.shared.rng.below(delay)), cx.now);
         }
     }
 
     fn tell_target(&mut self, cx: &mut Context<'_>) {
-        let Some(tell) = &mut self.tell else { return };
-        if tell.is_due(URGENT, cx.now) {
+        let Some(timer) = &mut self.tell else { return };
+        if timer.is_due(URGENT, cx.now) {
             let committed = if let DeparturePhase::Committed(at) = self.record.phase { Some(at) } else { None };
             let end = MoveEnd { id: self.record.id, committed, term: self.record.term };
             cx.send(self.record.to.target, None, TxnMessage::Move(MoveMessage::End(end)));
         }
-        self.due = Some(tell.at);
+        self.due = Some(timer.at);
     }
 
     /// What operators see.

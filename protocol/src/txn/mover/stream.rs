@@ -1,7 +1,7 @@
 //! Streams a shard's pieces to the target, with rate limiting, rounds and retransmission.
 //!
-//! A silent target gets the offer again, not the pieces. The offer goes through its log behind all pieces that it has, so the
-//! response shows which are missing.
+//! A silent target gets the offer again, not the pieces. The offer goes through its log behind all pieces that it has,
+//! so the response shows which are missing.
 
 use std::collections::VecDeque;
 
@@ -19,8 +19,9 @@ use crate::txn::role::Context;
 /// Maximum number of pieces that the target has not acknowledged.
 const WINDOW: u64 = 16;
 
-/// While the copy keeps up, the window has one piece for each this many bytes per second of the ordered rate. The target's own
-/// clients wait behind the pieces in its log, and a small window slows the copy down whenever the target is busy.
+/// While the copy keeps up, the window has one piece for each this many bytes per second of the ordered rate. The
+/// target's own clients wait behind the pieces in its log, and a small window slows the copy down whenever the target
+/// is busy.
 const RATE_PER_PIECE: u64 = 16 << 20;
 
 /// The pause between two rounds, and that while something in the shard waits for another group.
@@ -30,9 +31,9 @@ const WHILE_WAITING: Span = Span::from_millis(200);
 /// After a round this short, the next one can be the last.
 const SHORT_ROUND: Span = Span::from_millis(20);
 
-/// After this many rounds that were not clearly shorter than the one before, the rate is no longer limited, and a round of
-/// [`SMALL_ROUND`] bytes counts as short. After twice as many, any round does: the attempts then slow the writes down until
-/// the target has caught up (hazard G22).
+/// After this many rounds that were not clearly shorter than the one before, the rate is no longer limited, and a round
+/// of [`SMALL_ROUND`] bytes counts as short. After twice as many, any round does: the attempts then slow the writes
+/// down until the target has caught up.
 const STALLS: u32 = 3;
 const SMALL_ROUND: u64 = 1 << 20;
 
@@ -115,8 +116,8 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// Counts the bytes of a piece. A round that outgrows all earlier ones shows that clients write faster than the copy goes.
-    /// Each further one would be longer by the same factor, so the rate is lifted at once.
+    /// Counts the bytes of a piece. A round that outgrows all earlier ones shows that clients write faster than the
+    /// copy goes. Each further one would be longer by the same factor, so the rate is lifted at once.
     fn add(&mut self, bytes: u64, now: Time) {
         let Some((begun, total)) = &mut self.current else { return };
         *total += bytes;
@@ -133,7 +134,7 @@ impl Rounds {
         self.largest = self.largest.max(bytes);
         self.last = Some((took, bytes));
         self.ended = now;
-        self.count = self.count + 1;
+        self.count += 1;
     }
 
     /// The next attempt follows a round that ends at `until` or later.
@@ -141,7 +142,8 @@ impl Rounds {
         self.rest_until = until;
     }
 
-    /// When the next round should begin, unless it is urgent. While the copy keeps up, a rest needs no rounds.
+    /// When the next round should begin, unless it is urgent. While the copy keeps up, none is needed before the next
+    /// attempt.
     fn next(&self) -> Time {
         let is_short = self.last.is_some_and(|(took, _)| took <= SHORT_ROUND);
         if is_short { self.rest_until } else { Time(0) }
@@ -241,7 +243,7 @@ impl Stream {
 
     /// Asks the target at once, if it owes a response.
     pub(super) fn hurry(&mut self, now: Time) {
-        for probe in self.probe.iter_mut() {
+        if let Some(probe) = &mut self.probe {
             probe.at = now;
         }
     }
@@ -251,8 +253,8 @@ impl Stream {
         self.next_pull = self.next_pull.min(now);
     }
 
-    fn patience(need: Need, cx: &Context<'_>) -> Span {
-        if matches!(need, Need::Seal(_)) { URGENT } else { cx.shared.probe_after }
+    fn patience(urgency: Need, cx: &Context<'_>) -> Span {
+        if matches!(urgency, Need::Seal(_)) { URGENT } else { cx.shared.probe_after }
     }
 
     /// Keeps a piece that the replica has made until it is [sent](Stream::send).
@@ -260,10 +262,11 @@ impl Stream {
         assert!(self.held.replace((pulled, now)).is_none(), "the replica makes each piece once, on request");
     }
 
-    /// Its next piece, if that waits for the group's pace. The end of a later round does not, so that rounds can become short.
-    pub(super) fn held(&self, need: Need) -> Option<Held> {
+    /// Its next piece, if that waits for the group's pace. The end of a later round does not, so that rounds can become
+    /// short.
+    pub(super) fn held(&self, urgency: Need) -> Option<Held> {
         let (pulled, since) = self.held.as_ref()?;
-        let is_paced = need == Need::Paced && self.rounds.stalls < STALLS;
+        let is_paced = urgency == Need::Paced && self.rounds.stalls < STALLS;
         let held = Held { since: *since, bytes: pulled.piece.rows.len() as u64, is_gentle: self.rounds.stalls == 0 };
         (is_paced && (pulled.rows_left > 0 || self.rounds.count == 0)).then_some(held)
     }
@@ -274,7 +277,7 @@ impl Stream {
     }
 
     /// Sends the piece that the replica has made, if there is one.
-    pub(super) fn send(&mut self, record: &Departure, need: Need, cx: &mut Context<'_>) {
+    pub(super) fn send(&mut self, record: &Departure, urgency: Need, cx: &mut Context<'_>) {
         let Some((Pulled { piece, rows_left, waits_for }, _)) = self.held.take() else { return };
         let next = self.acknowledged.0 + self.unacknowledged.len() as u64;
         assert!(self.is_pulling && piece.number == next, "the replica makes each piece once, on request");
@@ -286,13 +289,13 @@ impl Stream {
         self.rounds.add(bytes, cx.now);
         let seal = piece.seal.as_ref().map(|seal| (seal.attempt, seal.summary.clone(), false));
         self.seal = planted!(Bug::OlderSealCounted => seal.or(self.seal.take()), else seal);
-        self.probe.get_or_insert(Repeat::at(cx.now + Stream::patience(need, cx)));
+        self.probe.get_or_insert(Repeat::at(cx.now + Stream::patience(urgency, cx)));
         cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
         self.unacknowledged.push_back(piece);
     }
 
     /// Handles a report of the target on this stream.
-    pub(super) fn on_progress(&mut self, progress: &CopyProgress, need: Need, cx: &mut Context<'_>) {
+    pub(super) fn on_progress(&mut self, progress: &CopyProgress, urgency: Need, cx: &mut Context<'_>) {
         let Some(new) = progress.pieces.checked_sub(self.acknowledged.0) else { return };
         if new > self.unacknowledged.len() as u64 || (new == 0 && !self.is_probed) {
             return;
@@ -306,11 +309,11 @@ impl Stream {
             cx.send(progress.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
         }
         if !self.unacknowledged.is_empty() {
-            self.probe = Some(Repeat::at(cx.now + Stream::patience(need, cx)));
+            self.probe = Some(Repeat::at(cx.now + Stream::patience(urgency, cx)));
             return;
         }
         self.probe = None;
-        for (.., is_confirmed) in self.seal.iter_mut() {
+        if let Some((.., is_confirmed)) = &mut self.seal {
             *is_confirmed |= progress.state == CopyState::Complete;
         }
         if self.rounds.rows_left == 0 && !self.is_pulling && self.rounds.current.is_some() {
@@ -321,26 +324,29 @@ impl Stream {
     }
 
     /// Asks a silent target, and pulls the next piece if it may. Returns when it has to be called again.
-    pub(super) fn go_on(&mut self, record: &Departure, need: Need, cx: &mut Context<'_>) -> Option<Time> {
-        if self.held(need).is_none() {
-            self.send(record, need, cx);
+    pub(super) fn go_on(&mut self, record: &Departure, urgency: Need, cx: &mut Context<'_>) -> Option<Time> {
+        if self.held(urgency).is_none() {
+            self.send(record, urgency, cx);
         }
-        let patience = Stream::patience(need, cx);
-        if self.probe.as_mut().is_some_and(|probe| probe.is_due(patience, cx.now)) {
+        let probe_delay = Stream::patience(urgency, cx);
+        if self.probe.as_mut().is_some_and(|probe| probe.is_due(probe_delay, cx.now)) {
             cx.effects.timer(Timer::MoverResend);
             self.is_probed = true;
             let offer = Offer { stream: self.id, size: record.size };
             cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Offer(offer)));
         }
+
         let probe = self.probe.map(|probe| probe.at);
-        let is_gentle = need == Need::Paced && self.rounds.stalls == 0;
+        let is_gentle = urgency == Need::Paced && self.rounds.stalls == 0;
         let window = if is_gentle { gentle_window(record.to.bytes_per_second) } else { WINDOW };
         let Some(history) = self.start.filter(|_| !self.is_pulling && (self.unacknowledged.len() as u64) < window)
         else {
             return probe;
         };
+
+        // Decide when the next piece may be pulled.
         let is_in_round = self.rounds.rows_left > 0;
-        let at = match need {
+        let at = match urgency {
             Need::Paused => return probe,
             Need::Seal(attempt) if self.seal.as_ref().is_some_and(|(sealed, ..)| *sealed == attempt) => return probe,
             Need::Seal(_) => cx.now,
@@ -353,6 +359,7 @@ impl Stream {
         if cx.now < at {
             return probe.into_iter().chain([at]).min();
         }
+
         // Timers are late by a millisecond or so, which must not lower the rate.
         self.next_pull = self.next_pull.clamp(Time(cx.now.0.saturating_sub(BETWEEN_ROUNDS.0)), cx.now);
         self.is_pulling = true;

@@ -19,7 +19,8 @@
 //! > status                                    what operators see
 //! ```
 //!
-//! The output has the time, and what each group logs, sends and answers. A proposal is applied at once; a message takes 1 ms.
+//! The output has the time, and what each group logs, sends and answers. A proposal is applied at once; a message takes
+//! 1 ms.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -199,7 +200,7 @@ impl World {
             TxnMessage::Move(it @ MoveMessage::Progress(progress)) => {
                 (it.kind(), format!(" {} {:?}", progress.pieces, progress.state))
             }
-            TxnMessage::Move(it) => (it.kind(), String::new()),
+            TxnMessage::Move(step) => (step.kind(), String::new()),
             other => (other.kind(), String::new()),
         };
         let lost = self.lose.iter().position(|lost| lost == kind).map(|at| self.lose.remove(at));
@@ -223,7 +224,10 @@ impl World {
             Effect::Send { message: Message::Local(LocalMessage::OpenShards(open)), .. } => {
                 self.say(
                     group,
-                    &format!("takes early acknowledgements for {:?}", open.iter().map(|it| it.0).collect::<Vec<_>>()),
+                    &format!(
+                        "takes early acknowledgements for {:?}",
+                        open.iter().map(|shard| shard.0).collect::<Vec<_>>()
+                    ),
                 );
             }
             Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => {
@@ -237,19 +241,22 @@ impl World {
                 self.apply(group, Content::Commands(commands));
             }
             Effect::Reply { response: Response::Operator(OperatorAnswer::Moves(page)), .. } => {
-                for it in page.accounts {
+                for status in page.accounts {
                     self.say(
                         group,
-                        &format!("shows order {}: {} accounts, {:?}", it.order, it.accounts, it.progress.phase),
+                        &format!(
+                            "shows order {}: {} accounts, {:?}",
+                            status.order, status.accounts, status.progress.phase
+                        ),
                     );
                 }
-                for it in page.moves {
-                    let waits = it.waits_for.map_or(String::new(), |group| format!(" for {group}"));
+                for status in page.moves {
+                    let waits = status.waits_for.map_or(String::new(), |group| format!(" for {group}"));
                     self.say(
                         group,
                         &format!(
                             "shows {} to {}: {:?}{waits}, {} attempts",
-                            it.shard, it.target, it.phase, it.attempts
+                            status.shard, status.target, status.phase, status.attempts
                         ),
                     );
                 }

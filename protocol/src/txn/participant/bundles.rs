@@ -50,7 +50,8 @@ impl Entry {
         }
     }
 
-    /// Takes a node for the leader of its home. Returns whether that is news: after an inquiry, `node` was only a guess.
+    /// Records the leader of the bundle's home. Returns whether it may lack the vote: it is another node, or `node` was
+    /// only the guess of an inquiry.
     fn turn_to(&mut self, leader: NodeId) -> bool {
         self.awaited = None;
         let has_asked = std::mem::take(&mut self.asked) > 0;
@@ -91,8 +92,9 @@ impl Bundles {
         }
     }
 
-    /// The number of a home's bundles whose end has not arrived. The others take no room from a new bundle, because their ends
-    /// are logged before it. They may be many: a new leader of the home repeats all ends that its log has not forgotten.
+    /// The number of a home's bundles whose end has not arrived. The others do not count against the limit, because
+    /// their ends are logged before it. They may be many: a new leader of the home repeats all ends that its log has
+    /// not forgotten.
     fn unended(&self, home: GroupId) -> usize {
         self.entries.iter().filter(|(id, entry)| id.home == home && !entry.ending).count()
     }
@@ -108,7 +110,8 @@ impl Bundles {
         }
     }
 
-    /// Sends a home's new leader the votes on the bundles that it has not mentioned. It ends those that it does not know.
+    /// Sends a home's new leader the votes on the bundles that it has not mentioned. It ends those that it does not
+    /// know.
     pub(super) fn follow(&mut self, leader: Address, cx: &mut Context<'_>) {
         for (_, entry) in self.entries.iter_mut().filter(|(id, entry)| id.home == leader.group && !entry.ending) {
             if entry.turn_to(leader.node) {
@@ -159,8 +162,8 @@ impl Bundles {
                 continue;
             };
             entry.turn_to(from.node);
-            // An end without the transfers cannot be acknowledged after the bundle has ended here. Its time in the log must
-            // pass, then the home hears that it is missing, and sends all of it.
+            // An end that lacks the transfers cannot be acknowledged once the bundle has ended here. Such an entry is
+            // left to time out. The next probe then reports it missing, and the home sends the end in full.
             if !entry.ending && entry.vote.is_some() {
                 entry.since = cx.now;
                 entry.tell(cx);
@@ -171,30 +174,31 @@ impl Bundles {
 
     /// Asks the homes of bundles that have been in doubt for long, by repeating the votes.
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
-        let patience = cx.shared.inquire_after;
-        let in_log = Span(patience.0 * IN_LOG);
+        let interval = cx.shared.inquire_after;
+        let apply_timeout = Span(interval.0 * IN_LOG);
         self.entries.retain(|id, entry| {
             if entry.due > cx.now {
                 return true;
             }
-            let applied = entry.since + in_log;
-            if (entry.ending || entry.vote.is_none()) && cx.now < applied {
-                entry.due = applied; // It is in the log, which may be long.
+            let apply_deadline = entry.since + apply_timeout;
+            if (entry.ending || entry.vote.is_none()) && cx.now < apply_deadline {
+                entry.due = apply_deadline; // It is in the log, which may be long.
                 return true;
             }
             if entry.vote.is_none() {
                 cx.effects.timer(Timer::ParticipantDrop);
                 return false; // If the message is repeated, it is proposed again, and the ledger responds.
             }
-            let later = entry.since + Span(patience.0 * AT_WORK);
-            if !entry.ending && cx.now < later && cx.shared.leaders.is_at_work(id.home, entry.node, patience, cx.now) {
+            let later = entry.since + Span(interval.0 * AT_WORK);
+            if !entry.ending && cx.now < later && cx.shared.leaders.is_at_work(id.home, entry.node, interval, cx.now) {
                 entry.due = later;
                 return true;
             }
+
             cx.effects.timer(Timer::ParticipantInquire);
             entry.node = cx.shared.leaders.inquire_at(id.home, entry.asked, entry.since);
             entry.awaited = entry.node;
-            entry.due = cx.now + Span(patience.0 << entry.asked.min(DOUBLINGS));
+            entry.due = cx.now + Span(interval.0 << entry.asked.min(DOUBLINGS));
             entry.ending = false;
             entry.asked = entry.asked.saturating_add(1);
             entry.since = cx.now;

@@ -106,7 +106,8 @@ fn list<T>(refused: &[(u32, T)], show: impl Fn(&T) -> String) -> String {
 
 pub(super) fn show_bundle(bundle: &Bundle) -> String {
     let transfers: Vec<Transfer> = from_slice(&bundle.body).expect("a coordinator encodes transfers");
-    let show = |it: &Transfer| format!(" {}:{}->{}:{}", it.id.0, it.debit, it.credit, it.amount);
+    let show =
+        |transfer: &Transfer| format!(" {}:{}->{}:{}", transfer.id.0, transfer.debit, transfer.credit, transfer.amount);
     format!("Bundle {}{}", bundle.id, transfers.iter().map(show).collect::<String>())
 }
 

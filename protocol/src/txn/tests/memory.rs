@@ -35,7 +35,9 @@ impl Serving {
 }
 
 fn proposes(effects: &[Effect]) -> bool {
-    effects.iter().any(|it| matches!(it, Effect::Send { message: Message::Local(LocalMessage::Propose(_)), .. }))
+    effects
+        .iter()
+        .any(|effect| matches!(effect, Effect::Send { message: Message::Local(LocalMessage::Propose(_)), .. }))
 }
 
 fn vote(effects: &[Effect]) -> Option<VoteKind> {
@@ -51,7 +53,8 @@ fn hold_and_release() -> [Transaction; 2] {
     let credit = AccountId(101);
     let transfer = Transfer { id: TransferId(1), debit, credit, amount: 1, ..Transfer::default() };
     let void = VoidPending { id: TransferId(2), pending: TransferId(9), debit, credit };
-    [Operation::Pend(Pend { transfer, timeout: None }), Operation::Void(void)].map(|it| Transaction::of_chain(vec![it]))
+    [Operation::Pend(Pend { transfer, timeout: None }), Operation::Void(void)]
+        .map(|operation| Transaction::of_chain(vec![operation]))
 }
 
 #[test]
@@ -104,7 +107,10 @@ fn a_coordinator_without_memory_begins_only_the_releases_of_a_batch() {
             _ => Vec::new(),
         })
         .collect();
-    assert_eq!(begun.iter().map(|it| it.transaction().map(|txn| txn.id)).collect::<Vec<_>>(), [Some(TransferId(2))]);
+    assert_eq!(
+        begun.iter().map(|action| action.transaction().map(|txn| txn.id)).collect::<Vec<_>>(),
+        [Some(TransferId(2))]
+    );
 }
 
 #[test]

@@ -79,7 +79,7 @@ impl Cluster {
                 }
                 match &message {
                     TxnMessage::Relay(relay) if relay.to != to => {}
-                    TxnMessage::Relay(relay) => self.arrived.extend(relay.open().map(|it| (it.kind(), true))),
+                    TxnMessage::Relay(relay) => self.arrived.extend(relay.open().map(|inner| (inner.kind(), true))),
                     direct => self.arrived.push((direct.kind(), false)),
                 }
                 self.step(to, Input::Message { from, message: Message::Txn(message) });

@@ -54,8 +54,8 @@ fn keys(attempts: &[(TxnId, Attempt)]) -> String {
 fn content(action: &EncodedAction, age: &Age, participants: &Participants, deadline: Span) -> String {
     let groups: Vec<String> = participants.groups().map(|group| group.to_string()).collect();
     let what = match action.decode().expect("the roles only send well-formed actions") {
-        Action::Transfer(it) => format!("{}->{}:{}", it.debit, it.credit, it.amount),
-        Action::Expire(it) => format!("expire {:x}:{}->{}", it.pending.0, it.debit, it.credit),
+        Action::Transfer(transfer) => format!("{}->{}:{}", transfer.debit, transfer.credit, transfer.amount),
+        Action::Expire(expire) => format!("expire {:x}:{}->{}", expire.pending.0, expire.debit, expire.credit),
         Action::Transaction(_) => panic!("the scripts have no transactions"),
     };
     let age = age.counter;

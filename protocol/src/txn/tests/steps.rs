@@ -1,4 +1,5 @@
-//! Tests bundles of transactions with both roles and the ledgers of three groups. A message, or an entry, takes a millisecond.
+//! Tests bundles of transactions with both roles and the ledgers of three groups. A message, or an entry, takes a
+//! millisecond.
 
 use super::*;
 use crate::ledger::{Genesis, Ledger, Limits};
@@ -133,7 +134,10 @@ impl Cluster {
         let entry = Entry { format: FORMAT, time: LogTime(self.now.0), date: Date(self.now.0), content };
         ledger.begin(ledger.applied(), to_vec(&entry));
         while !ledger.apply(512, &mut outputs) {}
-        outputs.into_iter().filter_map(|it| if let Output::Txn(event) = it { Some(event) } else { None }).collect()
+        outputs
+            .into_iter()
+            .filter_map(|output| if let Output::Txn(event) = output { Some(event) } else { None })
+            .collect()
     }
 
     /// The commands of a group, each as its steps with their ids.

@@ -15,7 +15,8 @@ fn serving() -> (Coordinator, Effects) {
     (role, effects)
 }
 
-/// Sends a transaction with a value of 256 KiB and a short deadline, `id` seconds after the start. Returns whether it begins.
+/// Sends a transaction with a value of 256 KiB and a short deadline, `id` seconds after the start. Returns whether it
+/// begins.
 fn begins((role, effects): &mut (Coordinator, Effects), id: u64, by: &Grant) -> bool {
     let put = Put { key: Key::new("orders/1").unwrap(), value: Value::new(vec![0; VALUE_LIMIT]).unwrap() };
     let operations = vec![Operation::Read(AccountId(1)), Operation::Read(AccountId(101)), Operation::Put(put)];

@@ -22,7 +22,10 @@ use super::{account_id, bytes, moment, one_of, transfer, txn, u16s, u32s, u64s, 
 
 prop_compose! {
     fn filter()(
-        of_ledger in any::<bool>(), ledger in option::of(u32s()), account in option::of(account_id()), code in option::of(u16s()),
+        of_ledger in any::<bool>(),
+        ledger in option::of(u32s()),
+        account in option::of(account_id()),
+        code in option::of(u16s()),
         keys in option::of(bytes()),
     ) -> ChangeFilter {
         ChangeFilter { of_ledger, ledger, account, code, keys }
@@ -31,8 +34,12 @@ prop_compose! {
 
 prop_compose! {
     fn record_filter()(
-        ledger in option::of(u32s()), tags in vec(u32s().prop_map(Tag), 0..3), is_committed in option::of(any::<bool>()),
-        since in option::of(u64s().prop_map(Date)), until in option::of(u64s().prop_map(Date)), dated in one_of(Dated::ALL),
+        ledger in option::of(u32s()),
+        tags in vec(u32s().prop_map(Tag), 0..3),
+        is_committed in option::of(any::<bool>()),
+        since in option::of(u64s().prop_map(Date)),
+        until in option::of(u64s().prop_map(Date)),
+        dated in one_of(Dated::ALL),
         amounts in option::of((u128s(), u128s())),
     ) -> RecordFilter {
         RecordFilter { ledger, tags, is_committed, since, until, dated, amounts }
@@ -62,14 +69,14 @@ fn change() -> BoxedStrategy<Change> {
     let what = prop_oneof![
         (transfer(), one_of(Sides::ALL), one_of(PostingKind::ALL))
             .prop_map(|(transfer, sides, kind)| Changed::Posted(Posting { transfer, sides, kind })),
-        (txn(), decision(), option::of(transfer()), option::of(bytes())).prop_map(|(id, it, content, record)| {
+        (txn(), decision(), option::of(transfer()), option::of(bytes())).prop_map(|(id, decided, content, record)| {
             let digest = content.map(|content| content.digest());
-            Changed::Outcome(Box::new(Decided { id, outcome: it.outcome, digest, blame: it.blame, record }))
+            Changed::Outcome(Box::new(Decided { id, outcome: decided.outcome, digest, blame: decided.blame, record }))
         }),
         (account_id(), u32s(), any::<bool>()).prop_map(|(account, ledger, is_closed)| {
             Changed::Transition(Box::new(Transition::Switched(Switch { account, ledger, is_closed })))
         }),
-        updated().prop_map(|it| Changed::Transition(Box::new(Transition::Updated(it)))),
+        updated().prop_map(|update| Changed::Transition(Box::new(Transition::Updated(update)))),
         (row(), any::<bool>()).prop_map(|((key, value), is_set)| Changed::Key((key, is_set.then_some(value)))),
     ];
     let by = option::of(Just("shop".parse().unwrap()));

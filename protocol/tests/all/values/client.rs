@@ -304,9 +304,24 @@ prop_compose! {
     fn leader_status()(
         phase in one_of(LeaderPhase::ALL), ballot in ballot(), leader in option::of(node()), no_quorum in any::<bool>(),
         waiting in u64s(), in_flight in u64s(), elections in u64s(), clocks in option::of(clocks()),
-        differ in vec(node(), 0..7), (members, followers) in (option::of(members::members()), vec(members::follower(), 0..4)),
+        differ in vec(node(), 0..7),
+        (members, followers) in (option::of(members::members()), vec(members::follower(), 0..4)),
     ) -> LeaderStatus {
-        LeaderStatus { phase, ballot, leader, no_quorum, waiting, in_flight, elections, pre_votes: waiting ^ elections, clocks: clocks.map(Box::new), forked: differ.clone(), differ, followers, members: members.map(Box::new) }
+        LeaderStatus {
+            phase,
+            ballot,
+            leader,
+            no_quorum,
+            waiting,
+            in_flight,
+            elections,
+            pre_votes: waiting ^ elections,
+            clocks: clocks.map(Box::new),
+            forked: differ.clone(),
+            differ,
+            followers,
+            members: members.map(Box::new),
+        }
     }
 }
 
@@ -327,7 +342,45 @@ prop_compose! {
         (quarantined, claims, lineage) in (option::of(slot()), group::claims(), group::lineage()),
         (announced, read_only, start, witness) in (option::of(slot()), any::<bool>(), slot(), any::<bool>()),
     ) -> ReplicaStatus {
-        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity: capacity.into(), used: used.into(), holds: Box::new(drachma_protocol::message::memory::HoldsStatus { open: used.holds, limit: capacity.holds, ledger: foreign.then_some(7) }), announced, read_only, start, witness, quarantined, lacks_space: start.0, claims: claims.into(), lineage: lineage.into(), history: drachma_protocol::message::operator::HistoryStatus { disk_bytes: length.0, rows_read: chosen.0, is_cleaning: foreign }.into(), known_level: start.0 as u8, stored_level: chosen.0 as u8, damage: damage(start.0, foreign).into(), is_restoring: witness, retention: Box::new(drachma_protocol::message::erasure::RetentionStatus { period: foreign.then_some(Span(start.0)), date: Date(length.0), since: witness.then_some(Date(chosen.0)), cause: start.0.to_string() }) }
+        ReplicaStatus {
+            promise,
+            accepted,
+            length,
+            chosen,
+            applied,
+            maybe_truncated,
+            foreign,
+            capacity: capacity.into(),
+            used: used.into(),
+            holds: Box::new(drachma_protocol::message::memory::HoldsStatus {
+                open: used.holds,
+                limit: capacity.holds,
+                ledger: foreign.then_some(7),
+            }),
+            announced,
+            read_only,
+            start,
+            witness,
+            quarantined,
+            lacks_space: start.0,
+            claims: claims.into(),
+            lineage: lineage.into(),
+            history: drachma_protocol::message::operator::HistoryStatus {
+                disk_bytes: length.0,
+                rows_read: chosen.0,
+                is_cleaning: foreign,
+            }.into(),
+            known_level: start.0 as u8,
+            stored_level: chosen.0 as u8,
+            damage: damage(start.0, foreign).into(),
+            is_restoring: witness,
+            retention: Box::new(drachma_protocol::message::erasure::RetentionStatus {
+                period: foreign.then_some(Span(start.0)),
+                date: Date(length.0),
+                since: witness.then_some(Date(chosen.0)),
+                cause: start.0.to_string(),
+            }),
+        }
     }
 }
 
@@ -336,7 +389,25 @@ prop_compose! {
         node in node(), process in u32s(), uptime in u64s(), actors in vec(actor_status(), 0..4),
         counters in vec((text(), u64s()).prop_map(|(name, value)| Counter { name, value }), 0..4),
     ) -> NodeStatus {
-        NodeStatus { node, process, uptime, actors, counters, version: uptime.to_string(), known_level: process as u8, memory: Box::new(drachma_protocol::message::memory::MemoryStatus { budget: uptime, resident: process.into(), is_full: uptime % 2 == 1 }), erasure: (process % 2 == 1).then(|| Box::new(drachma_protocol::message::erasure::ErasureStatus { before: Date(uptime), is_late: uptime % 2 == 1, cause: uptime.to_string() })) }
+        NodeStatus {
+            node,
+            process,
+            uptime,
+            actors,
+            counters,
+            version: uptime.to_string(),
+            known_level: process as u8,
+            memory: Box::new(drachma_protocol::message::memory::MemoryStatus {
+                budget: uptime,
+                resident: process.into(),
+                is_full: uptime % 2 == 1,
+            }),
+            erasure: (process % 2 == 1).then(|| Box::new(drachma_protocol::message::erasure::ErasureStatus {
+                before: Date(uptime),
+                is_late: uptime % 2 == 1,
+                cause: uptime.to_string(),
+            })),
+        }
     }
 }
 
@@ -357,12 +428,28 @@ prop_compose! {
 
 prop_compose! {
     fn totals()(
-        applied in slot(), digest in u128s(), (accounts, reserved_moved) in (u64s(), u64s()), (posted, ids) in (u64s(), u64s()), (keys, key_bytes) in (u64s(), u64s()),
+        applied in slot(),
+        digest in u128s(),
+        (accounts, reserved_moved) in (u64s(), u64s()),
+        (posted, ids) in (u64s(), u64s()),
+        (keys, key_bytes) in (u64s(), u64s()),
         (in_doubt, coordinated, waiting) in (u64s(), u64s(), u64s()), ledgers in vec(ledger_totals(), 0..3),
         epoch in epoch(),
     ) -> Totals {
         Totals {
-            applied, digest, accounts, reserved_moved, posted, keys, key_bytes, ids, in_doubt, coordinated, waiting, ledgers, epoch,
+            applied,
+            digest,
+            accounts,
+            reserved_moved,
+            posted,
+            keys,
+            key_bytes,
+            ids,
+            in_doubt,
+            coordinated,
+            waiting,
+            ledgers,
+            epoch,
         }
     }
 }

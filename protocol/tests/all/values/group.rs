@@ -97,7 +97,15 @@ prop_compose! {
         txn in txn(), attempt in attempt(), age in age(), participants in vec(participant(), 0..4),
         action in action(), deadline in span(),
     ) -> Prepare {
-        Prepare { txn, attempt, age, participants: participants.into(), action: action.into(), deadline , by: Grant::UNRESTRICTED}
+        Prepare {
+            txn,
+            attempt,
+            age,
+            participants: participants.into(),
+            action: action.into(),
+            deadline,
+            by: Grant::UNRESTRICTED,
+        }
     }
 }
 
@@ -163,7 +171,7 @@ pub(crate) fn txn_message() -> impl Strategy<Value = TxnMessage> {
         placer::message(),
         (group_id(), any::<bool>()).prop_map(|(group, is_response)| TxnMessage::Ping(Ping { group, is_response })),
         (address(), address(), moves::message())
-            .prop_map(|(from, to, it)| TxnMessage::Relay(Relay::new(from, to, &it))),
+            .prop_map(|(from, to, message)| TxnMessage::Relay(Relay::new(from, to, &message))),
         bundle_id().prop_map(|id| TxnMessage::BundleEnded(BundleEnded { id })),
     ]
 }
@@ -284,11 +292,27 @@ fn election() -> impl Strategy<Value = PaxosMessage> {
 prop_compose! {
     fn promise()(
         (ballot, accepted) in (ballot(), ballot()), (length, chosen, start) in (slot(), slot(), slot()),
-        entries in entries(), last in any::<bool>(), maybe_truncated in any::<bool>(), incarnation in incarnation(), clock in date(),
-        (reached, question, life, recovered) in (slot(), u64s(), u64s(), ballot()), (evidence, lost_tail) in (evidence(), any::<bool>()),
+        entries in entries(),
+        last in any::<bool>(),
+        maybe_truncated in any::<bool>(),
+        incarnation in incarnation(),
+        clock in date(),
+        (reached, question, life, recovered) in (slot(), u64s(), u64s(), ballot()),
+        (evidence, lost_tail) in (evidence(), any::<bool>()),
     ) -> paxos::Promise {
         paxos::Promise {
-            ballot, accepted, length, chosen, start, entries, last, maybe_truncated, incarnation, clock, reached, question,
+            ballot,
+            accepted,
+            length,
+            chosen,
+            start,
+            entries,
+            last,
+            maybe_truncated,
+            incarnation,
+            clock,
+            reached,
+            question,
             life, recovered, evidence: Box::new(evidence), lost_tail,
         }
     }
@@ -326,7 +350,11 @@ prop_compose! {
         is_unchecked in any::<bool>(), rows in vec((replica(), ballot(), slot()), 0..4), mark in option::of(mark()),
         lineage in lineage(), claims in claims(),
     ) -> paxos::Evidence {
-        let remembered = rows.into_iter().map(|(replica, ballot, length)| Remembered { replica, ballot, length }).collect();
+        let remembered = rows.into_iter().map(|(replica, ballot, length)| Remembered {
+            replica,
+            ballot,
+            length,
+        }).collect();
         paxos::Evidence { is_unchecked, remembered, mark, lineage, claims }
     }
 }

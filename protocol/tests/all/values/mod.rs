@@ -37,7 +37,8 @@ pub(crate) fn date() -> impl Strategy<Value = Date> {
 
 pub(crate) fn u64s() -> impl Strategy<Value = u64> {
     let edges = vec![0, 127, 128, 255, 256, 65_535, 65_536, (1 << 32) - 1, 1 << 32, u64::MAX];
-    // Boxed, because a union keeps a random generator for each case, and a message has hundreds of numbers on the stack.
+    // Boxed, because a union keeps a random generator for each case, and a message has hundreds of numbers on the
+    // stack.
     prop_oneof![any::<u64>(), (0u32..64, any::<u64>()).prop_map(|(bits, n)| n >> bits), proptest::sample::select(edges)]
         .boxed()
 }
@@ -167,7 +168,16 @@ prop_compose! {
         lowest in any::<u8>(), highest in any::<u8>(), cluster in option::of(cluster()), caller in one_of(Caller::ALL),
         node in option::of(node()), directory in option::of(directory()), process in option::of(u128s()),
     ) -> Hello {
-        Hello { lowest, highest, cluster, caller, node, directory, process: process.map(ProcessId), token: Some(format!("drm_{lowest}")) }
+        Hello {
+            lowest,
+            highest,
+            cluster,
+            caller,
+            node,
+            directory,
+            process: process.map(ProcessId),
+            token: Some(format!("drm_{lowest}")),
+        }
     }
 }
 

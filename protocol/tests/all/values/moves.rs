@@ -190,10 +190,24 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
 prop_compose! {
     fn status()(
         (shard, term, target, phase) in (shard(), term(), group_id(), one_of(MovePhase::ALL)),
-        (bytes, bytes_per_second, rounds) in (u64s(), u64s(), u64s()), (rows_left, attempts, pause) in (u64s(), u64s(), u64s()),
+        (bytes, bytes_per_second, rounds) in (u64s(), u64s(), u64s()),
+        (rows_left, attempts, pause) in (u64s(), u64s(), u64s()),
         waits_for in option::of(group_id()), cancelled in option::of(one_of(CancelReason::ALL)),
     ) -> MoveStatus {
-        MoveStatus { shard, term, target, phase, bytes, bytes_per_second, rounds, rows_left, attempts, pause, waits_for, cancelled }
+        MoveStatus {
+            shard,
+            term,
+            target,
+            phase,
+            bytes,
+            bytes_per_second,
+            rounds,
+            rows_left,
+            attempts,
+            pause,
+            waits_for,
+            cancelled,
+        }
     }
 }
 

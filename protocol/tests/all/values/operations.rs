@@ -180,7 +180,9 @@ fn list() -> BoxedStrategy<List> {
             }
         ),
         (option::of(account_id()), option::of(u32s()), transfer()).prop_map(|(account, ledger, like)| {
-            let (code, user_data_128, user_data_64) = (Some(like.code), like.user_data_128, like.user_data_64);
+            let code = Some(like.code);
+            let user_data_128 = like.user_data_128;
+            let user_data_64 = like.user_data_64;
             ListOf::Matching(Filter {
                 account,
                 ledger,
@@ -238,17 +240,17 @@ fn listed() -> BoxedStrategy<Listed> {
             blame: None,
             transaction: None,
         });
-    let entry = (transfer(), date(), any::<bool>()).prop_map(|(it, at, is_debit)| Entry {
+    let entry = (transfer(), date(), any::<bool>()).prop_map(|(posted, at, is_debit)| Entry {
         at,
-        effective_at: it.effective_at,
-        transfer: it.id,
-        transaction: is_debit.then(|| TxnId::from(&it)),
-        other: it.credit,
+        effective_at: posted.effective_at,
+        transfer: posted.id,
+        transaction: is_debit.then(|| TxnId::from(&posted)),
+        other: posted.credit,
         is_debit,
-        amount: it.amount,
-        code: it.code,
-        debits_posted: it.user_data_128,
-        credits_posted: it.amount,
+        amount: posted.amount,
+        code: posted.code,
+        debits_posted: posted.user_data_128,
+        credits_posted: posted.amount,
     });
     let definition = |label| if let Label::Ledger(definition) = label { Some(definition) } else { None };
     let updated = (updated(), date(), super::txn(), users()).prop_map(|(updated, at, transaction, by)| UpdatedAt {

@@ -36,23 +36,21 @@ fn fact() -> impl Strategy<Value = GroupFact> {
 
 fn request() -> BoxedStrategy<EventRequest> {
     let roles = vec((node(), option::of(one_of(MemberRole::ALL))), 0..3);
-    let goal = prop_oneof![
-        (shard(), group_id(), group_id()).prop_map(|(shard, from, to)| Goal::Move(MoveGoal { shard, from, to })),
-        (group_id(), roles, any::<bool>()).prop_map(|(group, roles, even)| Goal::Members(MembersGoal {
-            group,
-            roles,
-            even
-        })),
-        fact().prop_map(|fact| Goal::Found(fact.into())),
-        group_id().prop_map(Goal::Close),
-        group_id().prop_map(Goal::Abandon),
-        (group_id(), node()).prop_map(Goal::Leader),
-        (group_id(), group_id(), moves::account_order()).prop_map(|(from, to, it)| Goal::Accounts(AccountsGoal {
-            from,
-            to,
-            accounts: it.accounts
-        })),
-    ];
+    let goal =
+        prop_oneof![
+            (shard(), group_id(), group_id()).prop_map(|(shard, from, to)| Goal::Move(MoveGoal { shard, from, to })),
+            (group_id(), roles, any::<bool>()).prop_map(|(group, roles, even)| Goal::Members(MembersGoal {
+                group,
+                roles,
+                even
+            })),
+            fact().prop_map(|fact| Goal::Found(fact.into())),
+            group_id().prop_map(Goal::Close),
+            group_id().prop_map(Goal::Abandon),
+            (group_id(), node()).prop_map(Goal::Leader),
+            (group_id(), group_id(), moves::account_order())
+                .prop_map(|(from, to, order)| Goal::Accounts(AccountsGoal { from, to, accounts: order.accounts })),
+        ];
     let all = (u128s(), one_of(EventKind::ALL), text(), vec(goal, 0..3), option::of(u64s()));
     all.prop_map(|(id, kind, subject, goals, rate)| {
         let pace = Pace { bytes_per_second: rate, longest_pause: rate.map(Span) };
@@ -146,25 +144,66 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
 }
 
 prop_compose! {
-    fn event()(request in request(), state in one_of(EventState::ALL), number in u64s(), at in date(), stages in vec(stage(), 0..3)) -> Event {
+    fn event()(
+        request in request(),
+        state in one_of(EventState::ALL),
+        number in u64s(),
+        at in date(),
+        stages in vec(stage(), 0..3),
+    ) -> Event {
         let steps = stages.into_iter().map(|stage| Step { stage, started: at, took: Span(number) }).collect();
-        let (by, waits_for) = (Author::User(None), number.checked_sub(1));
-        Event { number, request, by, state, waits_for, version: number, steps, submitted: at, changed: at, configuration: number }
+        let by = Author::User(None);
+        let waits_for = number.checked_sub(1);
+        Event {
+            number,
+            request,
+            by,
+            state,
+            waits_for,
+            version: number,
+            steps,
+            submitted: at,
+            changed: at,
+            configuration: number,
+        }
     }
 }
 
 prop_compose! {
-    fn load()(number in u64s(), pairs in vec((shard(), shard()), 0..3), hottest in option::of((u128s().prop_map(AccountId), u32s()))) -> GroupLoad {
-        let shards = pairs.iter().map(|(shard, _)| ShardSize { shard: *shard, term: Term(number), bytes: number }).collect();
+    fn load()(
+        number in u64s(),
+        pairs in vec((shard(), shard()), 0..3),
+        hottest in option::of((u128s().prop_map(AccountId), u32s())),
+    ) -> GroupLoad {
+        let shards = pairs.iter().map(|(shard, _)| ShardSize {
+            shard: *shard,
+            term: Term(number),
+            bytes: number,
+        }).collect();
         GroupLoad { span: Span(number), operations: number, pairs, hottest, shards }
     }
 }
 
 prop_compose! {
-    fn report()(free in option::of(u64s()), groups in vec((group_id(), ballot(), vec(node(), 0..3), any::<u8>(), load()), 0..2)) -> NodeReport {
-        let groups = groups.into_iter().map(|(group, ballot, silent, busy, load)| GroupReport { group, ballot, silent, busy, load });
+    fn report()(
+        free in option::of(u64s()),
+        groups in vec((group_id(), ballot(), vec(node(), 0..3), any::<u8>(), load()), 0..2),
+    ) -> NodeReport {
+        let groups = groups.into_iter().map(|(group, ballot, silent, busy, load)| GroupReport {
+            group,
+            ballot,
+            silent,
+            busy,
+            load,
+        });
         let disk = free.map(|free| DiskUse { free, total: free });
-        NodeReport { uptime: Span(free.unwrap_or_default()), disk, groups: groups.collect(), known_level: free.unwrap_or_default() as u8, is_disk_failing: free.is_some() }
+        NodeReport {
+            uptime: Span(free.unwrap_or_default()),
+            disk,
+            groups: groups.collect(),
+            known_level: free.unwrap_or_default() as u8,
+            is_disk_failing: free.is_some(),
+        }
     }
 }
 

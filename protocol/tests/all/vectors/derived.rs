@@ -1,4 +1,5 @@
-//! Vectors of content digests and derived ids. Nodes store both for good: after a change, a retry would conflict or pay again.
+//! Vectors of content digests and derived ids. Nodes store both for good: after a change, a retry would conflict or pay
+//! again.
 
 use drachma_protocol::ids::{TransferId, TxnId};
 use drachma_protocol::model::{Action, ContentDigest, Expire, Naming, Operation, Transaction};

@@ -6,18 +6,18 @@ use drachma_protocol::time::Dated;
 use super::*;
 
 pub(super) fn values() -> Vec<Value> {
-    let it = transfer();
+    let sample = transfer();
     let txn = TxnId { id: TransferId(42), first: transfer().debit };
     let entry = Entry {
         at: Date(1_800_000_005_000_000),
         effective_at: Date(1_700_000_000_000_000),
-        transfer: it.id,
+        transfer: sample.id,
         transaction: Some(txn),
-        other: it.credit,
+        other: sample.credit,
         is_debit: true,
-        amount: it.amount,
-        code: it.code,
-        debits_posted: it.amount,
+        amount: sample.amount,
+        code: sample.code,
+        debits_posted: sample.amount,
         credits_posted: 1000,
     };
     let name: AccountName = "customer:alice".parse().unwrap();
@@ -27,8 +27,8 @@ pub(super) fn values() -> Vec<Value> {
     let accounts = ListedRows::Accounts(vec![(account, Some(Label::Account { ledger: 978, name }))]);
     let within = Recorded { transaction: Some(txn), ..recorded() };
     vec![
-        value("ListOf", "a statement by effective dates", &ListOf::Entries((it.debit, Dated::Effective))),
-        value("ListOf", "a balance at a date", &ListOf::BalanceAt((it.debit, Dated::Posted))),
+        value("ListOf", "a statement by effective dates", &ListOf::Entries((sample.debit, Dated::Effective))),
+        value("ListOf", "a balance at a date", &ListOf::BalanceAt((sample.debit, Dated::Posted))),
         value("ListOf", "the accounts of a ledger with a code", &ListOf::Accounts((978, Some(7)))),
         value("Reply", "a page of a statement", &page(ListedRows::Entries(vec![entry]))),
         value("Reply", "a page of accounts", &page(accounts)),

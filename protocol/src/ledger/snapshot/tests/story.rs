@@ -215,7 +215,8 @@ impl Story {
     fn command(&mut self) -> Command {
         let command = self.command_without_user();
         // Any command may use any session, so sessions have no user.
-        if matches!(&command, Command::Client(it) if it.command.session.is_some() || it.command.kind == CommandKind::Register)
+        if matches!(&command, Command::Client(sent)
+            if sent.command.session.is_some() || sent.command.kind == CommandKind::Register)
         {
             return command;
         }

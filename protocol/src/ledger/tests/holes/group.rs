@@ -249,8 +249,8 @@ impl Group {
     /// Runs the tasks that were held back, and all later ones.
     pub(super) fn release(&mut self, node: usize) {
         self.nodes[node].holds = &[];
-        for it in std::mem::take(&mut self.nodes[node].held) {
-            self.carry_out(node, Effect::RunTask(it));
+        for task in std::mem::take(&mut self.nodes[node].held) {
+            self.carry_out(node, Effect::RunTask(task));
         }
         self.give(node, Input::Turn);
     }

@@ -352,7 +352,13 @@ fn a_collector_rebuilds_runs_on_its_callers_device_and_reports_a_full_one() {
         ledger.collect_finished();
     }
     let runs = |ledger: &Ledger| {
-        ledger.files().layout().into_iter().filter(|it| is_run(it.1.part)).map(|it| it.1.number).collect::<Vec<_>>()
+        ledger
+            .files()
+            .layout()
+            .into_iter()
+            .filter(|file| is_run(file.1.part))
+            .map(|file| file.1.number)
+            .collect::<Vec<_>>()
     };
     let old = runs(&ledger);
     let retry = world.log.last().unwrap();

@@ -36,7 +36,11 @@ type Disk = (Salvage, Vec<Block>);
 fn disks(world: &World, count: u16, (chosen, length): (usize, usize), stop: Option<recover::Step>) -> Vec<Disk> {
     let group = world.ledger.shards.group();
     let incarnation = |number| Incarnation::new(u128::from(number) << 8, false);
-    let member = |it: u16| Member { replica: ReplicaId(it.into()), node: NodeId(it), incarnation: incarnation(it) };
+    let member = |number: u16| Member {
+        replica: ReplicaId(number.into()),
+        node: NodeId(number),
+        incarnation: incarnation(number),
+    };
     let accepted = attempt(1).ballot;
     let genesis = genesis(group, Limits::default());
     let start =
@@ -169,7 +173,7 @@ fn merge<const N: usize>(disks: [Vec<Disk>; N]) -> Recovered {
 impl Recovered {
     fn balances<const N: usize>(&self, accounts: [u128; N]) -> [i128; N] {
         let accounts = accounts.map(|id| self.books.account(AccountId(id)).expect("it exists"));
-        accounts.map(|it| it.credits_posted as i128 - it.debits_posted as i128)
+        accounts.map(|account| account.credits_posted as i128 - account.debits_posted as i128)
     }
 
     fn value(&self, key: &Key) -> Option<&str> {
@@ -195,7 +199,7 @@ impl Recovered {
     }
 
     fn record(&self) -> Record {
-        let record = |row: &Change| if let Changed::Outcome(it) = &row.what { it.decoded() } else { None };
+        let record = |row: &Change| if let Changed::Outcome(decided) = &row.what { decided.decoded() } else { None };
         self.rows.iter().find_map(record).expect("there is a name")
     }
 }
@@ -446,7 +450,8 @@ fn a_group_is_healthy_if_the_collected_voters_could_elect_the_replica_in_use() {
 #[test]
 fn a_vote_on_an_id_that_has_committed_before_writes_nothing() {
     let (mut g1, mut g2) = pair();
-    let (key, again) = (key_of(G2, 0), |key| of(1, &[pay(1, 2, 1), put(key, "old")]));
+    let key = key_of(G2, 0);
+    let again = |key| of(1, &[pay(1, 2, 1), put(key, "old")]);
     g2.committed(&of(2, &[put(&key, "new")]));
     let mut earlier = pair().1;
     commit_both(&mut g1, &mut earlier, again(&key));
@@ -460,8 +465,8 @@ fn a_vote_on_an_id_that_has_committed_before_writes_nothing() {
 #[test]
 fn the_cursors_of_all_ancestors_end_where_something_may_be_lost() {
     let (mut salvages, _): (Vec<_>, Vec<_>) = healthy(&pair().1).into_iter().unzip();
-    for it in salvages.iter_mut() {
-        it.origin.ancestors = vec![(ClusterId(6), Timestamp(500))];
+    for salvage in salvages.iter_mut() {
+        salvage.origin.ancestors = vec![(ClusterId(6), Timestamp(500))];
     }
     let origin = Merge::new(&salvages, &[]).unwrap().origin();
     assert_eq!(origin.ancestors, [(ClusterId(6), Timestamp(1)), (ClusterId(7), Timestamp(1))]);
@@ -480,12 +485,14 @@ fn no_forged_byte_panics_a_merge() {
         forged[at] ^= mask;
         let Ok(disks) = from_slice::<Vec<Disk>>(&forged) else { continue };
         let (salvages, blocks): (Vec<_>, Vec<_>) = disks.into_iter().unzip();
-        let read = |it: usize, number: u64| blocks[it].get(number as usize).cloned().ok_or(MergeError::Invalid(it));
+        let read = |source: usize, number: u64| {
+            blocks[source].get(number as usize).cloned().ok_or(MergeError::Invalid(source))
+        };
         _ = Merge::new(&salvages, &[]).and_then(|merge| merge.run(read, |_| Ok(())));
     }
     let mut large = healthy(&g2);
-    for (it, _) in large.iter_mut() {
-        it.origin.accounts = u64::MAX;
+    for (salvage, _) in large.iter_mut() {
+        salvage.origin.accounts = u64::MAX;
     }
     assert_eq!(merge_with([large, vec![]], &[]).err(), Some(MergeError::Invalid(0)));
 }
@@ -570,9 +577,9 @@ fn totals(ledger: u32, date: u64) -> Key {
 fn define_ledger(g2: &mut World) -> u32 {
     let defined = |number| LedgerDefinition { name: format!("L{number}").parse().unwrap(), number, scale: 0 };
     let map = genesis(G2, Limits::default()).map;
-    let is_in_g2 = |it: &LedgerDefinition| {
-        it.accounts().iter().all(|new| map.owner_of(new.id) == Some(G2))
-            && map.owner_of_key(&totals(it.number, 1)) == G2
+    let is_in_g2 = |definition: &LedgerDefinition| {
+        definition.accounts().iter().all(|new| map.owner_of(new.id) == Some(G2))
+            && map.owner_of_key(&totals(definition.number, 1)) == G2
     };
     let definition = (2..10_000).map(defined).find(is_in_g2).expect("one in 27 is");
     let ledger = definition.number;

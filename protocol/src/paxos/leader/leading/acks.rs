@@ -1,5 +1,5 @@
-//! Responses at other consistency levels than linearizable: those that say less than the result, and those that wait
-//! until every replica has accepted the log.
+//! Responds at consistency levels other than linearizable: level `any` omits the result, and level `all` waits until
+//! every replica has accepted the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 

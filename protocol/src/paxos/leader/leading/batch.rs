@@ -1,9 +1,9 @@
 //! Buffers commands until the next proposal.
 //!
-//! A batch is closed when the pipeline has room, unless it is [gathering](super::gathering). Commands of this node's roles come first, because
-//! they relieve other groups, but they never keep clients out of two entries in a row.
-//! Users take turns, and so do the connections of each. So large batches do not starve
-//! single transfers, and a user gains nothing by opening many connections.
+//! A batch is closed when the pipeline has capacity, unless it is [gathering](super::gathering). Commands of this
+//! node's roles come first, because other groups wait for them, but they never keep clients out of two entries in a
+//! row. Users take turns, and so do each user's connections. So large batches do not starve single transfers, and a
+//! user gains nothing by opening many connections.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +18,7 @@ use crate::wire::codec::Encode;
 use super::acks::AckLevel;
 use super::shares::{LARGE_STEP, Sender};
 
-/// A command takes at least this much room, in bytes, because small ones cost time, too.
+/// The minimum size in bytes that a command is charged for, because small commands cost time, too.
 const SMALLEST: usize = 96;
 /// Maximum size of waiting clients' commands in bytes: about a second's work, whether they are large or small.
 const WAITING_BYTES: usize = 16 * 1024 * 1024;
@@ -44,13 +44,13 @@ pub(super) enum ClientWork {
     Cancel(TxnId, Option<TxnName>),
 }
 
-/// The room that a command takes in an entry, in bytes: never less than its encoding.
+/// The bytes that a command is charged for in an entry: never less than its encoding.
 fn room_for(command: &Command) -> usize {
     command.encoded_len().max(SMALLEST)
 }
 
 impl Pending {
-    /// The [room](room_for) that its command takes.
+    /// The bytes that the command is charged for in an entry.
     pub(super) fn bytes(&self) -> usize {
         let bytes = match &self.command {
             ClientWork::Command(command) => (0u8, (command, &self.by)).encoded_len(),
@@ -86,7 +86,7 @@ impl Queue for OfUser {
 /// Commands that wait to be proposed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Batch {
-    // Each with its size.
+    // The commands of this node's roles, each with its size.
     internal: VecDeque<(Command, usize)>,
     // Older ones, which wait for their share, and how many of them each transaction has.
     parked: VecDeque<(Command, usize)>,
@@ -104,7 +104,7 @@ impl Batch {
         self.users.len() > 0
     }
 
-    /// Whether the commands take at least this much room, in bytes.
+    /// Whether the commands take at least this many bytes.
     pub(super) fn has_bytes(&self, least: usize) -> bool {
         // Each takes at least `SMALLEST`, so a long queue need not be added up.
         let internal = self.internal.iter().chain(&self.parked).take(least.div_ceil(SMALLEST));
@@ -126,10 +126,10 @@ impl Batch {
         let user = pending.by.user().cloned();
         let connection = pending.origin.connection;
         let own = self.users.get(&user);
-        let room = Pool { limit: WAITING_BYTES, used: self.bytes, own: Some(own.map_or(0, |own| own.bytes)) };
+        let pool = Pool { limit: WAITING_BYTES, used: self.bytes, own: Some(own.map_or(0, |own| own.bytes)) };
         let first = own.and_then(|own| own.connections.get(&connection)?.front());
         let is_old = first.is_some_and(|first| pending.arrived.since(first.arrived) >= OLDEST);
-        if bytes > COMMAND_LIMIT || is_old || !pending.by.may_take(bytes, room) {
+        if bytes > COMMAND_LIMIT || is_old || !pending.by.may_take(bytes, pool) {
             return false;
         }
         self.bytes += bytes;
@@ -140,23 +140,24 @@ impl Batch {
         true
     }
 
-    /// The next command of this node's roles and its size, if it fits `room`. Large steps of `blocked` transactions are
-    /// overtaken, but never by a step of the same transaction.
-    pub(super) fn pop_internal(&mut self, room: usize, blocked: &[Sender]) -> Option<(Command, usize)> {
+    /// The next command of this node's roles and its size, if it fits in `space` bytes. Large steps of `blocked`
+    /// transactions are overtaken, but never by a step of the same transaction.
+    pub(super) fn pop_internal(&mut self, space: usize, blocked: &[Sender]) -> Option<(Command, usize)> {
         if blocked.contains(&Sender::Transactions) {
             self.park();
         } else if !self.parked.is_empty() {
-            let next = self.parked.pop_front_if(|(_, bytes)| *bytes <= room)?;
+            let next = self.parked.pop_front_if(|(_, bytes)| *bytes <= space)?;
             let txn = next.0.transaction().expect("only steps of transactions are parked");
             if let Some(steps @ 2..) = self.parked_steps.remove(&txn) {
                 self.parked_steps.insert(txn, steps - 1);
             }
             return Some(next);
         }
-        self.internal.pop_front_if(|(_, bytes)| *bytes <= room)
+        self.internal.pop_front_if(|(_, bytes)| *bytes <= space)
     }
 
-    /// Sets aside the large steps at the front, and the later steps of their transactions. A bundle with such a step is taken apart.
+    /// Sets aside the large steps at the front, and the later steps of their transactions. A bundle with such a step is
+    /// taken apart.
     fn park(&mut self) {
         while let Some((command, bytes)) = self.internal.front() {
             let is_behind = |step: &Command| step.transaction().is_some_and(|txn| self.parked_steps.contains_key(&txn));
@@ -169,7 +170,7 @@ impl Batch {
                     && !self.parked.is_empty()
                     && command.steps().any(|step| is_behind(&step)) =>
                 {
-                    let steps: Vec<_> = command.steps().into_iter().collect();
+                    let steps: Vec<_> = command.steps().collect();
                     self.internal.pop_front();
                     for step in steps.into_iter().rev() {
                         let bytes = room_for(&step);
@@ -181,13 +182,13 @@ impl Batch {
         }
     }
 
-    /// The next command of a client whose user is not `blocked`, if it fits `room`.
-    pub(super) fn pop(&mut self, room: usize, blocked: &[Sender]) -> Option<Pending> {
+    /// The next command of a client whose user is not `blocked`, if it fits in `space` bytes.
+    pub(super) fn pop(&mut self, space: usize, blocked: &[Sender]) -> Option<Pending> {
         if !blocked.is_empty() && !self.users.skip_to(|user| !blocked.contains(&Sender::User(user.clone()))) {
             return None;
         }
         self.users.pop(|own| {
-            let pending = own.connections.pop(|queue| queue.pop_front_if(|pending| pending.bytes() <= room))?;
+            let pending = own.connections.pop(|queue| queue.pop_front_if(|pending| pending.bytes() <= space))?;
             own.bytes -= pending.bytes();
             self.bytes -= pending.bytes();
             Some(pending)

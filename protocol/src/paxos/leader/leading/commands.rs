@@ -32,7 +32,7 @@ use super::shares::Shares;
 const ENTRY_BYTES: usize = 512 * 1024;
 /// Maximum number of waiting commands that are refused at once.
 const REFUSED_SLICE: usize = 256;
-/// The refusal of a command for which there is no room: about a second's work is waiting, or memory is full.
+/// The refusal of a command for lack of capacity: about a second's work is waiting, or memory is full.
 const OVERLOADED: Refused = Refused { why: Why::Overloaded, leader: None, after: Span::from_millis(50) };
 
 /// The commands that are not applied yet, and the clients that wait for their results.
@@ -41,12 +41,12 @@ pub(super) struct Commands {
     batch: Batch,
     // The clients of the proposed commands.
     waiting: BTreeMap<CommandRef, Waiting>,
-    // Commands acknowledged when their entry is on the own disk, in the order of the log.
+    // Commands acknowledged when their entry is on the local disk, in the order of the log.
     unwritten: VecDeque<CommandRef>,
-    // Whether the last entry had no room for any of the waiting clients' commands.
+    // Whether the last entry had no space for any of the waiting clients' commands.
     clients_first: bool,
     pressure: Pressure,
-    // Of the own node.
+    // Whether this node is low on memory.
     pub(super) is_memory_low: bool,
     pub(super) open: OpenShards,
     pub(super) shares: Shares,
@@ -72,8 +72,17 @@ struct Waiting {
 }
 
 impl Waiting {
-    fn new(origin: Origin, wanted: AckLevel, at_once: bool, thinned: Option<Box<Thinned>>) -> Waiting {
-        Waiting { origin, wanted, items: Vec::new(), open: None, early: 0, at_once, held: Vec::new(), thinned }
+    fn new(origin: Origin, ack_level: AckLevel, at_once: bool, partial: Option<Box<Thinned>>) -> Waiting {
+        Waiting {
+            origin,
+            wanted: ack_level,
+            items: Vec::new(),
+            open: None,
+            early: 0,
+            at_once,
+            held: Vec::new(),
+            thinned: partial,
+        }
     }
 
     fn is_complete(&self) -> bool {
@@ -82,8 +91,8 @@ impl Waiting {
 
     /// Adds a result. Returns the response once it is complete.
     fn on_result(&mut self, mut result: CommandResult) -> Option<Response> {
-        for thinned in self.thinned.iter() {
-            thinned.restore(&mut result);
+        if let Some(partial) = &self.thinned {
+            partial.restore(&mut result);
         }
         match result {
             CommandResult::Transfers { items, .. } if self.at_once => {
@@ -149,14 +158,15 @@ impl Commands {
         }
     }
 
-    /// What is proposed of a client's command, or its refusal. `waited` is the time since its arrival.
+    /// Decides whether a client's command is proposed in full (`None`), in part, or refused. `waited` is the time since
+    /// its arrival.
     fn admit(&self, pending: &mut Pending, waited: Span) -> Result<Option<Box<Thinned>>, Refused> {
         match &mut pending.command {
             _ if waited >= pending.deadline => Err(Refused { why: Why::Expired, leader: None, after: Span(0) }),
             ClientWork::Cancel(..) if self.pressure == Pressure::Exhausted => Err(OVERLOADED),
             ClientWork::Command(command) if self.pressure.is_full() => match relief::sift(command, self.pressure) {
                 Passing::All => Ok(None),
-                Passing::Part(thinned) => Ok(Some(Box::new(thinned))),
+                Passing::Part(partial) => Ok(Some(Box::new(partial))),
                 Passing::Nothing => Err(OVERLOADED),
             },
             _ => Ok(None),
@@ -168,8 +178,9 @@ impl Commands {
         self.batch.len()
     }
 
-    /// Adds commands of this node's roles, which are never refused for lack of room (hazard L8). One that fits no frame can
-    /// only come from a faulty peer. It is dropped like a lost message, because no follower could accept it.
+    /// Adds commands of this node's roles. They are never refused under overload, since they finish the work that
+    /// causes it. One that fits no frame can only come from a faulty peer. It is dropped like a lost message, because
+    /// no follower could accept it.
     pub(super) fn push_internal(&mut self, commands: Vec<Command>, now: Time, effects: &mut Effects) {
         for command in commands {
             for by in command.grants().iter() {
@@ -197,34 +208,36 @@ impl Commands {
         cx.common.answers.tell(self.batch.take_clients().into_origins().map(refused), cx.effects);
     }
 
-    /// The commands of the entry at `slot`; `None` if there are none, or they wait for more. Refuses clients' commands that have expired, or for
-    /// which there is no room.
+    /// The commands of the entry at `slot`; `None` if there are none, or they wait for more. Refuses clients' commands
+    /// that have expired, or for which there is no space.
     pub(super) fn next_entry(&mut self, slot: Slot, now: Time, effects: &mut Effects) -> Option<Vec<Command>> {
         if self.gathering.is_open() && !self.batch.has_bytes(ENOUGH_BYTES) {
             return None;
         }
+
         let mut commands = Vec::new();
         let blocked = self.shares.blocked(now);
         let mut bytes = 0;
         let mut refused = 0;
-        let room = |commands: &[Command], bytes| match commands {
+        let space = |commands: &[Command], bytes| match commands {
             [] => usize::MAX,
             _ => ENTRY_BYTES.saturating_sub(bytes),
         };
         let add_internal = |batch: &mut Batch, commands: &mut Vec<Command>, bytes: &mut usize| {
-            while let Some((command, size)) = batch.pop_internal(room(commands, *bytes), &blocked) {
+            while let Some((command, size)) = batch.pop_internal(space(commands, *bytes), &blocked) {
                 *bytes += size;
                 commands.push(command);
             }
         };
+
         if !self.clients_first {
             add_internal(&mut self.batch, &mut commands, &mut bytes);
         }
         let internal = commands.len();
-        while let Some(mut pending) = self.batch.pop(room(&commands, bytes), &blocked) {
+        while let Some(mut pending) = self.batch.pop(space(&commands, bytes), &blocked) {
             let waited = now.since(pending.arrived);
-            let thinned = match self.admit(&mut pending, waited) {
-                Ok(thinned) => thinned,
+            let partial = match self.admit(&mut pending, waited) {
+                Ok(partial) => partial,
                 Err(refusal) => {
                     effects.reply(pending.origin, Response::Refused(refusal));
                     refused += 1;
@@ -235,22 +248,26 @@ impl Commands {
                     continue;
                 }
             };
+
             bytes += pending.bytes();
-            let place = CommandRef { slot, index: commands.len() as u32 };
-            let at_once = matches!(&pending.command, ClientWork::Command(it) if it.kind.is_answered_at_once());
+            let position = CommandRef { slot, index: commands.len() as u32 };
+            let at_once =
+                matches!(&pending.command, ClientWork::Command(request) if request.kind.is_answered_at_once());
             if let (AckLevel::At(Level::Any, until), ClientWork::Command(command)) = (pending.wanted, &pending.command)
                 && !self.open.take(command, commands.is_empty())
             {
                 pending.wanted = AckLevel::At(Level::Session, until); // The client gets the real results.
             }
-            let before = self.waiting.insert(place, Waiting::new(pending.origin, pending.wanted, at_once, thinned));
+            let before = self.waiting.insert(position, Waiting::new(pending.origin, pending.wanted, at_once, partial));
             assert!(before.is_none(), "each command has its own place in the log");
             if matches!(pending.wanted, AckLevel::At(Level::Any, _)) {
-                assert!(self.unwritten.back().is_none_or(|last| *last < place), "commands are proposed in order");
-                self.unwritten.push_back(place);
+                assert!(self.unwritten.back().is_none_or(|last| *last < position), "commands are proposed in order");
+                self.unwritten.push_back(position);
             }
             commands.push(pending.into_command(waited));
         }
+
+        // If the roles' commands have crowded out all clients, the clients go first in the next entry.
         self.clients_first = internal > 0 && commands.len() == internal && self.batch.has_clients();
         add_internal(&mut self.batch, &mut commands, &mut bytes);
         if bytes >= LARGE_ENTRY {
@@ -260,10 +277,10 @@ impl Commands {
         if commands.is_empty() { None } else { Some(commands) }
     }
 
-    /// Acknowledges the commands that only had to reach the own disk, whose log has this length.
+    /// Acknowledges the commands that only had to reach the local disk, whose log has this length.
     pub(super) fn on_written(&mut self, length: Slot, effects: &mut Effects) {
-        while let Some(place) = self.unwritten.pop_front_if(|place| place.slot < length) {
-            let Some(waiting) = self.waiting.remove(&place) else { continue }; // Already applied and answered.
+        while let Some(position) = self.unwritten.pop_front_if(|position| position.slot < length) {
+            let Some(waiting) = self.waiting.remove(&position) else { continue }; // Already applied and answered.
             let result = WriteResult::Accepted(Nothing {});
             let done = WriteDone { result, slot: Slot(0), level_met: true };
             effects.reply(waiting.origin, Response::Written(done));
@@ -405,7 +422,9 @@ mod tests {
             let mut names = Vec::new();
             while let Some(entry) = self.0.next_entry(Slot(self.1), at(millis), &mut effects()) {
                 self.1 += 1;
-                names.extend(entry.iter().map(|it| it.user(0).map_or(it.kind().to_owned(), UserName::to_string)));
+                names.extend(
+                    entry.iter().map(|command| command.user(0).map_or(command.kind().to_owned(), UserName::to_string)),
+                );
             }
             names.join(" ")
         }

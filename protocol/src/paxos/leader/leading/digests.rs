@@ -31,7 +31,7 @@ impl Digests {
         &self.differ
     }
 
-    /// Handles a digest in a response to a heartbeat. Returns whether other nodes differ now than before.
+    /// Handles a digest in a response to a heartbeat. Returns whether the set of diverged nodes has changed.
     pub(super) fn on_digest(&mut self, node: NodeId, digest: StateDigest, cx: &mut Context<'_>) -> bool {
         planted!(Bug::DigestIgnored => return false, else {});
         let before = self.differ.clone();
@@ -53,13 +53,13 @@ impl Digests {
 
     /// Records a digest. A second one for the same position replaces the first, because the replica may have restarted.
     fn note(&mut self, node: NodeId, digest: StateDigest, quorum: Quorum) {
-        let told = self.told.entry(node).or_default();
-        if told.last() == Some(&digest) {
+        let reported = self.told.entry(node).or_default();
+        if reported.last() == Some(&digest) {
             return;
         }
-        told.retain(|other| other.slot != digest.slot);
-        told.push(digest);
-        told.drain(..told.len().saturating_sub(KEEP));
+        reported.retain(|other| other.slot != digest.slot);
+        reported.push(digest);
+        reported.drain(..reported.len().saturating_sub(KEEP));
         self.judge(quorum);
     }
 
@@ -78,28 +78,30 @@ impl Digests {
     /// not matter once the states are equal.
     fn judge(&mut self, quorum: Quorum) {
         let shared = |node: &NodeId| {
-            let others = || self.told.iter().filter(|(other, _)| *other != node).flat_map(|(_, told)| told);
+            let others = || self.told.iter().filter(|(other, _)| *other != node).flat_map(|(_, reported)| reported);
             let slots = self.told[node].iter().map(|digest| digest.slot);
             slots.filter(|slot| others().any(|other| other.slot == *slot)).max()
         };
-        let mut differ = Vec::new();
+        let mut diverged = Vec::new();
         for slot in self.told.keys().filter_map(shared) {
             let values = self.at(slot);
-            let value_of_most =
+            let majority_value =
                 values.values().find(|value| quorum.is_quorum(values.values().filter(|other| other == value).count()));
-            let is_odd = |value: &u128| value_of_most != Some(value);
+            let is_odd = |value: &u128| majority_value != Some(value);
             if values.values().any(|value| Some(value) != values.values().next()) {
-                differ.extend(values.iter().filter(|(_, value)| is_odd(value)).map(|(node, _)| *node));
+                diverged.extend(values.iter().filter(|(_, value)| is_odd(value)).map(|(node, _)| *node));
             }
         }
-        differ.sort_unstable();
-        differ.dedup();
-        self.differ = differ;
+        diverged.sort_unstable();
+        diverged.dedup();
+        self.differ = diverged;
     }
 
     fn at(&self, slot: Slot) -> BTreeMap<NodeId, u128> {
-        let of = |told: &Vec<StateDigest>| told.iter().find(|digest| digest.slot == slot).map(|digest| digest.digest);
-        self.told.iter().filter_map(|(node, told)| Some((*node, of(told)?))).collect()
+        let at_slot = |reported: &Vec<StateDigest>| {
+            reported.iter().find(|digest| digest.slot == slot).map(|digest| digest.digest)
+        };
+        self.told.iter().filter_map(|(node, reported)| Some((*node, at_slot(reported)?))).collect()
     }
 }
 
@@ -110,9 +112,9 @@ mod tests {
     const NONE: [u16; 0] = [];
 
     /// The nodes that differ after these digests were reported in order.
-    fn differ(told: &[(u16, u64, u128)]) -> Vec<u16> {
+    fn differ(reported: &[(u16, u64, u128)]) -> Vec<u16> {
         let mut digests = Digests::default();
-        for (node, slot, digest) in told {
+        for (node, slot, digest) in reported {
             digests.note(NodeId(*node), StateDigest { slot: Slot(*slot), digest: *digest }, Quorum::new(3));
         }
         digests.differ().iter().map(|node| node.0).collect()

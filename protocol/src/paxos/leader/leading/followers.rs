@@ -1,4 +1,10 @@
 //! Tracks each follower's promise, accepted length and liveness.
+//!
+//! # Invariants
+//!
+//! - A follower's messages count only after the same process has promised this ballot. A restarted process may have
+//!   another disk, so it must promise again.
+//! - An accepted length counts only acknowledgements under this ballot, and never exceeds the leader's log.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -78,7 +84,7 @@ struct Life {
     levels: Option<LevelReport>,
 }
 
-/// The format levels in the latest response of a process to a heartbeat.
+/// The format versions in the latest response of a process to a heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LevelReport {
     pub(super) round: u64,
@@ -108,17 +114,17 @@ impl Follower {
         self.promised.is_some_and(Incarnation::is_witness)
     }
 
-    /// Whether it needs a peer to repair its disk; `None` until it has said.
+    /// Whether the follower needs a peer to repair its disk; `None` until it has reported.
     pub(super) fn has_hole(&self) -> Option<bool> {
-        self.condition.map(|it| it.has_hole)
+        self.condition.map(|health| health.has_hole)
     }
 
     fn room(&self) -> Option<u64> {
-        self.condition.map(|it| it.room)
+        self.condition.map(|health| health.room)
     }
 
     fn is_memory_full(&self) -> bool {
-        self.condition.is_some_and(|it| it.is_memory_full)
+        self.condition.is_some_and(|health| health.is_memory_full)
     }
 
     /// How short its node is of disk space.
@@ -131,14 +137,14 @@ impl Follower {
         self.disk().max(if self.is_memory_full() { Pressure::Full } else { Pressure::None })
     }
 
-    /// What its present process has reported.
+    /// The format versions that the follower's current process has reported.
     pub(super) fn levels(&self) -> Option<LevelReport> {
         self.life.filter(|_| self.promised.is_some())?.levels
     }
 
-    /// Whether it has reported that it does not know a level.
-    pub(super) fn is_older_than(&self, level: u8) -> bool {
-        self.levels().is_some_and(|report| report.known < level)
+    /// Whether the follower has reported that it does not support a format version.
+    pub(super) fn is_older_than(&self, version: u8) -> bool {
+        self.levels().is_some_and(|report| report.known < version)
     }
 
     /// Whether it has promised, and responded recently.
@@ -146,8 +152,8 @@ impl Follower {
         self.has_responded_within(common.config.leader_timeout, common.now)
     }
 
-    fn has_responded_within(&self, patience: Span, now: Time) -> bool {
-        self.promised.is_some() && now.since(self.heard) < patience
+    fn has_responded_within(&self, timeout: Span, now: Time) -> bool {
+        self.promised.is_some() && now.since(self.heard) < timeout
     }
 
     /// Whether it is a voter, and knows that.
@@ -156,8 +162,8 @@ impl Follower {
         self.voter.is_some_and(|voter| is_founder(voter) || self.members >= voter)
     }
 
-    fn is_alive(&self, life: u64) -> bool {
-        self.life.is_some_and(|known| known.number == life)
+    fn is_alive(&self, process_nonce: u64) -> bool {
+        self.life.is_some_and(|known| known.number == process_nonce)
     }
 
     /// Whether a promise is new, and not a late one of an earlier process.
@@ -168,7 +174,7 @@ impl Follower {
     }
 
     /// Whether a restarted replica has lost something that it had promised or acknowledged under `ballot`. A possibly
-    /// truncated log may have lost entries, but no promise (hazard S27).
+    /// truncated log may have lost entries, but no promise.
     pub(super) fn has_lost(&self, ballot: Ballot, promise: &Promise) -> bool {
         let before =
             self.life.filter(|before| before.incarnation == promise.incarnation && before.number != promise.life);
@@ -187,7 +193,7 @@ impl Life {
 }
 
 impl Followers {
-    /// None yet: see [`follow`](Self::follow).
+    /// Creates an empty set, which [`follow`](Self::follow) fills.
     pub(super) fn new(common: &Common) -> Followers {
         Followers { own: common.config.node, all: BTreeMap::new(), questions: 0 }
     }
@@ -225,7 +231,8 @@ impl Followers {
         planted!(Bug::OwnDiskAlone => self.written(), else membership.length(|member| self.accepted_by(member)))
     }
 
-    /// The length that all voters have accepted under this ballot. Learners do not count (hazard G41).
+    /// The length that all voters have accepted under this ballot. Learners do not count, so they cannot delay writes
+    /// at level `all`.
     pub(super) fn accepted_by_all(&self, membership: &Membership) -> Slot {
         membership.voters().map(|member| self.accepted_by(member)).min().unwrap_or_default()
     }
@@ -246,13 +253,14 @@ impl Followers {
         voters.map(row).filter(|row| row.length > Slot(0)).collect()
     }
 
-    /// The bytes that copies of shards may take on the disks of all responding voters; `None` until the own one is known.
+    /// The bytes that copies of shards may take on the disks of all responding voters; `None` until this node's one is
+    /// known.
     pub(super) fn room(&self, common: &Common) -> Option<u64> {
         let own = self.get(self.own)?.room()?;
         let voters = self.all.values().filter(|follower| follower.voter.is_some() && follower.responds(common));
         // A copy only passes through the log of a witness.
-        let rooms = voters.filter_map(|follower| follower.room().filter(|room| *room == 0 || !follower.is_witness()));
-        Some(rooms.fold(own, u64::min))
+        let sizes = voters.filter_map(|follower| follower.room().filter(|bytes| *bytes == 0 || !follower.is_witness()));
+        Some(sizes.fold(own, u64::min))
     }
 
     /// The pressure on the leader's node, or on the voters without which the group has no quorum.
@@ -291,7 +299,7 @@ impl Followers {
             && self.has_quorum_below(Pressure::Exhausted, common)
     }
 
-    /// The order in which members should stand for election if this leader fails: the longest log first.
+    /// The order in which members should campaign if this leader fails: the longest log first.
     pub(super) fn succession(&self) -> Vec<ReplicaId> {
         let mut order: Vec<(NodeId, &Follower)> =
             self.iter().filter(|(node, follower)| *node != self.own && !follower.is_witness()).collect();
@@ -299,17 +307,17 @@ impl Followers {
         order.into_iter().filter_map(|(_, follower)| follower.voter).collect()
     }
 
-    /// Whether a quorum of these members has responded within `patience`. One that does not know their level accepts
-    /// nothing, so it must not keep this leader in office (hazard G47).
-    pub(super) fn hears_quorum(&self, membership: &Membership, patience: Span, now: Time) -> bool {
-        let level = membership.level().unwrap_or_default();
+    /// Whether a quorum of these members has responded within `timeout`. A follower that does not support their format
+    /// version accepts nothing, so it must not keep this leader in office.
+    pub(super) fn hears_quorum(&self, membership: &Membership, timeout: Span, now: Time) -> bool {
+        let version = membership.level().unwrap_or_default();
         let counts =
-            |follower: &Follower| follower.has_responded_within(patience, now) && !follower.is_older_than(level);
+            |follower: &Follower| follower.has_responded_within(timeout, now) && !follower.is_older_than(version);
         membership.is_quorum_of(|member| self.member(member).is_some_and(counts))
     }
 
-    /// The follower on `node`, if it has responded recently, and since the connection to it last broke, after which another
-    /// process may run there.
+    /// The follower on `node`, if it has responded recently, and since the connection to it last broke, after which
+    /// another process may run there.
     pub(super) fn heard(&self, common: &Common, node: NodeId) -> Option<&Follower> {
         let is_newer = |follower: &&Follower| follower.connection_lost.is_none_or(|lost| follower.heard > lost);
         self.get(node).filter(is_newer).filter(|follower| follower.responds(common))
@@ -337,8 +345,8 @@ impl Followers {
         self.all.insert(node, Follower { first_question: self.questions + 1, ..Follower::new(now) });
     }
 
-    /// Adds and removes followers, and decides which of them vote, after the members have changed. Returns the nodes whose
-    /// replicas have ceased to vote.
+    /// Adds and removes followers, and decides which of them vote, after the members have changed. Returns the nodes
+    /// whose replicas have ceased to vote.
     pub(super) fn follow(&mut self, membership: &Membership, now: Time) -> Vec<NodeId> {
         let nodes = membership.nodes();
         let mut gone = Vec::new();
@@ -350,9 +358,9 @@ impl Followers {
         }
         self.all.retain(|node, _| nodes.contains(node));
         // A node may have had a follower before, whose responses are still on their way.
-        let first_question = if self.questions == 0 { 0 } else { self.questions + 1 };
+        let first_request = if self.questions == 0 { 0 } else { self.questions + 1 };
         for node in nodes {
-            self.all.entry(node).or_insert_with(|| Follower { first_question, ..Follower::new(now) });
+            self.all.entry(node).or_insert_with(|| Follower { first_question: first_request, ..Follower::new(now) });
         }
         gone
     }
@@ -365,28 +373,35 @@ impl Followers {
         replica: Incarnation,
         shown: Reached,
     ) -> bool {
-        let life = self.get(node).and_then(|follower| follower.life).filter(|life| life.incarnation == replica);
-        life.is_some_and(|life| shown < life.reached(ballot))
+        let process =
+            self.get(node).and_then(|follower| follower.life).filter(|process| process.incarnation == replica);
+        process.is_some_and(|process| shown < process.reached(ballot))
     }
 
     /// Handles a replica's promise of this ballot: from now on the messages of this process count.
     pub(super) fn count(&mut self, promised: &Promised, common: &Common) {
         let Some(follower) = self.all.get_mut(&promised.node) else { return };
         let Promised { node, incarnation, life: number, .. } = *promised;
-        let question = self.questions;
+        let last_request = self.questions;
         assert!(follower.promised.is_none() || !follower.is_alive(number), "a process is counted once");
         let before = follower.life.filter(|before| before.incarnation == incarnation);
         let acknowledged = before.map_or(Slot(0), |before| before.acknowledged);
-        let life = Some(Life { incarnation, number, question, acknowledged, levels: None });
-        let first_question = follower.first_question;
+        let process = Some(Life { incarnation, number, question: last_request, acknowledged, levels: None });
+        let first_request = follower.first_question;
         let voter = common.membership.counted(node, incarnation);
-        *follower = Follower { promised: Some(incarnation), voter, life, first_question, ..Follower::new(common.now) };
+        *follower = Follower {
+            promised: Some(incarnation),
+            voter,
+            life: process,
+            first_question: first_request,
+            ..Follower::new(common.now)
+        };
     }
 
     /// Records a response under this ballot. Returns the follower if the response counts, which requires that the same
     /// process has promised. After a restart it may have another disk.
-    pub(super) fn heard_from(&mut self, node: NodeId, life: u64, now: Time) -> Option<&mut Follower> {
-        let follower = self.all.get_mut(&node).filter(|follower| follower.is_alive(life))?;
+    pub(super) fn heard_from(&mut self, node: NodeId, process_nonce: u64, now: Time) -> Option<&mut Follower> {
+        let follower = self.all.get_mut(&node).filter(|follower| follower.is_alive(process_nonce))?;
         follower.heard = now;
         follower.promised.is_some().then_some(follower)
     }
@@ -394,13 +409,14 @@ impl Followers {
     /// Records the response to a heartbeat under this ballot. Returns the replica's id if it counts as a voter's.
     pub(super) fn on_heartbeat_ack(&mut self, node: NodeId, ack: &HeartbeatAck, now: Time) -> Option<ReplicaId> {
         let follower = self.heard_from(node, ack.life, now)?;
-        // The chosen length falls when the replica finds a hole (hazard D28).
+        // Not a maximum: a replica reports less after it finds a hole, so that witnesses keep the entries it needs.
         follower.chosen = ack.chosen;
         follower.members = follower.members.max(ack.members);
         let report = LevelReport { round: ack.round, known: ack.known_level, stored: ack.stored_level };
-        if let Some(life) = follower.life.as_mut().filter(|life| life.levels.is_none_or(|last| last.round <= ack.round))
+        if let Some(process) =
+            follower.life.as_mut().filter(|process| process.levels.is_none_or(|last| last.round <= ack.round))
         {
-            life.levels = Some(report);
+            process.levels = Some(report);
             follower.condition = Some(Condition {
                 room: ack.room,
                 is_memory_full: ack.is_memory_full,
@@ -414,21 +430,25 @@ impl Followers {
     /// Counts an acknowledgement under this ballot. Returns false if it does not count.
     pub(super) fn on_accepted(&mut self, node: NodeId, accepted: &Accepted, now: Time) -> bool {
         let Some(follower) = self.heard_from(node, accepted.life, now) else { return false };
-        // Only a synchronised replica acknowledges. It never asks for a synchronisation, even if it had to promise again.
+        // Only a synchronised replica acknowledges. It never asks for a synchronisation, even if it had to promise
+        // again.
         follower.synchronised = true;
         follower.accepted = follower.accepted.max(accepted.length);
-        for life in follower.life.iter_mut() {
-            life.acknowledged = life.acknowledged.max(accepted.length);
+        if let Some(process) = &mut follower.life {
+            process.acknowledged = process.acknowledged.max(accepted.length);
         }
         true
     }
 
-    /// Handles a replica that had promised and now says that it has not: it was made anew, or has lost its
+    /// Handles a replica that had promised and now says that it has not: it was wiped, or has lost its
     /// promise. Nothing from it counts until it promises again. Returns whether it counted before.
     pub(super) fn on_unpromised(&mut self, node: NodeId, now: Time) -> bool {
         let Some(follower) = self.all.get_mut(&node) else { return false };
-        let Follower { life, first_question, .. } = *follower;
-        let before = std::mem::replace(follower, Follower { life, first_question, ..Follower::new(now) });
+        let Follower { life: process, first_question: first_request, .. } = *follower;
+        let before = std::mem::replace(
+            follower,
+            Follower { life: process, first_question: first_request, ..Follower::new(now) },
+        );
         before.promised.is_some()
     }
 

@@ -1,9 +1,9 @@
 //! Gathers the steps of concurrent transactions across groups into few entries.
 //!
-//! Such a transaction has four steps, which reach the leaders from different roles at different times. With room in the window, each
-//! arrival would get its own entry, and with that its own messages and syncs. So an entry with a large bundle, which shows that many
-//! transactions are in progress, holds the next one back until it is chosen. A lone transaction has no bundle, and never waits.
-//! Nothing here affects safety.
+//! Such a transaction has four steps, which reach the leaders from different roles at different times. With room in the
+//! window, each arrival would get its own entry, and with that its own messages and syncs. So an entry with a large
+//! bundle, which shows that many transactions are in progress, holds the next one back until it is chosen. A lone
+//! transaction has no bundle, and never waits. Nothing here affects safety.
 
 use crate::ids::Slot;
 use crate::message::command::Command;
@@ -33,12 +33,12 @@ impl Gathering {
 
     /// Notes the commands of a new entry.
     pub(super) fn on_proposed(&mut self, slot: Slot, commands: &[Command], now: Time) {
-        let bundled = |command: &Command| if let Command::TxnBundle(it) = command { it.body.len() } else { 0 };
+        let bundled = |command: &Command| if let Command::TxnBundle(bundle) = command { bundle.body.len() } else { 0 };
         self.0 = (commands.iter().map(bundled).sum::<usize>() >= BUSY_BYTES).then_some((slot, now + LONGEST));
     }
 
-    /// Ends the wait if the entry is among the `chosen` ones. The next entry follows a turn later, so that it also has the steps
-    /// that result from applying this one.
+    /// Ends the wait if the entry is among the `chosen` ones. The next entry follows a turn later, so that it also has
+    /// the steps that result from applying this one.
     pub(super) fn after_turn(&mut self, chosen: Slot, effects: &mut Effects) {
         if self.0.take_if(|(slot, _)| *slot < chosen).is_some() {
             effects.push(Effect::Continue);

@@ -1,4 +1,4 @@
-//! Decides when a leader has to step down (hazard L7).
+//! Decides when a leader has to step down: when it has lost its quorum, or when its disk hangs.
 //!
 //! A leader that was paused, or whose thread was busy, has sent no heartbeats and read no responses. That silence says
 //! nothing about its followers or its disk, so only the time in which it ran counts. If the followers have elected
@@ -19,14 +19,14 @@ const HISTORY_PATIENCE: Span = Span::from_millis(1_000);
 /// The health of a leader's node.
 #[derive(Clone, Debug)]
 pub(super) struct Health {
-    // When to check the quorum and the own disk next. Rounds for reads do not postpone it.
+    // When to check the quorum and the local disk next. Rounds for reads do not postpone it.
     next_check: Time,
     // The pauses within the last election timeout of running time.
     pauses: Vec<Pause>,
     // While applying waits for the history: the number of finished storage tasks, and since when it has not changed.
     history: Option<(u64, Time)>,
-    // Whether the own replica has enough entries to apply. Waiting commands can still be refused, chosen ones must be
-    // applied.
+    // Whether the local replica has a backlog of entries to apply. Proposing then pauses, because waiting commands can
+    // still be refused, while chosen ones must be applied.
     lags: bool,
 }
 
@@ -43,9 +43,9 @@ struct Pause {
 pub(super) enum StepDown {
     /// There was no quorum for an election timeout.
     NoQuorum,
-    /// The own disk has not written the log for an election timeout, although the others' disks have.
+    /// The local disk has not written the log for an election timeout, although the others' disks have.
     LogDiskStalled,
-    /// The own disk does not read the ledger's history.
+    /// The local disk does not read the ledger's history.
     HistoryDiskStalled,
 }
 
@@ -92,12 +92,12 @@ impl Health {
         Span(timeout.0 + self.pauses.iter().map(|pause| pause.length.0).sum::<u64>())
     }
 
-    /// Whether the own replica has enough entries to apply.
+    /// Whether the local replica has a backlog of entries to apply.
     pub(super) fn lags(&self) -> bool {
         self.lags
     }
 
-    /// Records the progress of the own replica.
+    /// Records the progress of the local replica.
     pub(super) fn on_applied(&mut self, applied: &AppliedTo, now: Time) {
         self.lags = applied.lags;
         let known = self.history;
@@ -105,24 +105,24 @@ impl Health {
     }
 
     fn history_hangs(&self, now: Time, timeout: Span) -> bool {
-        let patience = self.with_pauses(HISTORY_PATIENCE.max(Span(4 * timeout.0)));
-        self.history.is_some_and(|(_, since)| now.since(since) >= patience)
+        let limit = self.with_pauses(HISTORY_PATIENCE.max(Span(4 * timeout.0)));
+        self.history.is_some_and(|(_, since)| now.since(since) >= limit)
     }
 
     /// Steps down if necessary. Then announces it, and returns until when this role follows.
     pub(super) fn step_down(&self, replication: &mut Replication, cx: &mut Context<'_>) -> Option<Time> {
         let now = cx.common.now;
         let timeout = cx.common.config.leader_timeout;
-        let why = planted!(Bug::LeadsAlone => None, else self.check(replication, cx.common))?;
-        cx.effects.note(Event::StepDown, why.reason().to_owned());
+        let cause = planted!(Bug::LeadsAlone => None, else self.check(replication, cx.common))?;
+        cx.effects.note(Event::StepDown, cause.reason().to_owned());
         if self.history_hangs(now, timeout) {
             cx.effects.trace(Event::HistoryDiskStalled, String::new);
         }
-        cx.common.no_quorum = why == StepDown::NoQuorum;
+        cx.common.no_quorum = cause == StepDown::NoQuorum;
         cx.common.leader = None;
         let until = cx.common.back_off();
-        // A node whose disk hangs cannot win, so the others should stand first.
-        Some(if why == StepDown::NoQuorum { until } else { until + timeout + timeout })
+        // A node whose disk hangs cannot win, so the others should campaign first.
+        Some(if cause == StepDown::NoQuorum { until } else { until + timeout + timeout })
     }
 
     /// Whether the leader has to step down, and why.
@@ -131,11 +131,11 @@ impl Health {
         let timeout = common.config.leader_timeout;
         // Disks may hang together, for instance on one machine or one storage network. Then another leader would be no
         // better off, and an election would have to wait for the disks, too. If the others' disks work, everything
-        // proposed is soon chosen, because the own disk's backlog is limited.
+        // proposed is soon chosen, because the local disk's backlog is limited.
         let others_write = replication.in_flight() == 0;
-        let patience = self.with_pauses(timeout);
-        let log_disk_stalls = replication.disk_stalled_for(now) >= patience;
-        if !replication.followers.hears_quorum(&common.membership, patience, now) {
+        let limit = self.with_pauses(timeout);
+        let log_disk_stalls = replication.disk_stalled_for(now) >= limit;
+        if !replication.followers.hears_quorum(&common.membership, limit, now) {
             Some(StepDown::NoQuorum)
         } else if others_write && log_disk_stalls {
             Some(StepDown::LogDiskStalled)

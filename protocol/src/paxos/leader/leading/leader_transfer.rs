@@ -1,11 +1,14 @@
 //! Transfers leadership at an operator's request, at shutdown, before this node is removed, or when its disk is full.
 //!
-//! There are three steps, and the transfer may fail in each. **Choose** a follower that is reachable and nearly up to
-//! date. **Drain**: propose nothing more until that follower has accepted all entries and all of them are chosen; new
-//! requests wait. **Tell** the follower with [`StartElection`]. It starts an election at once, and at its first
-//! heartbeat the waiting requests are redirected to it.
+//! The steps follow Raft's leadership transfer (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, section 3.10),
+//! and each may fail:
 //!
-//! Safety does not depend on this: the successor runs phase 1 like every candidate (hazard A7), and this leader leads
+//! 1. Choose a follower that is reachable and nearly up to date.
+//! 2. Propose nothing more until that follower has accepted all entries and all of them are chosen. New requests wait.
+//! 3. Send it [`StartElection`]. It campaigns at once, and at its first heartbeat the waiting requests are redirected
+//!    to it.
+//!
+//! Safety does not depend on this: the successor runs phase 1 like every candidate, and this leader leads
 //! until another ballot is promised. So after a failed transfer the leader just continues.
 
 use crate::ids::{Ballot, NodeId, Origin};
@@ -53,7 +56,7 @@ struct LeaderTransfer {
 #[derive(Debug)]
 #[must_use]
 pub(super) enum AfterStep {
-    /// As before.
+    /// Nothing changes.
     GoOn,
     /// Serve again, because the transfer has failed.
     Resume,
@@ -155,7 +158,8 @@ impl LeaderTransfers {
         };
         open.told = true;
         open.until = cx.common.now + cx.common.config.leader_timeout;
-        replication.send_commit(open.to, cx); // Otherwise it would have to request the chosen length before it can lead.
+        // Without this, the successor would have to request the chosen length before it can lead.
+        replication.send_commit(open.to, cx);
         let message = StartElection { ballot: replication.ballot() };
         cx.effects.send_paxos(open.to, RoleKind::Leader, PaxosMessage::StartElection(message));
     }
@@ -234,7 +238,7 @@ impl LeaderTransfers {
 impl LeaderTransfers {
     /// Repeats a failed step instead of ending the transfer.
     fn put_off(&mut self, common: &Common) -> AfterStep {
-        for open in self.open.iter_mut() {
+        if let Some(open) = &mut self.open {
             open.until = open.until + common.config.leader_timeout;
         }
         AfterStep::GoOn

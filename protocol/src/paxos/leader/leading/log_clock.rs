@@ -10,7 +10,7 @@ pub(super) struct LogClock {
     // The log time at a moment of the local clock, once the first entry is applied.
     serving: Option<(LogTime, Time)>,
     pub(super) clocks: Clocks,
-    // The log time at which the next waiting operation expires, and the date at which the next pending transfer or old value does.
+    // The log time at which the next waiting operation expires, and the date at which the next hold or old value does.
     expiry: Option<LogTime>,
     due: Option<Date>,
 }
@@ -62,7 +62,7 @@ impl LogClock {
         expiry.into_iter().chain(due).min()
     }
 
-    /// Whether something expires now. The own replica then reports what expires next.
+    /// Whether something expires now. The local replica then reports what expires next.
     pub(super) fn take_expired(&mut self, now: Time) -> bool {
         let expired = self.expiry.is_some_and(|expiry| self.log_time(now) >= expiry);
         let is_due = self.due.is_some_and(|due| self.date(now) >= due);

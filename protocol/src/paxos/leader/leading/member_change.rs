@@ -1,16 +1,23 @@
 //! Executes membership changes, one entry at a time.
 //!
-//! Whenever other members are wanted, nothing more is proposed until all entries are chosen. Then one entry lists the new
-//! members, and nothing follows it until the old members and the new ones have chosen it (hazard S24). That only begins if
-//! majorities of both are heard, so a change that cannot succeed stops nothing. Members are wanted for these reasons, in order:
+//! A change first pauses proposals until all entries are chosen. Then one entry lists the new members, and nothing
+//! follows it until majorities of both the old and the new members have accepted it. So the two sets can never decide
+//! independently. A change only begins if both majorities respond, so one that cannot succeed does not stall the group.
 //!
-//! - **A dismissal.** A node that returns with less than it had acknowledged runs on an old copy of its disk. It is treated
-//!   like a lost one: its place becomes vacant, and an operator may admit it again.
-//! - **A replaced disk.** The new replica on a voter's node is a learner. When it has caught up, it takes the old one's place
-//!   with a new id, so nothing that the lost one promised or accepted counts any more (hazard S25).
-//! - **An order**, which is only recorded. Requests end with the leadership, but every leader continues a recorded order.
-//! - **A higher format level**: see [`raise`].
+//! These are the reasons for a change, by priority:
+//!
+//! - **A dismissal.** A node that returns with less than it had acknowledged runs on an old copy of its disk. The disk
+//!   is treated as lost: the node's place becomes vacant, and an operator may admit it again.
+//! - **A replaced disk.** The new replica on a voter's node is a learner. When it has caught up, it takes the old one's
+//!   place with a new id, so nothing that the lost one promised or accepted counts any more.
+//! - **An operator's order**, which is first only recorded in the log, so that later leaders continue it.
+//! - **A higher format version**: see [`raise`].
 //! - **The steps of a recorded order**: see [`member_plan`].
+//!
+//! # Invariants
+//!
+//! - While a change is in flight, no other entry is.
+//! - No entry removes its own proposer.
 
 use std::collections::BTreeSet;
 
@@ -65,7 +72,7 @@ enum Phase {
 #[derive(Debug)]
 #[must_use]
 pub(super) enum AfterAdvance {
-    /// As before.
+    /// Nothing changes.
     GoOn,
     /// Propose other entries again, because no change is possible now.
     Resume,
@@ -91,7 +98,7 @@ impl MemberChanges {
 
     /// The clients that wait.
     pub(super) fn into_origins(self) -> impl Iterator<Item = Origin> {
-        let orders = self.order.map(|(origin, _)| origin).into_iter().chain(self.raise.map(|raise| raise.origin));
+        let orders = self.order.map(|(origin, _)| origin).into_iter().chain(self.raise.map(|upgrade| upgrade.origin));
         self.replacement.into_iter().flat_map(|(_, requesters)| requesters).chain(orders)
     }
 
@@ -106,12 +113,13 @@ impl MemberChanges {
         let Some(members) = cx.common.membership.known().filter(|_| replication.is_serving()) else {
             return cx.effects.reply(origin, cx.common.refusal());
         };
-        let is_heard =
-            |member: &Member| replication.followers.heard(cx.common, member.node).is_some_and(|it| it.voter.is_some());
+        let is_heard = |member: &Member| {
+            replication.followers.heard(cx.common, member.node).is_some_and(|follower| follower.voter.is_some())
+        };
         // Read-only members leave with the order itself, before any successor has caught up.
         let leaving = call.remove.iter().filter(|node| call.add.is_empty() || members.voter(**node).is_none());
-        let leaving: Vec<_> = leaving.copied().into_iter().collect();
-        let has_hole = |it: &Follower| it.has_hole() == Some(true);
+        let leaving: Vec<_> = leaving.copied().collect();
+        let has_hole = |follower: &Follower| follower.has_hole() == Some(true);
         let is_risky = member_plan::may_lose_last_copy(members, &leaving, has_hole, replication, cx.common);
         match member_plan::record(members, call, is_heard) {
             Ok(_) if is_risky => answer_order(origin, MembersResult::HasHole, cx),
@@ -121,7 +129,8 @@ impl MemberChanges {
         }
     }
 
-    /// Handles an operator's order to raise the format level. `round` is the last round of heartbeats.
+    /// Handles an operator's order to finalize an upgrade, which advances the format version by one. `round` is the
+    /// last round of heartbeats.
     pub(super) fn on_raise(
         &mut self,
         origin: Origin,
@@ -130,17 +139,19 @@ impl MemberChanges {
         replication: &Replication,
         cx: &mut Context<'_>,
     ) {
-        let Some(level) = cx.common.membership.known().filter(|_| replication.is_serving()).map(|it| it.level) else {
+        let Some(version) =
+            cx.common.membership.known().filter(|_| replication.is_serving()).map(|members| members.level)
+        else {
             return cx.effects.reply(origin, cx.common.refusal());
         };
         match self.raise {
-            _ if call.level <= level => raise::answer(origin, (RaiseResult::Raised, None), cx),
+            _ if call.level <= version => raise::answer(origin, (RaiseResult::Raised, None), cx),
             Some(_) => raise::answer(origin, (RaiseResult::Busy, None), cx),
-            None => self.raise = Some(Raise::new(origin, level + 1, round, cx.common)),
+            None => self.raise = Some(Raise::new(origin, version + 1, round, cx.common)),
         }
     }
 
-    /// Tells the operator who waits for a raise, if it cannot be proposed.
+    /// Refuses the pending upgrade if it cannot be proposed.
     fn refuse_raise(&mut self, replication: &Replication, cx: &mut Context<'_>) {
         let (Some(order), Some(members)) = (self.raise, cx.common.membership.known()) else { return };
         if let Some(refusal) = order.refusal(members, &replication.followers, cx.common.now) {
@@ -191,6 +202,7 @@ impl MemberChanges {
         if !is_ready || is_settled && !is_wanted && self.phase == Phase::Idle {
             return AfterAdvance::GoOn;
         }
+
         self.end_replacement(replication, cx);
         self.refuse_raise(replication, cx);
         let before = std::mem::take(&mut self.phase);
@@ -213,9 +225,14 @@ impl MemberChanges {
         let dismissed = self.old_copies.iter().find_map(|node| members.voter(*node));
         let dismissal = dismissed.map(|member| members.admit(member.node, member.incarnation.vacated()));
         let order = self.order.as_ref().map(|(_, next)| next.clone());
-        let raise = self.raise.and_then(|raise| raise.members(members, &replication.followers));
-        let wanted =
-            [dismissal, self.admission(replication, common), order, raise, member_plan::release(members, replication)];
+        let upgrade = self.raise.and_then(|upgrade| upgrade.members(members, &replication.followers));
+        let wanted = [
+            dismissal,
+            self.admission(replication, common),
+            order,
+            upgrade,
+            member_plan::release(members, replication),
+        ];
         let steps =
             wanted.into_iter().flatten().map(Step::Propose).chain(member_plan::exchange(members, replication, common));
         steps.into_iter().find(|step| match step {
@@ -234,7 +251,8 @@ impl MemberChanges {
     /// Tells the operators who wait for a disk, if its replica [is admitted](is_admitted), or cannot be now.
     fn end_replacement(&mut self, replication: &Replication, cx: &mut Context<'_>) {
         let (Some((node, _)), Some(members)) = (&self.replacement, cx.common.membership.known()) else { return };
-        let may_return = |it: &Follower| it.voter.is_some() && cx.common.now.since(it.heard) < PATIENCE;
+        let may_return =
+            |follower: &Follower| follower.voter.is_some() && cx.common.now.since(follower.heard) < PATIENCE;
         let may_learn = |member: &Member| replication.followers.member(member).is_some_and(may_return);
         let is_stuck = |next: Members| !can_be_chosen(&next, replication, cx.common);
         let end = match replication.followers.heard(cx.common, *node) {
@@ -265,6 +283,8 @@ impl MemberChanges {
         assert_eq!(members.voter(own).map(|member| member.replica), me, "no entry removes its own proposer");
         cx.effects.note(Event::ChangeMembers, members.to_string());
         self.phase = Phase::Change;
+
+        // The new voters join the quorum before the entry is sent, so it needs a majority of both sets.
         cx.common.membership = cx.common.membership.with(members.clone());
         replication.followers.follow(&cx.common.membership, cx.common.now);
         replication.append(Content::Members(members), cx);
@@ -279,11 +299,11 @@ impl MemberChanges {
         let Some(members) = membership.known() else { return };
         self.phase = Phase::Idle;
         self.old_copies.retain(|node| members.voter(*node).is_some() && !membership.is_vacant(*node));
-        let raised = self.raise.take_if(|raise| raise.level <= members.level);
+        let finalized = self.raise.take_if(|upgrade| upgrade.level <= members.level);
         if let Some((origin, next)) = self.order.take() {
             answer_order(origin, if next == *members { MembersResult::Ordered } else { MembersResult::Outdated }, cx);
         }
-        if let Some(order) = raised {
+        if let Some(order) = finalized {
             raise::answer(order.origin, (RaiseResult::Raised, None), cx);
         }
     }

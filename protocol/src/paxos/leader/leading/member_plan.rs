@@ -20,7 +20,7 @@ const SOURCE_TIMEOUT: Span = Span::from_millis(5_000);
 pub(super) enum Step {
     /// Propose these members.
     Propose(Members),
-    /// Transfer leadership to this node, because no entry removes its own proposer (hazard G40).
+    /// Transfer leadership to this node, because no entry removes its own proposer.
     TransferLeader(NodeId),
 }
 
@@ -47,16 +47,26 @@ pub(super) fn record(
     let voters = staying().count() + joining;
     let witnesses = staying().filter(|member| member.incarnation.is_witness()).count() + call.add_witnesses.len();
     let is_majority = |count| Quorum::new(voters).is_quorum(count);
-    let refusal = match () {
-        () if voters > REPLICAS_LIMIT || next.read_only.len() > REPLICAS_LIMIT => MembersResult::TooMany,
-        () if next.change.is_empty() => return Ok(next),
-        () if !Members::may_have(voters, witnesses) => MembersResult::NoState,
-        () if voters.is_multiple_of(2) && !call.even => MembersResult::Even,
-        () if !is_majority(staying().filter(|member| is_heard(member)).count() + joining) => MembersResult::NoQuorum,
-        () if members.retired.len() + next.change.remove.len() > RETIRED_LIMIT => MembersResult::Busy,
-        () => return Ok(next),
-    };
-    Err(refusal)
+
+    if voters > REPLICAS_LIMIT || next.read_only.len() > REPLICAS_LIMIT {
+        return Err(MembersResult::TooMany);
+    }
+    if next.change.is_empty() {
+        return Ok(next); // Only read-only members change.
+    }
+    if !Members::may_have(voters, witnesses) {
+        return Err(MembersResult::NoState);
+    }
+    if voters.is_multiple_of(2) && !call.even {
+        return Err(MembersResult::Even);
+    }
+    if !is_majority(staying().filter(|member| is_heard(member)).count() + joining) {
+        return Err(MembersResult::NoQuorum);
+    }
+    if members.retired.len() + next.change.remove.len() > RETIRED_LIMIT {
+        return Err(MembersResult::Busy);
+    }
+    Ok(next)
 }
 
 /// Checks that an order was made for these members, and names the right nodes.
@@ -65,17 +75,29 @@ fn check_names(members: &Members, call: &MembersCall) -> Result<(), MembersResul
     let named = || added().chain(&call.remove);
     let is_member = |node: &NodeId| members.voter(*node).is_some() || members.read_only.contains(node);
     let is_promoted = |node: &NodeId| call.add.contains(node) && members.read_only.contains(node);
-    Err(match () {
-        () if call.after != members.last => MembersResult::Outdated,
-        () if named().count() > 4 * REPLICAS_LIMIT => MembersResult::TooMany,
-        () if !are_distinct(named()) || call.cancel != (named().count() == 0) => MembersResult::Invalid,
-        () if call.cancel && members.change.is_empty() => MembersResult::Invalid,
-        () if call.cancel => return Ok(()),
-        () if !members.change.is_empty() || added().any(|node| members.retired.contains(node)) => MembersResult::Busy,
-        () if added().any(|node| is_member(node) && !is_promoted(node)) => MembersResult::AlreadyMember,
-        () if !call.remove.iter().all(is_member) => MembersResult::NotMember,
-        () => return Ok(()),
-    })
+
+    if call.after != members.last {
+        return Err(MembersResult::Outdated);
+    }
+    if named().count() > 4 * REPLICAS_LIMIT {
+        return Err(MembersResult::TooMany);
+    }
+    if !are_distinct(named()) || call.cancel != (named().count() == 0) {
+        return Err(MembersResult::Invalid);
+    }
+    if call.cancel {
+        return if members.change.is_empty() { Err(MembersResult::Invalid) } else { Ok(()) };
+    }
+    if !members.change.is_empty() || added().any(|node| members.retired.contains(node)) {
+        return Err(MembersResult::Busy);
+    }
+    if added().any(|node| is_member(node) && !is_promoted(node)) {
+        return Err(MembersResult::AlreadyMember);
+    }
+    if !call.remove.iter().all(is_member) {
+        return Err(MembersResult::NotMember);
+    }
+    Ok(())
 }
 
 /// The replica on a node, if it lacks so little that it may become a voter.
@@ -86,7 +108,8 @@ pub(super) fn caught_up(
     common: &Common,
 ) -> Option<Incarnation> {
     let follower = replication.followers.heard(common, node).filter(|follower| replication.is_near(follower))?;
-    // It must know the present members, whom it asks if the leader is lost in the midst of the change. So must its node, which might delete it otherwise.
+    // It must know the present members, whom it asks if the leader is lost in the midst of the change. So must its
+    // node, which might delete it otherwise.
     let is_informed = follower.members >= members.last && !follower.is_older_than(members.level);
     follower.promised.filter(|promised| is_informed && promised.is_witness() == members.is_witness(node))
 }
@@ -97,12 +120,15 @@ pub(super) fn exchange(members: &Members, replication: &Replication, common: &Co
     let own = common.config.node;
     let joining = change.joining().map(|node| Some((node, caught_up(node, members, replication, common)?)));
     let mut joining: Vec<(NodeId, Incarnation)> = joining.collect::<Option<_>>().filter(|_| !change.is_empty())?;
+
+    // A leader that is to be removed hands over first.
     if change.remove.contains(&own) {
         if let Some(successor) = closest(&change.remove, replication, common) {
             return Some(Step::TransferLeader(successor));
         }
         let may_follow = |member: &Member| {
-            let is_heard = replication.followers.heard(common, member.node).is_some_and(|it| it.voter.is_some());
+            let is_heard =
+                replication.followers.heard(common, member.node).is_some_and(|follower| follower.voter.is_some());
             is_heard && !member.incarnation.is_witness() && !change.remove.contains(&member.node)
         };
         if change.add.is_empty() || members.voters.iter().any(may_follow) {
@@ -111,11 +137,15 @@ pub(super) fn exchange(members: &Members, replication: &Replication, common: &Co
         // No successor stays, so the others are exchanged first. One that joins waits to take this leader's place.
         joining.retain(|(node, _)| change.add.len() == 1 || *node != change.add[0]);
     }
+
     let leaving: Vec<_> = change.remove.iter().copied().filter(|node| *node != own).collect();
-    let is_unsure = |it: &Follower| it.has_hole() != Some(false);
-    let mut successors =
-        joining.iter().filter_map(|(node, _)| replication.followers.get(*node)).filter(|it| !it.is_witness());
-    // One that has caught up has every row. One with a hole may need the replica that it replaces.
+    let is_unsure = |follower: &Follower| follower.has_hole() != Some(false);
+    let mut successors = joining
+        .iter()
+        .filter_map(|(node, _)| replication.followers.get(*node))
+        .filter(|follower| !follower.is_witness());
+    // A new replica that has caught up has every row, unless it has a hole. Then it may still need the replica that it
+    // replaces.
     let is_risky = match successors.clone().next() {
         Some(_) => {
             successors.all(is_unsure) && leaving.iter().any(|node| is_source(*node, members, replication, common))
@@ -125,11 +155,13 @@ pub(super) fn exchange(members: &Members, replication: &Replication, common: &Co
     if is_risky {
         return None;
     }
+
     let next = leaving.iter().fold(members.clone(), |next, node| next.retire(*node));
     Some(Step::Propose(joining.into_iter().fold(next, |next, (node, incarnation)| next.admit(node, incarnation))))
 }
 
-/// Whether one of the `leaving` replicas runs while a remaining full voter has a hole, of which it may have the last copy (hazard D16).
+/// Whether one of the `leaving` replicas runs while a remaining full voter has a hole, of which it may have the last
+/// copy.
 pub(super) fn may_lose_last_copy(
     members: &Members,
     leaving: &[NodeId],
@@ -137,24 +169,26 @@ pub(super) fn may_lose_last_copy(
     replication: &Replication,
     common: &Common,
 ) -> bool {
-    let staying = members.voters.iter().filter(|it| !it.incarnation.is_witness() && !leaving.contains(&it.node));
-    let mut heard =
-        staying.filter_map(|it| replication.followers.heard(common, it.node)).filter(|it| it.voter.is_some());
+    let staying =
+        members.voters.iter().filter(|member| !member.incarnation.is_witness() && !leaving.contains(&member.node));
+    let mut heard = staying
+        .filter_map(|member| replication.followers.heard(common, member.node))
+        .filter(|follower| follower.voter.is_some());
     heard.any(has_hole) && leaving.iter().any(|node| is_source(*node, members, replication, common))
 }
 
 /// Whether a member's replica can still send what it has. A witness has entries.
 fn is_source(node: NodeId, members: &Members, replication: &Replication, common: &Common) -> bool {
     // A new replica votes as soon as its admission is proposed, before these members show it.
-    let is_replaced = |it: &Follower| {
-        it.voter.is_none() && members.voter(node).zip(it.promised).is_some_and(|(old, new)| !old.is(new))
+    let is_replaced = |follower: &Follower| {
+        follower.voter.is_none() && members.voter(node).zip(follower.promised).is_some_and(|(old, new)| !old.is(new))
     };
-    let runs = |it: &Follower| common.now.since(it.heard) < SOURCE_TIMEOUT && !is_replaced(it);
+    let runs = |follower: &Follower| common.now.since(follower.heard) < SOURCE_TIMEOUT && !is_replaced(follower);
     planted!(Bug::RemovedBesideHole => false, else replication.followers.get(node).is_some_and(runs))
 }
 
-/// Whether every majority of the voters has one that `knows` of a change, and could be elected. Then the group no longer needs
-/// the voters from before it (hazard G36).
+/// Whether every majority of the voters has one that `knows` of a change, and could be elected. Then the group no
+/// longer needs the voters from before it.
 pub(super) fn is_established(members: &Members, knows: impl Fn(&Member) -> bool) -> bool {
     let unaware = members.voters.iter().filter(|member| member.incarnation.is_witness() || !knows(member)).count();
     !Quorum::new(members.voters.len()).is_quorum(unaware)

@@ -1,11 +1,22 @@
 //! The active leader: batches commands into entries, and replicates them until they are chosen.
 //!
-//! [`Leading`] connects its parts. From the bottom up: [`followers`] has what is known about the other replicas, and
-//! [`replication`] appends entries, synchronises the other logs and counts acknowledgements. [`log_clock`] advances log
-//! time. [`clients`] converts requests, [`batch`] collects commands, [`gathering`] lets small ones wait, [`shares`] paces large ones, [`relief`] guards full memory,
-//! [`commands`] responds to them, [`reads`] confirms reads, and [`acks`] implements the other consistency levels. [`health`] decides when to step down,
-//! [`leader_transfer`] transfers leadership, [`member_change`] changes the members by [`member_plan`] and [`raise`], and [`digests`] compares the
-//! replicas' states.
+//! This is phase 2 of Multi-Paxos. [`Leading`] connects these parts:
+//!
+//! - **The log.** [`replication`] appends entries, synchronises the other logs and counts acknowledgements.
+//!   [`followers`] tracks the other replicas, and [`log_clock`] advances log time.
+//! - **Writes.** [`clients`] converts requests, [`batch`] queues commands, and [`commands`] packs them into entries and
+//!   responds to them. [`gathering`] lets small commands wait, [`shares`] paces large ones, and [`relief`] refuses
+//!   writes when memory or disks are full.
+//! - **Consistency levels.** [`reads`] confirms linearizable reads, and [`acks`] implements the other levels.
+//! - **The group.** [`health`] decides when to step down, [`leader_transfer`] hands leadership over, and [`digests`]
+//!   compares the replicas' states. [`member_change`] executes the changes of [`member_plan`] and [`raise`].
+//!
+//! # Invariants
+//!
+//! - No command is proposed and no read is confirmed before the leader's first entry is applied. Only then does its
+//!   state include everything that earlier leaders have chosen.
+//! - A client's result comes from applying a chosen entry. Only level `any`, which has no result, is acknowledged
+//!   earlier.
 
 mod acks;
 mod batch;
@@ -77,7 +88,7 @@ pub(super) struct Leading {
     digests: Digests,
     // The last leaders in its log, up to itself.
     lineage: Lineage,
-    // The free disk space that the mover was last told.
+    // The free disk space last reported to the mover.
     room: Option<u64>,
 }
 
@@ -92,6 +103,9 @@ impl Leading {
         common.leader = Some((result.ballot, common.config.node));
         common.no_quorum = false;
         cx.effects.note(Event::Lead, format!("with {} from {}", result.ballot, result.start));
+
+        // Append the first entry before synchronising any follower, so that each accepts it together with the adopted
+        // log. Once it is chosen, so is every adopted entry.
         let log = Window::new(result.start, result.ballot, result.entries);
         let clock = planted!(Bug::ServesUnapplied => LogClock::started(clocks, now), else LogClock::new(clocks));
         let mut replication = Replication::new(result.ballot, log, clock, common);
@@ -104,12 +118,14 @@ impl Leading {
         for leadership in Leadership::among(log.start(), &open) {
             lineage.push(leadership);
         }
+
         cx.common.membership.expect(&open);
         replication.followers.follow(&cx.common.membership, now);
         for promised in result.followers {
             replication.followers.count(&promised, cx.common);
             replication.synchronise(promised.node, promised.chosen, cx);
         }
+
         let mut leading = Leading {
             replication,
             commands: Commands::default(),
@@ -222,7 +238,7 @@ impl Leading {
         }
     }
 
-    /// Notes whether the own node is low on memory.
+    /// Notes whether the local node is low on memory.
     pub(super) fn on_memory(&mut self, is_low: bool) {
         self.commands.is_memory_low = is_low;
     }
@@ -252,10 +268,12 @@ impl Leading {
         self.acks.on_timer(now, cx.effects);
         self.expire(cx);
         let step = self.transfers.on_timer(&self.replication, cx);
+
         if let next @ Next::Follow { .. } = self.after_transfer_step(step, cx) {
             return next;
         }
         self.go_on_changing_members(cx);
+
         if self.health.is_due(cx.common) {
             cx.effects.timer(Timer::LeaderQuorumCheck);
             if let Some(until) = self.health.step_down(&mut self.replication, cx) {
@@ -278,7 +296,7 @@ impl Leading {
         !is_stopped && !self.health.lags() && self.replication.has_room()
     }
 
-    /// Fills the pipeline. A batch is closed when there is room for it, so an idle group adds no delay, and a busy one
+    /// Fills the pipeline. A batch is closed when there is space for it, so an idle group adds no delay, and a busy one
     /// automatically collects larger batches.
     fn propose(&mut self, cx: &mut Context<'_>) {
         let mut bytes = 0;
@@ -294,7 +312,7 @@ impl Leading {
         cx.effects.push(Effect::Continue);
     }
 
-    /// Proposes an empty entry if a waiting operation, a pending transfer or an old value expires now, because log time and
+    /// Proposes an empty entry if a waiting operation, a hold or an old value expires now, because log time and
     /// date only advance with entries.
     fn expire(&mut self, cx: &mut Context<'_>) {
         if self.is_serving() && self.has_room() && self.replication.clock.take_expired(cx.common.now) {
@@ -336,22 +354,26 @@ impl Leading {
         let voter = self.replication.followers.on_heartbeat_ack(node, ack, now);
         self.go_on_changing_members(cx);
         let Some(voter) = voter else { return };
+
         let pressure = self.replication.followers.pressure(self.commands.is_memory_low, cx.common);
         self.commands.set_pressure(pressure, cx.effects);
-        if let Some(room) = self.replication.followers.room(cx.common).filter(|_| self.is_serving())
-            && self.room.replace(room) != Some(room)
+        if let Some(space) = self.replication.followers.room(cx.common).filter(|_| self.is_serving())
+            && self.room.replace(space) != Some(space)
         {
-            cx.effects.send_local(RoleKind::Mover, LocalMessage::Room(room));
+            cx.effects.send_local(RoleKind::Mover, LocalMessage::Room(space));
         }
+
         if let Some(digest) = ack.digest
             && self.digests.on_digest(node, digest, cx)
         {
             if self.differ().is_empty() { self.propose(cx) } else { self.commands.refuse(cx) }
         }
+
         let clocks = &mut self.replication.clock.clocks;
         if clocks.on_answer(voter, ack.round, ack.clock, now) {
             clocks.agree(cx.common);
         }
+
         if let Some(round) = self.rounds.on_ack(voter, ack.round, &cx.common.membership) {
             round.answer(&mut self.acks, cx);
             self.acknowledge(cx);
@@ -365,13 +387,13 @@ impl Leading {
             return;
         }
         // The successor in a transfer will confirm them, or this leader if the transfer fails.
-        let is_told = self.transfers.is_told();
+        let is_handed_over = self.transfers.is_told();
         planted!(
-            Bug::ReadUnconfirmed => if !is_told { self.answer_unconfirmed(cx) },
+            Bug::ReadUnconfirmed => if !is_handed_over { self.answer_unconfirmed(cx) },
             Bug::ReadWhileHandingOver => if self.transfers.is_open() { self.answer_unconfirmed(cx) },
             else {}
         );
-        if !is_told {
+        if !is_handed_over {
             self.rounds.start(&mut self.replication, cx);
         }
     }
@@ -379,15 +401,16 @@ impl Leading {
     /// Handles a promise that arrives after the election.
     pub(super) fn on_late_promise(&mut self, node: NodeId, promise: &Promise, cx: &mut Context<'_>) -> Next {
         assert_eq!(promise.ballot, self.ballot(), "a promise only counts for its own ballot");
-        let is_news = self.replication.followers.get(node).is_some_and(|follower| follower.is_news(promise));
-        if !is_news || !promise.last || self.members.is_old_copy(node) {
+        let is_new = self.replication.followers.get(node).is_some_and(|follower| follower.is_news(promise));
+        if !is_new || !promise.last || self.members.is_old_copy(node) {
             return Next::Stay;
         }
+
         let chosen = self.replication.log().chosen();
-        let is_led = cx.common.past.lineage.last() == self.lineage.last();
-        if !cx.compare_logs(node, promise, if is_led { chosen } else { Slot(0) }) {
+        let is_own_start_applied = cx.common.past.lineage.last() == self.lineage.last();
+        if !cx.compare_logs(node, promise, if is_own_start_applied { chosen } else { Slot(0) }) {
             self.replication.followers.forget(node, cx.common.now);
-        } else if !is_led && promise.evidence.mark.is_some_and(|mark| self.is_outdated_by(mark)) {
+        } else if !is_own_start_applied && promise.evidence.mark.is_some_and(|mark| self.is_outdated_by(mark)) {
             // Nothing may be chosen yet in place of these entries. The next election includes this replica.
             cx.effects.note(Event::StepDown, format!("{node} has chosen entries that the election has missed"));
             return Next::Follow { until: cx.common.back_off(), tell: false };
@@ -404,8 +427,8 @@ impl Leading {
         planted!(Bug::OldCopyVotes => false, Bug::LatePromiseChooses => false, else lacks)
     }
 
-    /// Steps down if its log lacks the entries of a known claim. Otherwise tells a replica which of its `stored` claims are
-    /// met or dismissed.
+    /// Steps down if its log lacks the entries of a known claim. Otherwise tells a replica which of its `stored` claims
+    /// are met or dismissed.
     pub(super) fn on_claims(&self, node: NodeId, stored: &Claims, cx: &mut Context<'_>) -> Next {
         let log = self.replication.log();
         if let Some(claim) = cx.common.past.unmet(&self.lineage, log.length()).first() {
@@ -459,6 +482,7 @@ impl Leading {
             self.distrust(node, cx); // Its later promises cannot elect a leader either.
             return Next::Stay;
         }
+
         cx.common.ballots.highest = cx.common.ballots.highest.max(promised);
         if promised > own.0 {
             // During a leadership transfer, a heartbeat of the successor will follow soon, so waiting requests stay.
@@ -527,7 +551,7 @@ impl Leading {
         Next::Stay
     }
 
-    /// Ends a leadership whose replica was removed by an entry that it has adopted (hazard G40). All followers learn that this
+    /// Ends a leadership whose replica was removed by an entry that it has adopted. All followers learn that this
     /// entry is chosen, and suspect their leader in the order of succession.
     fn resign(&self, cx: &mut Context<'_>) -> Next {
         cx.effects.note(Event::StepDown, "its replica is no longer a voter".to_owned());
@@ -578,7 +602,7 @@ impl Leading {
         let accepted = self.replication.followers.iter().map(|(node, follower)| {
             if follower.synchronised { format!("{node} {}", follower.accepted) } else { format!("{node} not in line") }
         });
-        let mut shown = vec![
+        let mut summary = vec![
             ("leads with", self.ballot().to_string()),
             ("log length", log.length().to_string()),
             ("chosen", log.chosen().to_string()),
@@ -586,9 +610,9 @@ impl Leading {
             ("commands waiting", self.commands.len().to_string()),
         ];
         if self.transfers.is_open() {
-            shown.push(("leader transfer", "under way".to_owned()));
+            summary.push(("leader transfer", "under way".to_owned()));
         }
-        shown
+        summary
     }
 
     /// Asserts the invariants that hold between two inputs.

@@ -1,5 +1,5 @@
-//! Decides whether a write at level `any` may be acknowledged before it is applied. It may not if it could meet a shard that
-//! is about to leave, or is not here: it would be dropped, although no leader was lost (hazard G29).
+//! Decides whether a write at level `any` may be acknowledged before it is applied. It may not if it could meet a shard
+//! that is about to leave, or is not here: it would be dropped, although no leader was lost.
 
 use crate::ids::{GroupId, ShardId};
 use crate::message::command::{ClientCommand, CommandKind};
@@ -17,25 +17,29 @@ impl OpenShards {
         OpenShards(Some((map.clone(), map.plain_shards_of(group))))
     }
 
-    /// These shards, which are sorted.
+    /// Replaces the open shards. `shards` must be sorted.
     pub(super) fn set(&mut self, shards: Vec<ShardId>) {
         if let Some((_, open)) = &mut self.0 {
             *open = shards;
         }
     }
 
-    /// Whether a command uses only open shards. A costly transaction must also be the first of its entry, because others may
-    /// use up its user's budget there.
+    /// Whether a command uses only open shards. A costly transaction must also be the first of its entry, because
+    /// others may use up its user's budget there.
     pub(super) fn take(&self, command: &ClientCommand, is_first: bool) -> bool {
         let Some((map, open)) = &self.0 else { return false };
         let is_open = |shard: ShardId| open.binary_search(&shard).is_ok();
         if command.kind == CommandKind::Transaction {
-            let takes = |it: Transaction| (is_first || !it.is_costly()) && it.shards(map).all(is_open);
+            let takes = |transaction: Transaction| {
+                (is_first || !transaction.is_costly()) && transaction.shards(map).all(is_open)
+            };
             return from_slice(&command.body).is_ok_and(takes);
         }
         let mut reader = Reader::new(&command.body);
         let Some(count) = reader.array_len().ok().filter(|count| *count as usize <= BATCH_LIMIT) else { return false };
-        let takes = |it: Transfer| [it.debit, it.credit].into_iter().filter_map(|id| map.shard_of(id)).all(is_open);
+        let takes = |transfer: Transfer| {
+            [transfer.debit, transfer.credit].into_iter().filter_map(|id| map.shard_of(id)).all(is_open)
+        };
         (0..count).all(|_| Transfer::decode(&mut reader).is_ok_and(takes))
     }
 }

@@ -1,8 +1,9 @@
-//! Decides whether a group's format level may be raised (hazard G47).
+//! Decides whether a group's upgrade to the next format version may be finalized.
 //!
-//! Only an operator's order raises it, because until then every node can go back to its old build. Every replica must know the new
-//! level, voter or not. Only responses to heartbeats that were sent after the order count: an earlier one may be from a process that
-//! has been replaced by an older build since. A node that goes back even later refuses the entry, and abstains.
+//! Only an operator finalizes an upgrade, because until then every node can go back to its old build. Every replica,
+//! voter or not, must support the new version, or it could not read the leader's entries. Only responses to heartbeats
+//! that were sent after the order count: an earlier one may be from a process that has been replaced by an older build
+//! since. A node that is downgraded even later refuses the entry, and abstains.
 
 use crate::ids::{NodeId, Origin};
 use crate::message::client::Response;
@@ -15,7 +16,7 @@ use crate::time::{Span, Time};
 
 use super::followers::{Follower, Followers, LevelReport};
 
-/// Why a raise cannot be proposed, and the node that is in the way.
+/// Why an upgrade cannot be finalized, and the node that blocks it.
 type Obstacle = (RaiseResult, Option<NodeId>);
 
 /// An order that waits for the reports of all replicas, or for its entry.
@@ -31,11 +32,11 @@ pub(super) struct Raise {
 
 impl Raise {
     /// An order that has arrived after this `round` of heartbeats had begun.
-    pub(super) fn new(origin: Origin, level: u8, round: u64, common: &Common) -> Raise {
-        Raise { origin, level, round, until: common.now + Span(2 * common.config.leader_timeout.0) }
+    pub(super) fn new(origin: Origin, version: u8, round: u64, common: &Common) -> Raise {
+        Raise { origin, level: version, round, until: common.now + Span(2 * common.config.leader_timeout.0) }
     }
 
-    /// The members at the new level, once nothing is in the way.
+    /// The members at the new format version, once nothing blocks the upgrade.
     pub(super) fn members(&self, members: &Members, followers: &Followers) -> Option<Members> {
         self.obstacle(members, followers).is_none().then(|| Members { level: self.level, ..members.next() })
     }
@@ -53,11 +54,11 @@ impl Raise {
         if !members.is_settled() {
             return Some((RaiseResult::Busy, None));
         }
-        let of = |node| Some((self.judge(followers.get(node).and_then(Follower::levels))?, Some(node)));
-        let all: Vec<Obstacle> = members.nodes().filter_map(of).collect();
-        planted!(Bug::RaisedByMajority => if 2 * all.len() < members.nodes().count() { return None }, else {});
+        let obstacle_on = |node| Some((self.judge(followers.get(node).and_then(Follower::levels))?, Some(node)));
+        let obstacles: Vec<Obstacle> = members.nodes().filter_map(obstacle_on).collect();
+        planted!(Bug::RaisedByMajority => if 2 * obstacles.len() < members.nodes().count() { return None }, else {});
         // A report may still arrive, so a definite refusal goes first.
-        all.into_iter().min_by_key(|(result, _)| *result == RaiseResult::Down)
+        obstacles.into_iter().min_by_key(|(result, _)| *result == RaiseResult::Down)
     }
 
     /// Why a replica with this report is in the way.
@@ -65,7 +66,7 @@ impl Raise {
         match report.filter(|report| report.round > self.round) {
             None => Some(RaiseResult::Down),
             Some(report) if report.known < self.level => Some(RaiseResult::OldBuild),
-            // Otherwise a disk could have three levels, and a build would have to read them all.
+            // Otherwise a disk could have three format versions, and a build would have to read them all.
             Some(report) if report.stored < self.level - 1 => Some(RaiseResult::NoSnapshot),
             Some(_) => None,
         }
@@ -74,8 +75,8 @@ impl Raise {
 
 /// Responds to an order.
 pub(super) fn answer(origin: Origin, (result, node): Obstacle, cx: &mut Context<'_>) {
-    let level = cx.common.membership.known().expect("a serving leader knows the members").level;
-    cx.effects.reply(origin, Response::Operator(OperatorAnswer::Raise(RaiseDone { result, level, node })));
+    let version = cx.common.membership.known().expect("a serving leader knows the members").level;
+    cx.effects.reply(origin, Response::Operator(OperatorAnswer::Raise(RaiseDone { result, level: version, node })));
 }
 
 #[cfg(test)]
@@ -84,11 +85,11 @@ mod tests {
 
     #[test]
     fn a_report_must_be_fresh_know_the_level_and_follow_a_snapshot_of_the_level_before() {
-        let raise = Raise { origin: Origin { connection: 1, correlation: 1 }, level: 3, round: 10, until: Time(0) };
-        let judge = |round, known, stored| raise.judge(Some(LevelReport { round, known, stored }));
-        assert_eq!(judge(11, 3, 2), None);
-        assert_eq!((raise.judge(None), judge(10, 3, 2)), (Some(RaiseResult::Down), Some(RaiseResult::Down)));
-        assert_eq!(judge(11, 2, 2), Some(RaiseResult::OldBuild));
-        assert_eq!(judge(11, 3, 1), Some(RaiseResult::NoSnapshot));
+        let upgrade = Raise { origin: Origin { connection: 1, correlation: 1 }, level: 3, round: 10, until: Time(0) };
+        let check = |round, known, stored| upgrade.judge(Some(LevelReport { round, known, stored }));
+        assert_eq!(check(11, 3, 2), None);
+        assert_eq!((upgrade.judge(None), check(10, 3, 2)), (Some(RaiseResult::Down), Some(RaiseResult::Down)));
+        assert_eq!(check(11, 2, 2), Some(RaiseResult::OldBuild));
+        assert_eq!(check(11, 3, 1), Some(RaiseResult::NoSnapshot));
     }
 }

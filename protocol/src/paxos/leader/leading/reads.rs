@@ -1,6 +1,11 @@
 //! Confirms reads: if a quorum responds to a round of heartbeats that began after a read arrived, no other leader had
-//! been elected by then (hazard S23). One round confirms all waiting requests; those that arrive meanwhile wait for the
+//! been elected by then. One round confirms all waiting requests; those that arrive meanwhile wait for the
 //! next one.
+//!
+//! This is Raft's read index (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, section 6.4). A newer leader
+//! needs promises from a majority, and a replica that has made such a promise no longer acknowledges this leader's
+//! heartbeats. So the chosen length at the start of a confirmed round covers every write that was committed before the
+//! read arrived. No clock or lease is involved.
 //!
 //! Only a quorum is asked: the one that responded first when all were last asked. If it takes too long, all are asked,
 //! which determines another quorum.
@@ -120,6 +125,7 @@ impl ReadRounds {
         if !read.by().may_take(1, Tally::pool(&[&self.arrived.readers], read.by().user(), READS_LIMIT)) {
             return refuse(read.origin(), effects);
         }
+        // A read must not join the round in progress, whose responses may have been sent before it arrived.
         let round = planted!(
             Bug::ReadJoinsRound => self.open.as_mut().map_or(&mut self.arrived, |open| &mut open.requests),
             else &mut self.arrived
@@ -128,8 +134,8 @@ impl ReadRounds {
         round.reads.push(read);
     }
 
-    /// Handles a client's request for the group's position, which the next round answers. Those that wait for every replica
-    /// count, too.
+    /// Handles a client's request for the group's position, which the next round answers. Those that wait for every
+    /// replica count, too.
     pub(super) fn on_position(
         &mut self,
         (origin, by): (Origin, &Grant),
@@ -165,9 +171,9 @@ impl ReadRounds {
             return None;
         }
         let number = self.last + 1;
-        let patience = Some(now + QUICK);
+        let ask_all_at = Some(now + QUICK);
         let answered = BTreeSet::new();
-        Some(ReadRound { number, patience, answered, at, requests: std::mem::take(&mut self.arrived) })
+        Some(ReadRound { number, patience: ask_all_at, answered, at, requests: std::mem::take(&mut self.arrived) })
     }
 
     /// Sends heartbeats to the fastest quorum, or to all if none is known.
@@ -188,7 +194,7 @@ impl ReadRounds {
         self.next_heartbeat = cx.common.now + cx.common.config.heartbeat;
         self.of_all = Some(self.last);
         self.answered.clear();
-        for open in self.open.iter_mut() {
+        if let Some(open) = &mut self.open {
             open.patience = None;
         }
         replication.beat(self.last, cx);
@@ -196,8 +202,8 @@ impl ReadRounds {
 
     /// When to send heartbeats to all: at regular intervals, or because the fastest quorum takes too long.
     pub(super) fn deadline(&self) -> Time {
-        let patience = self.open.as_ref().and_then(|open| open.patience);
-        patience.map_or(self.next_heartbeat, |patience| patience.min(self.next_heartbeat))
+        let ask_all_at = self.open.as_ref().and_then(|open| open.patience);
+        ask_all_at.map_or(self.next_heartbeat, |ask_all_at| ask_all_at.min(self.next_heartbeat))
     }
 
     pub(super) fn on_timer(&mut self, replication: &mut Replication, cx: &mut Context<'_>) {

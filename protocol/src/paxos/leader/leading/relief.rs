@@ -1,7 +1,7 @@
-//! Decides which commands of clients a group still takes while its nodes lack memory or disk space.
+//! Load shedding: decides which client commands a group still accepts while its nodes lack memory or disk space.
 //!
-//! This safety net is not replicated. So it only keeps commands out of the log, and never gives an id an outcome (hazard D17).
-//! Whatever frees memory passes, or a full group would stay full (hazard D18).
+//! The decision depends on measurements, which differ between replicas. So it only keeps commands out of the log, and
+//! never gives an id an outcome. Commands that free memory are admitted, or a full group would stay full.
 
 use crate::message::client::TransactionItem;
 use crate::message::command::{ClientCommand, CommandKind};
@@ -10,11 +10,11 @@ use crate::message::output::CommandResult;
 use crate::model::{BATCH_LIMIT, Transaction, TransferResult};
 use crate::wire::codec::{Decode, Reader, encode_array_len, from_slice};
 
-/// What may be proposed of a command.
+/// How much of a command may be proposed.
 pub(super) enum Passing {
     All,
     Nothing,
-    /// A part of a batch, which is its body now.
+    /// Only part of a batch. The command's body has been reduced to that part.
     Part(Thinned),
 }
 
@@ -25,8 +25,8 @@ pub(super) struct Thinned {
     withheld: Vec<u32>,
 }
 
-/// Examines a command, and takes the transactions that must wait out of a batch. Client libraries put the releases of one caller in
-/// a batch with the new holds of another.
+/// Decides how much of a command is admitted. A batch is filtered rather than refused, because client libraries put the
+/// releases of one caller in a batch with the new holds of another.
 pub(super) fn sift(command: &mut ClientCommand, pressure: Pressure) -> Passing {
     match command.kind {
         // A client that wants to release a hold may need a session first. Their number is limited.
@@ -41,36 +41,38 @@ pub(super) fn sift(command: &mut ClientCommand, pressure: Pressure) -> Passing {
     }
 }
 
-/// `None` if the batch is malformed, or nothing of it passes.
+/// Removes the refused transactions from a batch. Returns `None` if the batch is malformed, or nothing is left.
 fn thin(command: &mut ClientCommand, pressure: Pressure) -> Option<Passing> {
     let body = &command.body;
     let mut reader = Reader::new(&command.body);
     let count = reader.array_len().ok().filter(|count| *count == command.count && *count as usize <= BATCH_LIMIT)?;
-    let mut thinned = Thinned::default();
+    let mut partial = Thinned::default();
     let mut kept = Vec::new();
     for index in 0..count {
         let start = body.len() - reader.remaining();
         if pressure.refuses(&Transaction::decode(&mut reader).ok()?) {
-            thinned.withheld.push(index);
+            partial.withheld.push(index);
         } else {
-            thinned.proposed.push(index);
+            partial.proposed.push(index);
             kept.extend_from_slice(&body[start..body.len() - reader.remaining()]);
         }
     }
-    reader.finish().ok().filter(|()| !thinned.proposed.is_empty())?;
-    if thinned.withheld.is_empty() {
+    reader.finish().ok().filter(|()| !partial.proposed.is_empty())?;
+    if partial.withheld.is_empty() {
         return Some(Passing::All);
     }
+
     let mut body = Vec::new();
-    encode_array_len(&mut body, thinned.proposed.len());
+    encode_array_len(&mut body, partial.proposed.len());
     body.append(&mut kept);
-    command.count = thinned.proposed.len() as u32;
+    command.count = partial.proposed.len() as u32;
     command.body = body.into();
-    Some(Passing::Part(thinned))
+    Some(Passing::Part(partial))
 }
 
 impl Thinned {
-    /// Makes a result of the proposed batch one of the client's, in which the withheld transactions are to be retried.
+    /// Maps a result back to the indexes of the client's original batch, and marks the withheld transactions for a
+    /// retry.
     pub(super) fn restore(&self, result: &mut CommandResult) {
         match result {
             CommandResult::Late(item) => item.index = self.proposed[item.index as usize],
@@ -108,13 +110,14 @@ mod tests {
         let put = Operation::Put(Put { key: key.clone(), value: Value::new("b").unwrap() });
         let delete = Operation::Delete(key);
         let batch = [vec![&hold], vec![&capture, &delete], vec![&capture, &put], vec![&delete], vec![&capture, &hold]];
-        let batch = batch.map(|it| Transaction::new(TransferId(1), Vec::new(), it.into_iter().cloned().collect()));
+        let batch = batch
+            .map(|operations| Transaction::new(TransferId(1), Vec::new(), operations.into_iter().cloned().collect()));
         let kind = CommandKind::TransactionsAtOnce;
         let body = to_vec(&batch.to_vec()).into();
         let mut command =
             ClientCommand { kind, session: None, sequence: 0, deadline: Span(1), epoch: Epoch(1), count: 5, body };
         assert!(matches!(sift(&mut ClientCommand { count: 4, ..command.clone() }, Pressure::Full), Passing::Nothing));
-        let Passing::Part(thinned) = sift(&mut command, Pressure::Full) else { panic!("a part passes") };
+        let Passing::Part(partial) = sift(&mut command, Pressure::Full) else { panic!("a part passes") };
         assert_eq!((command.count, from_slice(&command.body)), (2, Ok(vec![batch[1].clone(), batch[3].clone()])));
         assert!(matches!(sift(&mut command, Pressure::Full), Passing::All));
 
@@ -126,7 +129,7 @@ mod tests {
             CommandResult::Late(item(1, committed)),
         ];
         for result in results.iter_mut() {
-            thinned.restore(result);
+            partial.restore(result);
         }
         let first = vec![item(0, retry), item(2, retry), item(3, TransferResult::Waiting), item(4, retry)];
         assert_eq!(results, [CommandResult::Transactions(first), CommandResult::Late(item(3, committed))]);

@@ -1,4 +1,12 @@
 //! Replicates a leader's log: appends entries, sends them to the followers, and determines which are chosen.
+//!
+//! This is the accept phase of Sequence Paxos (Haridi, Kroll and Carbone, 2020).
+//!
+//! # Invariants
+//!
+//! - The log only grows, so all logs that are accepted under this ballot are prefixes of one sequence.
+//! - A synchronisation reaches to the end of the log, so it includes every adopted entry.
+//! - The chosen length advances only when a quorum has acknowledged it under this ballot.
 
 use bytes::Bytes;
 
@@ -48,16 +56,24 @@ pub(super) struct Replication {
     // The chosen length last sent to the followers, and when to send the next.
     committed: Slot,
     commit_at: Option<Time>,
-    // When the own disk last made progress, or had nothing to do.
+    // When the local disk last made progress, or had nothing to do.
     written_at: Time,
 }
 
 impl Replication {
     /// The log with which an election was won. No replica has accepted it under this ballot yet.
     pub(super) fn new(ballot: Ballot, log: Window, clock: LogClock, common: &Common) -> Replication {
-        let committed = log.chosen();
+        let announced_chosen = log.chosen();
         let followers = Followers::new(common);
-        Replication { ballot, log, clock, followers, committed, commit_at: None, written_at: common.now }
+        Replication {
+            ballot,
+            log,
+            clock,
+            followers,
+            committed: announced_chosen,
+            commit_at: None,
+            written_at: common.now,
+        }
     }
 
     pub(super) fn ballot(&self) -> Ballot {
@@ -85,9 +101,9 @@ impl Replication {
         is_in_memory && lacks <= NEAR_SLOTS && self.log.bytes_from(follower.accepted) <= NEAR_BYTES
     }
 
-    /// Whether the pipeline has room for another entry.
+    /// Whether the pipeline has space for another entry.
     pub(super) fn has_room(&self) -> bool {
-        // The own disk limits proposals like a quorum does: the same window bounds what it has not written.
+        // The local disk limits proposals like a quorum does: the same window bounds what it has not written.
         let chosen = self.log.chosen();
         let written = self.followers.written().max(self.log.start());
         if chosen.distance_from(written) > OWN_LAG_SLOTS || self.log.bytes_from(written) > 2 * WINDOW_BYTES {
@@ -103,16 +119,19 @@ impl Replication {
         assert!(self.is_serving() || is_first, "nothing is proposed before the first entry is applied");
         let now = cx.common.now;
         self.note_idle_disk(now);
+
+        // Entries use the group's format version, not this build's, so that every replica can read them.
         let time = self.clock.log_time(now);
         let date = self.clock.date(now);
         let config = &cx.common.config;
-        let level = cx.common.membership.level().unwrap_or(config.first_level);
-        let format = planted!(Bug::LeaderWritesOwnLevel => config.known_level, else level);
+        let version = cx.common.membership.level().unwrap_or(config.first_level);
+        let format = planted!(Bug::LeaderWritesOwnLevel => config.known_level, else version);
         let entry = Bytes::from(to_vec(&Entry { format, time, date, content }));
         let slot = self.log.length();
         let chosen = self.log.chosen();
         let bytes = entry.len();
         assert!(bytes <= ENTRY_LIMIT, "an entry fits a frame, or no follower could accept it");
+
         self.log.append(entry.clone());
         self.committed = chosen;
         self.commit_at = None; // The entry carries the chosen length.
@@ -129,7 +148,8 @@ impl Replication {
         if chosen < self.log.start() || self.chosen_bytes_from(chosen) > PART_BYTES {
             return self.hint_chosen(node, chosen, cx);
         }
-        let life = self.followers.on_synchronised(node);
+
+        let process_nonce = self.followers.on_synchronised(node);
         let from = chosen.min(self.log.length());
         let entries = self.log.from(from, self.log.length(), usize::MAX);
         let parts = parts(&entries);
@@ -140,7 +160,7 @@ impl Replication {
             let last = index + 1 == count;
             let ballot = self.ballot;
             let chosen = self.log.chosen();
-            let message = Synchronise { ballot, from, start, entries, last, chosen, life };
+            let message = Synchronise { ballot, from, start, entries, last, chosen, life: process_nonce };
             cx.send(node, PaxosMessage::Synchronise(message));
             start = next;
         }
@@ -222,6 +242,7 @@ impl Replication {
 
     /// Handles a follower's acknowledgement. Returns whether it counts.
     pub(super) fn on_accepted(&mut self, node: NodeId, accepted: &Accepted, cx: &mut Context<'_>) -> bool {
+        // An acknowledgement under another ballot is for another log, even if the length is the same.
         if self.ballot != accepted.ballot {
             return false;
         }
@@ -239,6 +260,9 @@ impl Replication {
     }
 
     /// Raises the chosen length to what a quorum has accepted. Returns whether it has changed.
+    ///
+    /// Every later candidate hears from at least one replica of this quorum, and so adopts these entries. That holds
+    /// for adopted entries too, because synchronisation has accepted them again under this ballot.
     pub(super) fn choose(&mut self, cx: &mut Context<'_>) -> bool {
         let chosen = self.followers.accepted_by_quorum(&cx.common.membership);
         if chosen <= self.log.chosen() {
@@ -318,7 +342,7 @@ impl Replication {
         }
     }
 
-    /// How long the own disk has had entries to write and has made no progress.
+    /// How long the local disk has had entries to write and has made no progress.
     pub(super) fn disk_stalled_for(&mut self, now: Time) -> Span {
         self.note_idle_disk(now);
         now.since(self.written_at)
@@ -334,8 +358,8 @@ impl Replication {
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self, common: &Common) {
         assert!(self.ballot <= common.ballots.highest, "`highest` includes the own ballot");
-        let is_news = self.committed < self.log.chosen();
-        assert_eq!(self.commit_at.is_some(), is_news, "a new chosen length is sent, and only once");
+        let is_unannounced = self.committed < self.log.chosen();
+        assert_eq!(self.commit_at.is_some(), is_unannounced, "a new chosen length is sent, and only once");
         self.log.check();
         self.followers.check(self.log.length());
     }

@@ -1,11 +1,11 @@
 //! Limits each user's share of the entries that are proposed but not yet applied.
 //!
-//! Users take turns for the next entry, but a command still waits for every entry ahead of it. So a user whose share is full
-//! gets no turn until some of its entries are applied, and other users' commands go first. For example, of eight 4 MiB writes
-//! that arrive together, one is proposed, and another user's transfer waits for that one only.
+//! Users take turns for the next entry, but a command still waits for every entry ahead of it. So a user whose share is
+//! full gets no turn until some of its entries are applied, and other users' commands go first. For example, of eight 4
+//! MiB writes that arrive together, one is proposed, and another user's transfer waits for that one only.
 //!
-//! A huge entry keeps the disks and processors of all replicas busy. While several users are active, its sender then pauses for
-//! three times as long as the entry took. Nothing here affects safety.
+//! A huge entry keeps the disks and processors of all replicas busy. While several users are active, its sender then
+//! pauses for three times as long as the entry took. Nothing here affects safety.
 
 use std::collections::VecDeque;
 
@@ -26,8 +26,8 @@ pub(super) const LARGE_STEP: usize = 4096;
 const ACTIVE: Span = Span::from_millis(60_000);
 /// The size in bytes from which an entry is followed by a pause.
 const HUGE: usize = 1024 * 1024;
-/// The length of a pause, as a multiple of the time from proposing the entry to applying it. Replicas that were not in the
-/// majority, and the preparation of the next log segment, take about as long again.
+/// The length of a pause, as a multiple of the time from proposing the entry to applying it. Replicas that were not in
+/// the majority, and the preparation of the next log segment, take about as long again.
 const PAUSE_FACTOR: u64 = 3;
 /// The longest pause. It ends with the next turn, so at most a heartbeat later.
 const LONGEST_PAUSE: Span = Span::from_millis(500);
@@ -77,7 +77,7 @@ impl Shares {
         for command in commands {
             let (sender, bytes) = match command {
                 Command::Client(Submission { command, by }) => (Sender::User(by.user().cloned()), command.body.len()),
-                // Steps that never wait must not fill the share, or they could keep the others waiting for ever.
+                // Steps that never wait must not fill the share, or they could keep the others waiting forever.
                 _ if command.transaction().is_some() && command.encoded_len() >= LARGE_STEP => {
                     (Sender::Transactions, command.encoded_len())
                 }
