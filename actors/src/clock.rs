@@ -36,7 +36,8 @@ impl Clock {
         Date(u64::try_from(since.as_micros()).unwrap_or(u64::MAX).saturating_add_signed(self.ahead))
     }
 
-    /// The date of a time, if the wall clock has run evenly since the start. Unlike [`Clock::date`], it never goes back.
+    /// The date of a time, if the wall clock has run evenly since the start. Unlike [`Clock::date`], it never goes
+    /// back.
     pub(crate) fn steady_date(&self, at: Time) -> Date {
         Date(self.started.0.saturating_add(at.0))
     }

@@ -46,11 +46,11 @@ macro_rules! counters {
         impl Counters {
             /// Every counter, in a fixed order.
             pub(crate) fn all(&self) -> Vec<Counter> {
-                self.told().into_iter().map(|(name, _, value)| Counter { name: name.to_owned(), value }).collect()
+                self.described().into_iter().map(|(name, _, value)| Counter { name: name.to_owned(), value }).collect()
             }
 
             /// The name, description and value of every counter, in the same order.
-            pub(crate) fn told(&self) -> Vec<(&'static str, &'static str, u64)> {
+            pub(crate) fn described(&self) -> Vec<(&'static str, &'static str, u64)> {
                 let dropped = ("log_lines_dropped", LOG_LINES_DROPPED, crate::logging::dropped());
                 vec![$((stringify!($name), $help, self.$name.get())),+, dropped]
             }

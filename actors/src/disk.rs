@@ -38,9 +38,9 @@ impl DiskWatch {
     }
 }
 
-/// Whether the disk is running low: with less than a tenth free (at least 1 GiB, at most 16), or less than twice the
-/// reserve or the log's size. A log that keeps growing, as a witness's does, so leaves the operator twice as much
-/// time as has passed.
+/// Whether the disk is running low: less than a tenth is free (at least 1 GiB, at most 16), or less than twice the
+/// reserve or the log's size. If a log keeps growing, as a witness's can, the operator then has twice as much time left
+/// as it has grown for.
 pub(crate) fn is_low(space: Space) -> bool {
     space.free < (space.total / 10).clamp(GIB, 16 * GIB).max(space.log.max(space.reserve).saturating_mul(2))
 }
@@ -54,10 +54,10 @@ pub(crate) async fn watch(log: Arc<dyn Log>, clock: Clock, results: Rc<DiskWatch
         let progress = log.progress();
         let has_written = progress.batches != before.batches;
         let is_stuck = !has_written && before.is_busy;
-        let probes = !has_written && !is_stuck && round % PROBE_EVERY == 0;
+        let should_probe = !has_written && !is_stuck && round % PROBE_EVERY == 0;
         before = progress;
         let measure = move |log: &dyn Log| {
-            if probes {
+            if should_probe {
                 log.probe();
             }
             Ok(log.space())

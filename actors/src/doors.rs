@@ -1,4 +1,5 @@
-//! Starts the listeners. With TLS they get their own thread, which also reloads the certificates. The HTTP API has others.
+//! Starts the listeners. With TLS they get their own thread, which also reloads the certificates. The HTTP API has
+//! others.
 
 use std::io;
 use std::rc::Rc;
@@ -24,7 +25,7 @@ use crate::web::{Kind, Server, Service, service_of};
 /// Finds the rights of a token's user by the rules in force.
 pub type Tokens = Arc<dyn Fn(TokenHash) -> Result<Grant, TokenRefusal> + Send + Sync>;
 
-/// Makes the HTTP API, on its thread. The API is a client of the cluster, so this crate does not contain it.
+/// Creates the HTTP API, on its thread. The API is a client of the cluster, so this crate does not contain it.
 /// The flag is set while the node reaches no group's majority, and the token is cancelled when the node stops.
 pub type Api = Box<dyn FnOnce(Tokens, Arc<AtomicBool>, CancellationToken) -> Service + Send>;
 
@@ -50,13 +51,15 @@ impl Doors {
     /// # Errors
     /// If the sockets cannot be moved there.
     pub(crate) fn open_tls(mut self, reloader: Reloader) -> io::Result<Arbiter> {
-        let metrics = self.metrics_server().map(|(socket, metrics)| socket.into_std().map(|it| (it, metrics)));
+        let metrics = self.metrics_server().map(|(socket, metrics)| socket.into_std().map(|socket| (socket, metrics)));
         let main = self.main.into_std()?;
         let server = self.server;
         let metrics = metrics.transpose()?;
         let security = reloader.security.clone();
         let counters = server.counters.clone();
         let tasks = server.tasks.clone();
+
+        // The new thread performs the handshakes, and hands the authenticated connections back to this one.
         let (arrivals, arrived) = mpsc::channel(listener::AT_ONCE);
         let cluster = server.identity.cluster;
         let limits = server.limits;
@@ -64,6 +67,7 @@ impl Doors {
             Handshakes { cluster, security: security.clone(), limits, counters: counters.clone(), arrivals };
         tasks.spawn(admission::judge_again(server.clone(), security));
         tasks.spawn(listener::receive(arrived, server));
+
         let thread = Arbiter::new();
         thread.spawn_fn(move || {
             tasks.spawn(handshakes.accept(adopt(main)));
@@ -79,7 +83,7 @@ impl Doors {
         let socket = self.metrics.take()?;
         let ServerState { security, counters, tasks, .. } = &*self.server;
         let is_local = socket.local_addr().is_ok_and(|address| address.ip().is_loopback());
-        let is_public = is_local || security.as_ref().is_none_or(|it| it.allows_plain);
+        let is_public = is_local || security.as_ref().is_none_or(|security| security.allows_plain);
         let service = service_of(http::router(&self.scrape, is_public));
         let security = security.clone();
         let counters = counters.clone();
@@ -88,8 +92,8 @@ impl Doors {
     }
 }
 
-/// Serves the HTTP API on new threads, so that JSON delays no heartbeat. Returns the one that accepts connections; the others end
-/// with it. All share one service and one server, and so the node's limits.
+/// Serves the HTTP API on new threads, so that JSON delays no heartbeat. Returns the one that accepts connections; the
+/// others end with it. All share one service and one server, and so the node's limits.
 ///
 /// # Errors
 /// If the socket cannot be moved there, or the threads cannot start.

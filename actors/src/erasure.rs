@@ -23,7 +23,8 @@ pub(crate) fn hurries(status: &ErasureStatus, now: Date, period: Span) -> bool {
     is_due(status.before + period, now, period)
 }
 
-/// The progress at `now`. `last` is its previous result.
+/// The erasure status at `now`. Each place that may hold old values gives a bound, and the oldest one counts. `last` is
+/// the previous result.
 pub(crate) fn progress(
     (now, period): (Date, Span),
     log: LogAge,
@@ -49,7 +50,7 @@ pub(crate) fn progress(
             bounds.push((retention.date.max(last), format!("{group} is not up to date")));
         }
     }
-    // The first of equal ones wins.
+    // Among equal bounds, the first names the cause.
     let (before, cause) = bounds.into_iter().min_by_key(|(date, _)| *date).unwrap_or_default();
     ErasureStatus { before, is_late: now.since(before + period) > grace(period).max(LEAST_GRACE), cause }
 }

@@ -36,7 +36,7 @@ pub type Roles = Vec<(RoleKind, Box<dyn Role>)>;
 /// Creates the roles of a group. Called whenever a group starts, on the thread that will run them.
 pub trait RoleFactory: Send + Sync {
     /// Returns the roles that the group runs; see [`RoleKind::of`].
-    fn build(&self, birth: RoleInit) -> Roles;
+    fn build(&self, init: RoleInit) -> Roles;
 }
 
 /// Creates the real roles of a node, whose groups get these limits while it leads them.
@@ -48,8 +48,8 @@ pub(crate) fn seed() -> u64 {
 }
 
 impl RoleFactory for RealRoles {
-    fn build(&self, birth: RoleInit) -> Roles {
-        let RoleInit { group, map, recovered, ledger } = birth;
+    fn build(&self, init: RoleInit) -> Roles {
+        let RoleInit { group, map, recovered, ledger } = init;
         let config = &self.0;
         let node = self.0.node;
         let genesis = Genesis { group, ..config.genesis.clone() };
@@ -59,9 +59,10 @@ impl RoleFactory for RealRoles {
         let shards = genesis.map.clone();
         let me = Address { node, group, role: RoleKind::Coordinator };
         let txn = || TxnConfig::new(me, Routes::new(groups.clone()), shards.clone(), seed());
-        let known_level = config.storage.known_level;
+        let known_version = config.storage.known_level;
         let first = config.first_groups.iter().find(|first| first.group == group);
         let start_wait = config.timers.start_wait.unwrap_or(drachma_config::Timers::START_WAIT);
+
         let leader = Leader::new(LeaderConfig {
             node,
             group,
@@ -73,10 +74,11 @@ impl RoleFactory for RealRoles {
             restart_wait: start_wait.max(LeaderConfig::restart_wait(config.timers.leader_timeout)),
             promise: recovered.promise,
             capacity: self.1,
-            known_level,
+            known_level: known_version,
             first_level: fact.level,
             seed: seed(),
         });
+
         let snapshot_every = config.storage.snapshot_every_bytes;
         let parts = config.table_parts;
         let seed = seed();
@@ -89,13 +91,14 @@ impl RoleFactory for RealRoles {
             genesis,
             snapshot_every,
             parts,
-            known_level,
+            known_level: known_version,
             seed,
         };
         let replica = match ledger {
             Some(ledger) => Replica::with_ledger(replica, recovered, *ledger),
             None => Replica::new(replica, recovered),
         };
+
         let mut roles: Roles = vec![(RoleKind::Replica, Box::new(replica)), (RoleKind::Leader, Box::new(leader))];
         for kind in RoleKind::of(fact.kind).iter().copied() {
             match kind {

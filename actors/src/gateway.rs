@@ -1,8 +1,8 @@
 //! The gateway: routes client requests to the roles, and their responses back.
 //!
-//! [`Ingress`] is its interface for the transport: it maintains the table of clients, and passes requests on as messages.
-//! [`GatewayActor`] routes them: all requests of a turn for one role become one message, and all responses of a turn to
-//! one client one write. It responds itself to requests that concern the node (maps, counters, latencies). It
+//! [`Ingress`] is its interface for the transport: it maintains the table of clients, and passes requests on as
+//! messages. [`GatewayActor`] routes them: all requests of a turn for one role become one message, and all responses of
+//! a turn to one client one write. It responds itself to requests that concern the node (maps, counters, latencies). It
 //! denies calls for which the user lacks the role, and passes the user's grant on with all others.
 
 use std::cell::RefCell;
@@ -67,7 +67,7 @@ use responder::Responder;
 #[derive(Clone, Default)]
 pub(crate) struct Clients {
     connected: Rc<RefCell<HashMap<u64, Rc<Client>>>>,
-    // See [`Client::orphan`].
+    // Closed connections that still have unanswered requests; see [`Client::orphan`].
     orphans: Rc<RefCell<HashMap<u64, Client>>>,
 }
 
@@ -161,7 +161,7 @@ pub(crate) struct Ingress {
     pub(crate) clients: Clients,
     pub(crate) gateway: Addr<GatewayActor>,
     pub(crate) gauge: Arc<Gauge>,
-    /// Wake up the links to each peer.
+    /// Makes the links to a peer reconnect at once.
     pub(crate) bells: Bells,
     pub(crate) keeper: Rc<MapKeeper>,
     pub(crate) counters: Arc<Counters>,
@@ -186,10 +186,13 @@ impl InboundHandler for Ingress {
             }
         }
         if self.registry.has(to.group) {
-            // By the draft, so that a slow disk does not keep out a new member.
+            // Check against the draft map, so that a slow disk does not lock out a new member.
             let map = self.keeper.draft();
-            let is_hearsay = |input: &mut Input| matches!(input, Input::Message { from, message: Message::Paxos(_) } if !map.is_member(to.group, from.node));
-            self.counters.peer_messages_not_member.add(inputs.extract_if(.., is_hearsay).count() as u64);
+            let is_from_non_member = |input: &mut Input| match input {
+                Input::Message { from, message: Message::Paxos(_) } => !map.is_member(to.group, from.node),
+                _ => false,
+            };
+            self.counters.peer_messages_not_member.add(inputs.extract_if(.., is_from_non_member).count() as u64);
         }
         let count = inputs.len() as u64;
         self.registry.with(to.group, to.role, |mailbox| match mailbox {
@@ -223,13 +226,13 @@ impl InboundHandler for Ingress {
 /// Information about the node that the gateway returns on request.
 pub(crate) struct About {
     pub(crate) node: NodeId,
-    /// The highest format level that the node knows.
+    /// The highest format version that the node supports.
     pub(crate) known_level: u8,
     /// The cluster's name.
     pub(crate) name: String,
     /// The owners of the shards. Only a hint for clients, so it learns of a move before the cluster map is on disk.
     pub(crate) shards: ShardMap,
-    /// The guests that the node's coordinators know.
+    /// The locations of moved accounts, as far as the node's coordinators know them.
     pub(crate) guests: Directory,
     pub(crate) view: View,
     pub(crate) keeper: Rc<MapKeeper>,
@@ -239,7 +242,7 @@ pub(crate) struct About {
     pub(crate) is_cut_off: Arc<AtomicBool>,
     /// The links of the main thread.
     pub(crate) links: Rc<Links>,
-    /// What was decided when the cluster was founded.
+    /// The settings that were fixed at bootstrap.
     pub(crate) founding: Founding,
     pub(crate) clock: Clock,
     pub(crate) counters: Arc<Counters>,
@@ -257,7 +260,7 @@ pub(crate) struct GatewayActor {
     gauge: Arc<Gauge>,
     own: Addr<GatewayActor>,
     recorder: Recorder,
-    // Of this turn: requests by role, and clients with responses to write.
+    // Collected during this turn: the requests for each role, and the clients with responses to write.
     routed: Vec<(GroupId, RoleKind, Vec<Input>)>,
     answered: Vec<u64>,
     turning: bool,
@@ -290,16 +293,16 @@ pub(crate) struct GatewayActor {
 impl GatewayActor {
     /// A gateway without clients.
     pub(crate) fn new(
-        about: About,
+        context: About,
         registry: MailboxRegistry,
         clients: Clients,
         gauge: Arc<Gauge>,
         own: Addr<GatewayActor>,
         log: Arc<dyn Log>,
     ) -> GatewayActor {
-        let recorder = Recorder::new(about.clock.now());
+        let recorder = Recorder::new(context.clock.now());
         GatewayActor {
-            about,
+            about: context,
             registry,
             clients,
             gauge,
@@ -343,6 +346,7 @@ impl GatewayActor {
         self.begin_turn();
     }
 
+    /// Answers a request that concerns the node, or queues it for its role until the end of the turn.
     fn route(&mut self, origin: Origin, request: Request, by: &Grant) {
         let Responder::Role(role) = Responder::of(&request.call) else {
             let response = match request.call {
@@ -357,16 +361,21 @@ impl GatewayActor {
             };
             return self.answer(origin, &response);
         };
+
+        // The roles lack the maps for these two checks.
         let group = request.group;
-        if matches!(&request.call, Call::Operator(OperatorCall::ChangeMembers(it)) if !it.fits(group, &self.about.view.map()))
+        if let Call::Operator(OperatorCall::ChangeMembers(call)) = &request.call
+            && !call.fits(group, &self.about.view.map())
         {
             return self.answer(origin, &Response::refused(Why::Malformed));
         }
-        if matches!(&request.call, Call::Operator(OperatorCall::MoveAccounts(it)) if !it.order.fits(&self.about.shards))
+        if let Call::Operator(OperatorCall::MoveAccounts(call)) = &request.call
+            && !call.order.fits(&self.about.shards)
         {
             let done = MoveDone { result: OrderResult::TooManyGuests };
             return self.answer(origin, &Response::Operator(OperatorAnswer::MoveAccounts(done)));
         }
+
         let is_of_operator = matches!(request.call, Call::Operator(_));
         let input = Input::Request { origin, request, by: by.clone() };
         match self.routed.iter_mut().find(|(g, r, _)| (*g, *r) == (group, role)) {
@@ -374,7 +383,8 @@ impl GatewayActor {
             None if self.registry.has_role(group, role) && !self.about.keeper.draft().is_placement(group) => {
                 self.routed.push((group, role, vec![input]));
             }
-            // The placement group serves only operators. Its requests are not collected, so no other one can join them.
+            // The placement group serves only operators. Their requests are delivered one by one, because a queued
+            // batch would let a client's request through the first arm.
             None => {
                 if !is_of_operator || self.registry.deliver(group, role, vec![input]).is_err() {
                     self.about.counters.requests_misrouted.bump();
@@ -414,16 +424,16 @@ impl GatewayActor {
     fn is_closed_to_node(&self, origin: Origin, call: &Call, by: &Grant) -> bool {
         let Call::Operator(call) = call else { return false };
         let Some(node) = by.user().and_then(|user| user.as_str().parse().ok()) else { return false };
-        // Its connection may be older than the end of its time to join.
+        // The node's deadline to join may have passed since it connected.
         let is_late = |client: Rc<Client>| admission::has_missed_joining(&self.about.view, &client.place, node);
         !call.is_open_to(node) || self.clients.get(origin.connection).is_none_or(is_late)
     }
 
-    /// Takes a reader's report of a row that it cannot get past. A tenant must not be able to raise an alert, so it only counts from a
-    /// reader of everything, or from the HTTP API of a node.
+    /// Takes a reader's report of a row that it cannot get past. A tenant must not be able to raise an alert, so it
+    /// only counts from a reader of everything, or from the HTTP API of a node.
     fn note_unreadable(&mut self, origin: Origin, call: &Call, by: &Grant) {
-        let Call::Changes(ChangesCall::Rows(question)) = call else { return };
-        let Some(timestamp) = question.reported() else { return };
+        let Call::Changes(ChangesCall::Rows(request)) = call else { return };
+        let Some(timestamp) = request.reported() else { return };
         let is_node = |client: Rc<Client>| {
             let caller = self.about.security.as_ref().zip(client.place.proof.as_ref());
             caller.is_some_and(|(security, proof)| security.node_of(proof).is_some())
@@ -443,8 +453,8 @@ impl GatewayActor {
                 Response::Ping(PingDone { request: *request, waiting })
             }
             Call::Operator(OperatorCall::Performance(_)) => {
-                let told = self.recorder.take(self.about.clock.now());
-                Response::Operator(OperatorAnswer::Performance(told))
+                let performance = self.recorder.take(self.about.clock.now());
+                Response::Operator(OperatorAnswer::Performance(performance))
             }
             Call::Operator(OperatorCall::Activity(call)) => {
                 let now = self.about.clock.steady_date(self.about.clock.now());
@@ -452,7 +462,7 @@ impl GatewayActor {
             }
             Call::Operator(OperatorCall::Faults(call)) => {
                 let faults = self.about.faults.as_ref();
-                for faults in faults {
+                if let Some(faults) = faults {
                     faults.set(call.clone());
                 }
                 Response::Operator(OperatorAnswer::Faults(FaultsDone { allowed: faults.is_some() }))
@@ -468,15 +478,15 @@ impl GatewayActor {
         }
     }
 
-    /// The map, with the guests among some accounts.
+    /// The map for clients, with the locations of those `accounts` that have moved.
     fn map(&self, accounts: &[AccountId]) -> Response {
-        let About { shards, guests, view, name, .. } = &self.about;
+        let About { shards, guests: locations, view, name, .. } = &self.about;
         let has_coordinator = |group| self.registry.with(group, RoleKind::Coordinator, |mailbox| mailbox.is_some());
         if !accounts.is_empty() && shards.guest_count() > 0 && !self.registry.groups().into_iter().any(has_coordinator)
         {
             return Response::refused(Why::WrongNode);
         }
-        Response::Map(MapDone { located: guests.locate(accounts), ..view.for_clients(shards, name) }.into())
+        Response::Map(MapDone { located: locations.locate(accounts), ..view.for_clients(shards, name) }.into())
     }
 
     fn founding(&self, origin: Origin) -> Founding {
@@ -521,9 +531,9 @@ impl GatewayActor {
     }
 
     /// Sends a request to a role of this node. The response arrives like those for clients.
-    fn ask(&mut self, question: Question, group: GroupId, call: OperatorCall) {
+    fn ask(&mut self, request: Question, group: GroupId, call: OperatorCall) {
         self.last_question += 1;
-        self.questions.insert(self.last_question, question);
+        self.questions.insert(self.last_question, request);
         let origin = Origin { connection: OWN, correlation: self.last_question };
         self.route(origin, Request { group, call: Call::Operator(call) }, &Grant::UNRESTRICTED);
     }
@@ -564,21 +574,26 @@ impl GatewayActor {
         calls.push(OperatorCall::Events(EventsCall { ended: 0 }));
         let reports = std::mem::take(&mut self.reporter.waiting);
         calls.extend(reports.first().map(|_| OperatorCall::Measure(NoArguments {})));
+
         let of_group = |group| calls.iter().map(move |call| (group, call.clone()));
-        let mut questions: Vec<_> = self.registry.groups().into_iter().flat_map(of_group).collect();
-        questions.retain(|(group, call)| {
-            matches!(Responder::of(&Call::Operator(call.clone())), Responder::Role(role) if self.registry.has_role(*group, role))
+        let mut requests: Vec<_> = self.registry.groups().into_iter().flat_map(of_group).collect();
+        requests.retain(|(group, call)| match Responder::of(&Call::Operator(call.clone())) {
+            Responder::Role(role) => self.registry.has_role(*group, role),
+            Responder::Gateway => false,
         });
-        self.poll_status = Some(StatusPoll { number, open: questions.len(), views: BTreeMap::new(), reports });
-        if questions.is_empty() {
+
+        self.poll_status = Some(StatusPoll { number, open: requests.len(), views: BTreeMap::new(), reports });
+        if requests.is_empty() {
             return self.end_status_poll();
         }
-        for (group, call) in questions {
+        for (group, call) in requests {
             self.ask(Question::View(group, number), group, call);
         }
+
+        // A role that hangs must not block the poll: its silence is reported as a problem.
         ctx.run_later(STATUS_POLL, move |gateway, _| {
             if gateway.poll_status.as_ref().is_some_and(|poll_status| poll_status.number == number) {
-                gateway.questions.retain(|_, question| !matches!(question, Question::View(..)));
+                gateway.questions.retain(|_, request| !matches!(request, Question::View(..)));
                 gateway.begin_own_turn();
                 gateway.end_status_poll();
             }
@@ -586,10 +601,10 @@ impl GatewayActor {
     }
 
     fn viewed(&mut self, group: GroupId, number: u64, response: &Response) {
-        let Some(poll_status) = self.poll_status.as_mut().filter(|poll_status| poll_status.number == number) else {
+        let Some(poll) = self.poll_status.as_mut().filter(|poll| poll.number == number) else {
             return;
         };
-        let view = poll_status.views.entry(group).or_default();
+        let view = poll.views.entry(group).or_default();
         match response {
             Response::Operator(OperatorAnswer::LeaderStatus(status)) => view.leader = Some(status.clone()),
             Response::Operator(OperatorAnswer::ReplicaStatus(status)) => view.replica = Some(status.clone()),
@@ -604,8 +619,8 @@ impl GatewayActor {
             Response::Operator(OperatorAnswer::Events(page)) => view.events = Some(page.clone()),
             _ => {}
         }
-        poll_status.open -= 1;
-        if poll_status.open == 0 {
+        poll.open -= 1;
+        if poll.open == 0 {
             self.end_status_poll();
         }
     }
@@ -647,46 +662,53 @@ impl GatewayActor {
         self.erasure = age.map(|age| erasure::progress((now, period), age, views, last.as_ref()));
     }
 
+    /// Updates the node's problems from the roles' responses, and answers all requests that wait for this poll.
     fn end_status_poll(&mut self) {
-        let Some(mut poll_status) = self.poll_status.take() else { return };
-        self.erase(&poll_status.views);
+        let Some(mut poll) = self.poll_status.take() else { return };
+        self.erase(&poll.views);
         self.about.memory.refresh();
         let node = self.about.node;
         let map = self.about.view.map();
-        let vitals = self.vitals();
+        let health = self.vitals();
         let now = self.about.clock.now();
-        self.problems.update(now, (node, &map), &vitals, &poll_status.views);
+        self.problems.update(now, (node, &map), &health, &poll.views);
         if self.problems.take_new_damage() {
             self.log.hurry_scrubber();
         }
-        if !poll_status.reports.is_empty() {
-            let own = (Span(now.0), vitals.space, self.about.known_level, self.problems.is_disk_failing(now));
+
+        // The placer's requests for a load report.
+        if !poll.reports.is_empty() {
+            let own = (Span(now.0), health.space, self.about.known_level, self.problems.is_disk_failing(now));
             let report =
-                self.reporter.report(own, &mut poll_status.views, &self.registry, |it| self.about.guests.host(it));
+                self.reporter.report(own, &mut poll.views, &self.registry, |account| self.about.guests.host(account));
             let response = Response::Operator(OperatorAnswer::Load(report));
-            for origin in poll_status.reports.iter() {
+            for origin in poll.reports.iter() {
                 self.answer(*origin, &response);
             }
         }
+
+        // The operators' requests for problems.
         let problems = self.problems.current();
-        let is_cut_off = metrics::is_cut_off(node, &map, &vitals.links, &self.problems.lasting());
+        let is_cut_off = metrics::is_cut_off(node, &map, &health.links, &self.problems.lasting());
         let is_closed =
             self.about.security.as_ref().is_some_and(|security| !security.admits_users()) || self.is_access_outdated();
-        self.about.is_cut_off.store(is_cut_off || is_closed && vitals.access_lag.is_some(), Ordering::Relaxed);
+        self.about.is_cut_off.store(is_cut_off || is_closed && health.access_lag.is_some(), Ordering::Relaxed);
         for origin in std::mem::take(&mut self.operators) {
             let page = ProblemsPage { problems: problems.clone() };
             self.answer(origin, &Response::Operator(OperatorAnswer::Problems(page)));
         }
-        let (metrics, ready): (Vec<_>, Vec<_>) = self.scrapes.drain(..).partition(|asked| asked.0 == Page::Metrics);
+
+        // Readiness probes and metric scrapes.
+        let (metrics, ready): (Vec<_>, Vec<_>) = self.scrapes.drain(..).partition(|scrape| scrape.0 == Page::Metrics);
         if !ready.is_empty() {
-            let readiness = match metrics::readiness(node, &map, &poll_status.views, &problems) {
+            let readiness = match metrics::readiness(node, &map, &poll.views, &problems) {
                 Ok(()) if is_closed => Err("not ready: waiting for the access list\n".to_owned()),
                 Ok(()) if is_cut_off => Err("not ready: no group's majority is reachable\n".to_owned()),
                 readiness => readiness.map(|()| "ready\n".to_owned()),
             };
             // The caller may be gone.
-            for Scrape(_, told) in ready {
-                drop(told.send(readiness.clone()));
+            for Scrape(_, reply) in ready {
+                drop(reply.send(readiness.clone()));
             }
         }
         if metrics.is_empty() {
@@ -694,7 +716,7 @@ impl GatewayActor {
         }
         let snapshot = Snapshot {
             uptime: self.about.clock.now().0,
-            counters: self.about.counters.told(),
+            counters: self.about.counters.described(),
             log: self.log.counters().into_iter().collect(),
             syncs: self.log.sync_times(),
             log_credit: self.log.credit(),
@@ -702,15 +724,15 @@ impl GatewayActor {
             scrub: self.log.scrub_status(),
             actors: self.registry.status(),
             requests: self.recorder.totals(&metrics::BOUNDS),
-            groups: poll_status.views,
+            groups: poll.views,
             map,
-            vitals,
+            vitals: health,
             problems: self.problems.lasting(),
             outcomes: self.outcomes.clone(),
         };
         let text = snapshot.into_text();
-        for Scrape(_, told) in metrics {
-            drop(told.send(Ok(text.clone())));
+        for Scrape(_, reply) in metrics {
+            drop(reply.send(Ok(text.clone())));
         }
     }
 
@@ -725,6 +747,7 @@ impl GatewayActor {
         }
     }
 
+    /// Sends a response to its origin: the node itself, a placer or a client. Only clients' requests are measured.
     fn answer(&mut self, origin: Origin, response: &Response) {
         if origin.connection == OWN {
             return self.on_own_answer(origin.correlation, response);
@@ -819,14 +842,14 @@ impl Handler<Learned> for GatewayActor {
             Learned::Owners(owners) => {
                 self.about.shards.learn(owners.iter().copied());
                 self.about.guests.follow(&self.about.shards);
-                self.about.keeper.with(|keeper, _| keeper.on_own_owners(owners));
+                self.about.keeper.with(|map_sync, _| map_sync.on_own_owners(owners));
             }
             Learned::Guests(list) => {
                 self.about.guests.learn(&self.about.shards, list);
                 self.about.guests.follow(&self.about.shards);
             }
-            Learned::Access(list) => self.about.keeper.with(|keeper, _| keeper.on_own_access(list)),
-            Learned::Group(fact) => self.about.keeper.with(|keeper, hosted| keeper.on_own_report(hosted, &fact)),
+            Learned::Access(list) => self.about.keeper.with(|map_sync, _| map_sync.on_own_access(list)),
+            Learned::Group(fact) => self.about.keeper.with(|map_sync, hosted| map_sync.on_own_report(hosted, &fact)),
         }
     }
 }

@@ -52,7 +52,8 @@ pub(crate) struct Environment {
 }
 
 impl Environment {
-    /// Different for each node and group, so that the pauses of their links differ; a directory's id is random.
+    /// A seed for the links' reconnection jitter. It differs for each node and group, because a directory's id is
+    /// random.
     pub(crate) fn seed(&self, group: GroupId) -> u64 {
         let directory = self.identity.directory.0;
         (directory as u64) ^ (directory >> 64) as u64 ^ u64::from(group.0)
@@ -69,7 +70,7 @@ impl Environment {
 pub(crate) struct StartedGroup {
     /// The mailboxes of its roles.
     pub(crate) mailboxes: GroupMailboxes,
-    /// Stop its roles.
+    /// The addresses at which its roles are stopped.
     pub(crate) halts: Vec<Recipient<Halt>>,
     /// Starts it.
     pub(crate) begin: oneshot::Sender<()>,
@@ -88,8 +89,8 @@ impl LinkObserver for GroupObserver {
     }
 }
 
-/// Creates a group on the current thread. It waits for `begin`, which must not be sent before the registry has its mailboxes.
-/// Without `shared` links it gets its own, which end with the thread.
+/// Creates a group on the current thread. It waits for `begin`, which must not be sent before the registry has its
+/// mailboxes. Without `shared` links it gets its own, which end with the thread.
 pub(crate) fn start(environment: &Environment, init: RoleInit, shared: Option<Rc<Links>>) -> StartedGroup {
     let Environment { identity, clock, registry, log, counters, tasks, memory, .. } = environment.clone();
     let node = identity.node;
@@ -97,23 +98,24 @@ pub(crate) fn start(environment: &Environment, init: RoleInit, shared: Option<Rc
     let has_own_links = shared.is_none();
     let links = shared.unwrap_or_else(|| environment.links(group));
     let wiring = Wiring { clock, registry: registry.clone(), links: links.clone(), log, counters, memory };
-    let shell = |role, pure| Shell::new(Address { node, group, role }, pure, wiring.clone());
+    let driver = |role, pure| Shell::new(Address { node, group, role }, pure, wiring.clone());
     let mut mailboxes = GroupMailboxes::default();
     let mut halts = Vec::new();
     for (kind, role) in environment.factory.build(init) {
         let (mailbox, halt) = match kind {
-            RoleKind::Replica => start_role::<Replica>(role, &shell, environment.mailbox_bytes),
-            RoleKind::Leader => start_role::<Leader>(role, &shell, environment.mailbox_bytes),
-            RoleKind::Coordinator => start_role::<Coordinator>(role, &shell, environment.mailbox_bytes),
-            RoleKind::Participant => start_role::<Participant>(role, &shell, environment.mailbox_bytes),
-            RoleKind::Mover => start_role::<Mover>(role, &shell, environment.mailbox_bytes),
-            RoleKind::Placer => start_role::<Placer>(role, &shell, environment.mailbox_bytes),
+            RoleKind::Replica => start_role::<Replica>(role, &driver, environment.mailbox_bytes),
+            RoleKind::Leader => start_role::<Leader>(role, &driver, environment.mailbox_bytes),
+            RoleKind::Coordinator => start_role::<Coordinator>(role, &driver, environment.mailbox_bytes),
+            RoleKind::Participant => start_role::<Participant>(role, &driver, environment.mailbox_bytes),
+            RoleKind::Mover => start_role::<Mover>(role, &driver, environment.mailbox_bytes),
+            RoleKind::Placer => start_role::<Placer>(role, &driver, environment.mailbox_bytes),
         };
         mailboxes[kind as usize] = Some(mailbox);
         halts.push(halt);
     }
     // The replica, which comes first, stops last.
     halts.rotate_left(1);
+
     let (begin, begun) = oneshot::channel();
     let seed = environment.seed(group);
     let idle = environment.link_idle;
@@ -132,12 +134,12 @@ pub(crate) fn start(environment: &Environment, init: RoleInit, shared: Option<Rc
 
 fn start_role<R: ActorRole>(
     role: Box<dyn Role>,
-    shell: &impl Fn(RoleKind, Box<dyn Role>) -> Shell,
+    driver: &impl Fn(RoleKind, Box<dyn Role>) -> Shell,
     mailbox_bytes: usize,
 ) -> (Mailbox, Recipient<Halt>) {
     let context = Context::<RoleActor<R>>::new();
     let address = context.address();
     let gauge = Arc::new(Gauge::new(mailbox_bytes));
-    context.run(RoleActor::new(shell(R::KIND, role), gauge.clone(), address.clone()));
+    context.run(RoleActor::new(driver(R::KIND, role), gauge.clone(), address.clone()));
     (Mailbox::new(address.clone().recipient(), gauge), address.recipient())
 }

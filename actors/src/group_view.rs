@@ -19,13 +19,13 @@ pub(crate) struct GroupView {
     /// The transactions in doubt.
     pub(crate) pending: Option<InDoubtPage>,
     pub(crate) shards: Vec<ShardStatus>,
-    /// Only on the leader.
+    /// Its shard moves, if this node leads.
     pub(crate) moves: Vec<MoveStatus>,
     /// Its moves of accounts, if this node leads.
     pub(crate) orders: Vec<AccountMoveStatus>,
     /// Only on the leader, in a poll for a load report.
     pub(crate) load: Option<Measurement>,
-    /// Only on the placement group's leader, like its open events.
+    /// This and `events` exist only on the placement group's leader.
     pub(crate) placement: Option<Box<PlacementPage>>,
     pub(crate) events: Option<EventsPage>,
 }

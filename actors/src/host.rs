@@ -1,11 +1,12 @@
 //! Reconciles the node's groups and replicas with its cluster map.
 //!
-//! The map is on disk before anything here acts on it, and the first thing after a start is to compare it with the log. So a
-//! crash at any step only repeats the step. A replica is moved aside before it is taken out of the log. Its files are only deleted
-//! if its group's log has confirmed that it is no longer needed, and, if the group has closed, its own state has no shard.
+//! The map is on disk before anything here acts on it, and the first thing after a start is to compare it with the log.
+//! So a crash at any step only repeats the step. A replica is moved aside before it is taken out of the log. Its files
+//! are only deleted if its group's log has confirmed that it is no longer needed, and, if the group has closed, its own
+//! state has no shard.
 //!
-//! The only data group of a node runs on the main thread, and shares its links. So does the placement group, which has little to
-//! do. Any further data group has its own thread, unless the node has too few cores for that.
+//! The only data group of a node runs on the main thread, and shares its links. So does the placement group, which has
+//! little to do. Any further data group has its own thread, unless the node has too few cores for that.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +33,8 @@ use crate::shell::blocking;
 use crate::storage::Closed;
 use crate::transport::{LinkObserver, Links};
 
-/// Time for which the files of a replica stay aside after its confirmed removal. Short, because the space may be needed.
+/// Time for which the files of a replica stay aside after its confirmed removal. Short, because the space may be
+/// needed.
 const ASIDE: Duration = Duration::from_secs(5);
 
 /// The groups of a node.
@@ -43,7 +45,7 @@ pub(crate) struct Host {
     observer: Rc<MainObserver>,
     keeper: Rc<MapKeeper>,
     running: BTreeMap<GroupId, Running>,
-    /// The groups as the roles last got them.
+    /// The groups as they were last announced to the roles.
     announced: Vec<GroupFact>,
     has_thread_per_group: bool,
 }
@@ -65,7 +67,7 @@ struct MainObserver {
 impl LinkObserver for MainObserver {
     fn on_link(&self, node: NodeId, up: bool) {
         if up {
-            self.keeper.with(|keeper, _| keeper.on_link_up(node));
+            self.keeper.with(|map_sync, _| map_sync.on_link_up(node));
         }
         for group in self.groups.borrow().iter() {
             self.registry.deliver_to_all(*group, &[Input::Link { node, up }]);
@@ -77,7 +79,7 @@ impl LinkObserver for MainObserver {
     }
 
     fn on_removed(&self, peer: NodeId) {
-        self.keeper.with(|keeper, _| keeper.on_removal(peer));
+        self.keeper.with(|map_sync, _| map_sync.on_removal(peer));
     }
 
     fn introduces(&self) -> bool {
@@ -87,8 +89,8 @@ impl LinkObserver for MainObserver {
 
 /// The groups that `map` takes away from a node with these replicas.
 pub(crate) fn leaving(map: &ClusterMap, node: NodeId, replicas: &BTreeMap<GroupId, Recovered>) -> Vec<GroupId> {
-    let duties = map.duties(node, replicas.iter().map(|(group, recovered)| (*group, recovered.incarnation)));
-    duties.into_iter().filter_map(|duty| if let Duty::Leave(group) = duty { Some(group) } else { None }).collect()
+    let actions = map.duties(node, replicas.iter().map(|(group, recovered)| (*group, recovered.incarnation)));
+    actions.into_iter().filter_map(|action| if let Duty::Leave(group) = action { Some(group) } else { None }).collect()
 }
 
 impl Host {
@@ -97,11 +99,11 @@ impl Host {
         environment: Environment,
         gateway: Addr<GatewayActor>,
         links: Rc<Links>,
-        keeper: Rc<MapKeeper>,
+        map_sync: Rc<MapKeeper>,
         has_thread_per_group: bool,
     ) -> Host {
         let observer = Rc::new(MainObserver {
-            keeper: keeper.clone(),
+            keeper: map_sync.clone(),
             registry: environment.registry.clone(),
             groups: RefCell::default(),
         });
@@ -111,14 +113,15 @@ impl Host {
             gateway,
             links,
             observer,
-            keeper,
+            keeper: map_sync,
             running: BTreeMap::new(),
             announced,
             has_thread_per_group,
         }
     }
 
-    /// Starts the recovered groups that the map still names, and the main thread's links. Then does what is left to do.
+    /// Starts the recovered groups that the map still names, and the main thread's links. Then reconciles the replicas
+    /// with the map.
     pub(crate) async fn begin(
         &mut self,
         mut replicas: BTreeMap<GroupId, Recovered>,
@@ -134,7 +137,7 @@ impl Host {
         let loaded: Vec<_> = ledgers.iter().map(|(group, ledger)| (*group, ledger.applied())).collect();
         let init = |(group, recovered)| RoleInit { group, map: map.clone(), recovered, ledger: ledgers.remove(&group) };
         self.start(replicas.into_iter().map(init).collect()).await;
-        // Loading needs only one intact copy of each chunk (hazard D29).
+        // Loading needs only one intact copy of each chunk, so damage in the other would go unnoticed.
         for (group, slot) in loaded {
             self.environment.log.compare_snapshot(group, slot);
         }
@@ -171,12 +174,19 @@ impl Host {
             // The roles of tests have no placer.
             let _ = self.environment.registry.deliver(*group, RoleKind::Placer, vec![Input::Map(map.clone())]);
         }
-        let duties = map.duties(node, self.keeper.hosted.borrow().clone());
-        for duty in duties {
-            match duty {
+
+        let actions = map.duties(node, self.keeper.hosted.borrow().clone());
+        for action in actions {
+            match action {
                 Duty::Enter { group, is_witness } => {
                     let recovered = blocking(&self.environment.log, move |log| log.enter(group, is_witness)).await?;
-                    tracing::info!(%node, %group, witness = is_witness, incarnation = %recovered.incarnation, "created a replica");
+                    tracing::info!(
+                        %node,
+                        %group,
+                        witness = is_witness,
+                        incarnation = %recovered.incarnation,
+                        "created a replica"
+                    );
                     self.environment.counters.replicas_created.bump();
                     self.keeper.hosted.borrow_mut().insert(group, recovered.incarnation);
                     self.start(vec![RoleInit { group, map: map.clone(), recovered, ledger: None }]).await;
@@ -193,11 +203,13 @@ impl Host {
         let Environment { identity, log, counters, tasks, .. } = self.environment.clone();
         let node = identity.node;
         let LastState { owns_shards, is_forked, .. } = self.stop(group).await;
-        let is_confirmed =
-            self.keeper.with(|keeper, _| keeper.take_confirmation(group)) && !(is_forked || is_closed && owns_shards);
+        // A forked replica, or one that still owns shards of a closed group, may hold the only copy of some writes.
+        let is_confirmed = self.keeper.with(|map_sync, _| map_sync.take_confirmation(group))
+            && !(is_forked || is_closed && owns_shards);
         let kept = blocking(&log, move |log| log.move_aside(group, is_confirmed)).await?;
         blocking(&log, move |log| log.leave(group)).await?;
         self.keeper.hosted.borrow_mut().remove(&group);
+
         if let Some(path) = kept {
             counters.replicas_kept_aside.bump();
             if is_forked {
@@ -215,6 +227,7 @@ impl Host {
             );
             return Ok(());
         }
+
         counters.replicas_deleted.bump();
         tracing::info!(%node, %group, "deleted a replica that its group no longer needs");
         tasks.spawn(async move {
@@ -251,6 +264,7 @@ impl Host {
             quarantines.extend(quarantine.ok().flatten().map(|slot| (group, slot)));
             started.push((group, parts, thread));
         }
+
         let mut begins = Vec::new();
         for (group, StartedGroup { mailboxes, halts, begin }, thread) in started {
             self.environment.registry.insert(group, mailboxes);
@@ -261,9 +275,10 @@ impl Host {
         for (group, slot) in quarantines {
             self.environment.registry.quarantine(group, Some(slot));
         }
-        for (group, is_here, begin) in begins {
+
+        for (group, is_on_main_thread, begin) in begins {
             self.announce(group);
-            if is_here {
+            if is_on_main_thread {
                 self.observer.groups.borrow_mut().insert(group);
                 let links = self.links.states().into_iter().map(|(node, up)| Input::Link { node, up });
                 self.environment.registry.deliver_to_all(group, &links.collect::<Vec<_>>());
@@ -294,12 +309,13 @@ impl Host {
     /// Tells the main thread's links how many data groups use them.
     fn share_links(&self) {
         let map = self.environment.identity.view.map();
-        let here = self.running.iter().filter(|(group, it)| it.thread.is_none() && !map.is_placement(**group));
+        let here =
+            self.running.iter().filter(|(group, running)| running.thread.is_none() && !map.is_placement(**group));
         self.links.share(here.count());
     }
 }
 
-/// What is assumed of a role that has already stopped.
+/// The state assumed for a role that has already stopped. It errs on the side of keeping the files.
 const UNKNOWN_STATE: LastState = LastState { owns_shards: true, is_forked: false, applying: None };
 
 /// Stops the roles of a group, and combines their last states.

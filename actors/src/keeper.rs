@@ -1,5 +1,5 @@
-//! Runs the node's [`Keeper`]: writes its cluster map and access list to disk, publishes them, and sends its messages. Everything here runs on the
-//! main thread, except for the writing.
+//! Runs the node's [`Keeper`]: writes its cluster map and access list to disk, publishes them, and sends its messages.
+//! Everything here runs on the main thread, except for the writing.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeSet;
@@ -57,7 +57,7 @@ pub(crate) struct MapKeeper {
 }
 
 impl MapKeeper {
-    /// A keeper of the map in `saved`, which it sends over `links`.
+    /// Synchronises the map in `saved` with the peers, over `links`.
     pub(crate) fn new(
         (node, seed): (NodeId, u64),
         saved: watch::Sender<Arc<ClusterMap>>,
@@ -65,21 +65,20 @@ impl MapKeeper {
         registry: MailboxRegistry,
         counters: Arc<Counters>,
     ) -> MapKeeper {
-        let keeper = RefCell::new(Keeper::new(node, saved.borrow().clone(), seed));
-        let (hosted, unwritten, wake, unstored, orders, conflicts) = Default::default();
+        let sync = RefCell::new(Keeper::new(node, saved.borrow().clone(), seed));
         MapKeeper {
             node,
-            keeper,
-            hosted,
-            unwritten,
-            wake,
-            unstored,
-            orders,
+            keeper: sync,
+            hosted: RefCell::default(),
+            unwritten: Cell::default(),
+            wake: Notify::new(),
+            unstored: (Cell::default(), Notify::new()),
+            orders: RefCell::default(),
             saved,
             links,
             registry,
             counters,
-            conflicts,
+            conflicts: RefCell::default(),
         }
     }
 
@@ -98,7 +97,7 @@ impl MapKeeper {
         self.keeper.borrow().access().held().cloned()
     }
 
-    /// Why that is not the list that a node with TLS needs.
+    /// How the node's access list lags behind the cluster's, if it does.
     pub(crate) fn access_lag(&self) -> Option<AccessLag> {
         let missing = self.access_list().is_none().then_some(AccessLag::Missing);
         missing.or_else(|| self.keeper.borrow().access().lag(&self.draft()))
@@ -119,7 +118,7 @@ impl MapKeeper {
         self.keeper.borrow().access().missed(&self.draft())
     }
 
-    /// Calls the keeper with the node's replicas, and executes its outputs.
+    /// Calls the state machine with the node's replicas, and executes its outputs.
     pub(crate) fn with<T>(&self, call: impl FnOnce(&mut Keeper, &Hosted) -> T) -> T {
         let result = call(&mut self.keeper.borrow_mut(), &self.hosted.borrow());
         let next = || self.keeper.borrow_mut().pop();
@@ -136,21 +135,21 @@ impl MapKeeper {
             MapMessage::Digest(_) => self.counters.map_digests_received.bump(),
             _ => self.counters.map_updates_received.bump(),
         }
-        self.with(|keeper, hosted| match (from, message) {
-            (Some(from), message) => keeper.on_message(hosted, from, message),
-            (None, MapMessage::Map(map)) => keeper.on_introduction(map),
+        self.with(|sync, hosted| match (from, message) {
+            (Some(from), message) => sync.on_message(hosted, from, message),
+            (None, MapMessage::Map(map)) => sync.on_introduction(map),
             (None, _) => {}
         });
     }
 
     /// Executes an operator's order. It is answered when the map is on disk, also if it only repeats an earlier one.
     pub(crate) fn order(&self, origin: Origin, order: ClusterOrder) {
-        let (result, writes) = self.with(|keeper, _| (keeper.order(order), keeper.writes_left()));
+        let (result, writes) = self.with(|sync, _| (sync.order(order), sync.writes_left()));
         self.orders.borrow_mut().push((writes, origin, result));
         self.answer_orders();
     }
 
-    /// Gives owners to the coordinator of a group.
+    /// Sends the owners of shards to a group's coordinator.
     pub(crate) fn tell_owners(&self, group: GroupId, owners: &[Ownership]) {
         if !owners.is_empty() {
             // The placement group has no coordinator.
@@ -197,7 +196,7 @@ impl MapKeeper {
         }
     }
 
-    /// Writes the map and begins rounds, until it is dropped or the log is closed.
+    /// Saves the map and starts the gossip rounds, until it is dropped or the log is closed.
     pub(crate) async fn run(self: Rc<Self>, log: Arc<dyn Log>) {
         let mut rounds = tokio::time::interval_at(tokio::time::Instant::now() + duration(ROUND), duration(ROUND));
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -205,8 +204,10 @@ impl MapKeeper {
         loop {
             tokio::select! {
                 () = self.wake.notified() => {}
-                _ = rounds.tick() => self.with(|keeper, _| keeper.next_round(is_up)),
+                _ = rounds.tick() => self.with(|sync, _| sync.next_round(is_up)),
             }
+
+            // Publish a map only once it is durable, because the node creates and deletes replicas by it.
             let Some(map) = self.unwritten.take() else { continue };
             let written = map.clone();
             if blocking(&log, move |log| log.save_map(&written)).await.is_err() {
@@ -214,7 +215,7 @@ impl MapKeeper {
             }
             self.counters.maps_written.bump();
             self.log_changes(&self.saved.send_replace(map.clone()), &map);
-            self.with(|keeper, _| keeper.on_saved(is_up));
+            self.with(|sync, _| sync.on_saved(is_up));
             for (writes, ..) in self.orders.borrow_mut().iter_mut() {
                 *writes -= 1;
             }
@@ -226,7 +227,7 @@ impl MapKeeper {
     pub(crate) fn load_access(&self, StoredAccess { list, denials }: StoredAccess, security: Option<&Security>) {
         let is_usable = |list: &Arc<AccessList>| security.is_none_or(|security| put_in_force(security, list));
         let list = list.filter(is_usable);
-        self.with(|keeper, _| keeper.on_stored_access(list));
+        self.with(|sync, _| sync.on_stored_access(list));
         let Some(security) = security else { return };
         security.deny(denials.iter().filter_map(|denial| denial.parse().ok()));
         if self.access_list().is_none() {
@@ -254,7 +255,7 @@ impl MapKeeper {
             let Some(list) = self.unstored.0.take() else { continue };
             let written = list.clone();
             let security = security.clone();
-            // In force first, so that a slow disk delays no revocation.
+            // Activate it before saving it, so that a slow disk delays no revocation.
             let store = move |log: &dyn Log| {
                 if security.is_none_or(|security| put_in_force(&security, &written)) {
                     log.save_access(written).map(|()| true)
@@ -265,7 +266,7 @@ impl MapKeeper {
             match blocking(&log, store).await {
                 Ok(true) => {
                     tracing::info!(target: "audit", node = %self.node, version = %list.version, "stored an access list");
-                    self.with(|keeper, _| keeper.on_access_saved(list));
+                    self.with(|sync, _| sync.on_access_saved(list));
                 }
                 Ok(false) => {}
                 Err(_) => return,
@@ -284,12 +285,19 @@ impl MapKeeper {
         }
         for fact in new.groups.iter().filter(|fact| old.group(fact.group) != Some(fact)) {
             let nodes = fact.nodes().map(|node| node.to_string()).collect::<Vec<_>>().join(",");
-            tracing::info!(%node, group = %fact.group, stage = ?fact.stage, version = fact.version.0, nodes, "cluster map");
+            tracing::info!(
+                %node,
+                group = %fact.group,
+                stage = ?fact.stage,
+                version = fact.version.0,
+                nodes,
+                "cluster map"
+            );
         }
     }
 }
 
-/// Returns whether this node can read the list. One of another version, or with another `[tls] domain`, may not.
+/// Returns false if this node cannot parse the list, for example because it has another version or `[tls] domain`.
 fn put_in_force(security: &Security, list: &AccessList) -> bool {
     let result = security.set_list(list.text.clone());
     result.inspect_err(|error| tracing::error!(version = %list.version, %error, "cannot use an access list")).is_ok()

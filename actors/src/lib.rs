@@ -5,13 +5,13 @@
 //!
 //! The path of an input: a connection task (`transport`) reads a socket, decodes all complete frames of one read, and
 //! passes them on as one message per role: those of a peer directly to the role's `mailbox`, those of a client via the
-//! `gateway`. The role's actor (`role_actor`) steps its pure role with each of them (`shell`) and carries out the
+//! `gateway`. The role's actor (`role_actor`) steps its pure role with each of them (`role_driver`) and carries out the
 //! effects: messages to roles of this node go to their mailboxes, messages to other nodes into the buffers of the
 //! `transport`'s links, records to the log thread (`storage`), responses to the gateway. Nothing here blocks: a full
 //! queue drops and counts (`counters`), or stops reading.
 //!
-//! The node follows its cluster map. The `keeper` writes the map and exchanges it with peers, and all threads read it through
-//! a `view`. The `host` starts and stops groups accordingly, and the `transport` its links.
+//! The node follows its cluster map. `map_sync` writes the map and exchanges it with peers, and all threads read it
+//! through a `view`. The `host` starts and stops groups accordingly, and the `transport` its links.
 //!
 //! Everything that needs an operator is collected in `problems`.
 

@@ -1,7 +1,7 @@
 //! A node's standard error, written by its own thread.
 //!
-//! Standard error may be a pipe whose reader has stopped, or a file on a disk that hangs. So other threads only append to a
-//! queue. A full queue drops its oldest lines, which keeps the last words of a process that ends.
+//! Standard error may be a pipe whose reader has stopped, or a file on a disk that hangs. So other threads only append
+//! to a queue. A full queue drops its oldest lines, so the final messages of a dying process survive.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -76,7 +76,8 @@ impl Write for Stderr {
     }
 }
 
-/// Returns whether the whole line was written. Bypasses the lock of `std`, so that no other thread ever waits for this one.
+/// Returns whether the whole line was written. Bypasses the lock of `std`, so that no other thread ever waits for this
+/// one.
 fn write_line(mut line: &[u8]) -> bool {
     while !line.is_empty() {
         match rustix::io::write(io::stderr(), line) {
@@ -129,7 +130,7 @@ impl Queue {
         let waited = self.filled.wait_while(self.state(), |state| state.lines.is_empty());
         let mut state = waited.unwrap_or_else(PoisonError::into_inner);
         let line = state.lines.pop_front().unwrap_or_default();
-        state.bytes = state.bytes - line.len();
+        state.bytes -= line.len();
         state.is_writing = true;
         drop(state);
         let is_written = write(&line);

@@ -73,13 +73,13 @@ impl Message for PlacerCalls {
     type Result = ();
 }
 
-/// What a role or the keeper has learned, for the node's maps.
+/// A fact for the node's maps, from a role or from the cluster map sync.
 pub(crate) enum Learned {
     /// The owners of shards that have moved.
     Owners(Vec<Ownership>),
     /// The members of its group.
     Group(GroupFact),
-    /// The guests of a shard.
+    /// The moved accounts that a shard hosts.
     Guests(GuestList),
     /// The access list in the placement group's log.
     Access(Arc<AccessList>),
@@ -186,8 +186,8 @@ impl GatewayMailbox {
         GatewayMailbox { recipient: address.recipient(), learned, calls, gauge }
     }
 
-    /// Delivers the calls among the inputs for a placer's address, and leaves the other inputs. Returns false if they were dropped
-    /// instead, because too many are waiting. `bytes` of the inputs came from outside.
+    /// Delivers the calls among the inputs for a placer's address, and leaves the other inputs. Returns false if they
+    /// were dropped instead, because too many are waiting. `bytes` of the inputs came from outside.
     pub(crate) fn divert_calls(&self, group: GroupId, inputs: &mut Vec<Input>, bytes: usize) -> bool {
         use drachma_protocol::message::{Message::Txn, TxnMessage};
         let mut calls = Vec::new();
@@ -197,12 +197,12 @@ impl GatewayMailbox {
                 other => inputs.push(other),
             }
         }
-        let has_room = self.gauge.bytes.load(Ordering::Relaxed) <= self.gauge.limit;
-        if has_room && !calls.is_empty() {
+        let has_space = self.gauge.bytes.load(Ordering::Relaxed) <= self.gauge.limit;
+        if has_space && !calls.is_empty() {
             self.gauge.sent(bytes);
             self.calls.do_send(PlacerCalls { group, calls, bytes });
         }
-        has_room
+        has_space
     }
 
     /// Delivers a fact for the cluster map.
@@ -295,11 +295,12 @@ impl MailboxRegistry {
         self.read().keys().copied().collect()
     }
 
-    /// How long each group's thread has not been waiting for work. The runtime counts that anyway.
+    /// The total busy time of each group's thread, as the runtime counts it.
     pub(crate) fn worked(&self) -> BTreeMap<GroupId, Span> {
-        let worked =
+        let busy_time =
             |mailbox: &Mailbox| Span(mailbox.thread.metrics().worker_total_busy_duration(0).as_micros() as u64);
-        let of_group = |(group, all): (&GroupId, &GroupMailboxes)| Some((*group, worked(all.iter().flatten().next()?)));
+        let of_group =
+            |(group, all): (&GroupId, &GroupMailboxes)| Some((*group, busy_time(all.iter().flatten().next()?)));
         self.read().iter().filter_map(of_group).collect()
     }
 

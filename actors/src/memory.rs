@@ -8,7 +8,7 @@ use drachma_config::MemorySettings;
 use drachma_protocol::message::memory::{MemoryStatus, is_near};
 use drachma_protocol::role::MemoryState;
 
-/// What a small node keeps free for the work that is under way when its groups begin to refuse more.
+/// The memory that a small node reserves for the work in progress when its groups begin to refuse writes.
 const HEADROOM: u64 = 64 << 20;
 
 /// Compares the node's memory with its budget, whenever it is asked.
@@ -35,7 +35,7 @@ impl MemoryWatch {
         *self.settings.lock().unwrap_or_else(PoisonError::into_inner) = settings;
     }
 
-    /// What roles are told.
+    /// The memory state for the roles.
     pub(crate) fn state(&self) -> MemoryState {
         let resident = anonymous();
         let is_low = is_near(resident, self.settings().bytes());
@@ -43,14 +43,14 @@ impl MemoryWatch {
         MemoryState { is_low, is_full, backlog: self.settings().backlog(self.groups) }
     }
 
-    /// What operators are told.
+    /// The memory status for operators.
     pub(crate) fn status(&self) -> MemoryStatus {
         let resident = anonymous();
         MemoryStatus { budget: self.settings().bytes(), resident, is_full: self.judge(resident) }
     }
 
-    /// The node is full at 95 % of its budget, a small one from 85 % on. It stays full until it has 3 % less, so that writes do not
-    /// stop and start with every measurement.
+    /// The node is full at 95 % of its budget, a small one from 85 % on. It stays full until it has 3 % less, so that
+    /// writes do not stop and start with every measurement.
     fn judge(&self, resident: u64) -> bool {
         let budget = self.settings().bytes();
         let percent = budget / 100;
@@ -61,7 +61,7 @@ impl MemoryWatch {
     }
 }
 
-/// The resident bytes of the process: all, and those that are pages of files.
+/// The resident bytes of the process: the total, and the file-backed part.
 pub(crate) fn resident() -> Option<(u64, u64)> {
     // `statm` counts in pages, and `rustix::param::page_size` crashes under valgrind.
     let text = std::fs::read_to_string("/proc/self/status").ok()?;
@@ -69,11 +69,11 @@ pub(crate) fn resident() -> Option<(u64, u64)> {
     Some((bytes("VmRSS:")?, bytes("RssFile:").unwrap_or(0) + bytes("RssShmem:").unwrap_or(0)))
 }
 
-/// Returns freed memory to the operating system. The allocator, mimalloc, only does so while it is in use, so an idle node would keep
-/// its peak, and count it against its budget.
+/// Returns freed memory to the operating system. The allocator, mimalloc, only does so while it is in use, so an idle
+/// node would keep its peak, and count it against its budget.
 ///
-/// `mi_collect` would need unsafe code. But mimalloc also collects before it fails an allocation, so this requests one that cannot
-/// succeed. With any other allocator, it does nothing.
+/// `mi_collect` would need unsafe code. But mimalloc also collects before it fails an allocation, so this requests one
+/// that cannot succeed. With any other allocator, it does nothing.
 pub(crate) fn give_back() {
     let mut never = Vec::<u8>::new();
     let is_reserved = never.try_reserve_exact(usize::MAX / 4).is_ok();
@@ -95,8 +95,8 @@ mod tests {
             let mut settings = MemorySettings::default();
             settings.budget = Some(budget << 20);
             let watch = MemoryWatch::new(settings, 1);
-            let judged = [full - 1, full, free + 2, free, full - 1].map(|mebibytes: u64| watch.judge(mebibytes << 20));
-            assert_eq!(judged, [false, true, true, false, false], "{budget} MiB");
+            let results = [full - 1, full, free + 2, free, full - 1].map(|mebibytes: u64| watch.judge(mebibytes << 20));
+            assert_eq!(results, [false, true, true, false, false], "{budget} MiB");
         }
         assert!(anonymous() > 0);
     }

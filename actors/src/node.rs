@@ -1,13 +1,13 @@
 //! A node: its listener, groups and log.
 //!
-//! With one data group everything runs on one thread: roles, links, gateway and connections. So requests cross threads only
-//! for the log. With several groups and enough cores, each group has its own thread, and the gateway the main one. The log always
-//! has its own, and so have TLS handshakes and the HTTP API.
+//! With one data group everything runs on one thread: roles, links, gateway and connections. So requests cross threads
+//! only for the log. With several groups and enough cores, each group has its own thread, and the gateway the main one.
+//! The log always has its own, and so have TLS handshakes and the HTTP API.
 //!
-//! To start, a node recovers its log, loads the snapshots at which the groups' logs begin, starts the log thread, starts
-//! the groups that its cluster map gives it, and listens. It stops in reverse order. A panic on any thread ends the
-//! process, because a partly working node is worse than none, and the next start recovers. An entry that panics again then is
-//! quarantined; see `panics.rs`.
+//! To start, a node recovers its log, loads the snapshots at which the groups' logs begin, starts the log thread,
+//! starts the groups that its cluster map gives it, and listens. It stops in reverse order. A panic on any thread ends
+//! the process, because a partly working node is worse than none, and the next start recovers. An entry that panics
+//! again then is quarantined; see `panics.rs`.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::BTreeMap;
@@ -63,7 +63,7 @@ pub use crate::doors::{Api, Tokens};
 /// Maximum time for transferring this node's leaderships when it stops.
 const LEAVE: Duration = Duration::from_secs(3);
 
-/// Maximum time for telling clients that the node stops.
+/// Maximum time for notifying clients that the node stops.
 const FAREWELL: Duration = Duration::from_millis(700);
 
 /// The reason why a node did not start, or stopped.
@@ -108,7 +108,7 @@ pub enum NodeError {
 /// If the node cannot start, or is removed from its cluster. A later disk error ends the process.
 pub fn run(config: &NodeConfig, stop: &Stop, api: Api, ready: impl FnOnce(SocketAddr)) -> Result<(), NodeError> {
     abort_on_panic();
-    // Opening the directory says what is wrong if there is no map.
+    // If there is no map, opening the directory reports why.
     let map = storage::cluster_map(&config.data, config.cluster, config.node).unwrap_or_default();
     if map.node(config.node).is_some_and(|own| own.is_removed) {
         return Err(NodeError::Removed(config.node));
@@ -117,6 +117,7 @@ pub fn run(config: &NodeConfig, stop: &Stop, api: Api, ready: impl FnOnce(Socket
     let limits =
         NodeLimits::default().within_memory(config.memory).within(raise_file_limit(), peers, config.http.is_some());
     let roles = RealRoles(config.clone(), config.memory.capacity(sharing_groups(&map, Some(config.node))));
+
     let disk = || {
         let Opened { directory, map, groups, log } =
             storage::open(&config.data, config.cluster, config.node, config.storage)?;
@@ -179,7 +180,7 @@ fn load(
     })
 }
 
-/// The contents of a data directory, as needed by the shell.
+/// The recovered contents of a data directory, from which a node starts.
 pub(crate) struct Disk {
     pub(crate) directory: DirectoryId,
     pub(crate) map: ClusterMap,
@@ -217,16 +218,18 @@ pub(crate) fn serve(
         let socket = listener::bind(&config.listen).map_err(cannot_listen)?;
         let metrics = config.metrics.as_ref().map(|address| bind("metrics", address, http::BACKLOG)).transpose()?;
         let web = config.http.as_ref().map(|http| bind("http", &http.address, listener::BACKLOG)).transpose()?;
+
         let disk = open()?;
         let node = assemble(config, limits, factory, disk, clock, security).await;
+
         let listener = socket.listen(listener::BACKLOG).map_err(cannot_listen)?;
         let address = listener.local_addr().map_err(cannot_listen)?;
         let metrics = metrics.map(|listen| listen()).transpose()?;
-        let doors =
+        let listeners =
             Doors { main: listener, server: node.server.clone(), metrics, scrape: node.gateway.clone().recipient() };
         match reloader {
-            Some(reloader) => arbiters.push(doors.open_tls(reloader).map_err(cannot_listen)?),
-            None => doors.open_plain(),
+            Some(reloader) => arbiters.push(listeners.open_tls(reloader).map_err(cannot_listen)?),
+            None => listeners.open_plain(),
         }
         if let (Some((listen, http)), Some(api), Some(security)) =
             (web.zip(config.http.as_ref()), api, node.server.security.clone())
@@ -237,12 +240,14 @@ pub(crate) fn serve(
                     .map_err(cannot_listen)?,
             );
         }
+
         if let Some(security) = &node.server.security {
             node.keeper.wait_for_access().await;
             security.start();
         }
         tracing::info!(node = %config.node, %address, groups = node.groups, "serves");
         ready(address);
+
         // In a separate task, because the main future is polled whenever anything happens.
         let ended = actix_rt::spawn(until_end(config.node, node.server.identity.view.clone(), stop)).await;
         tracing::info!(node = %config.node, "stops");
@@ -286,6 +291,7 @@ struct Node {
     log: Arc<dyn Log>,
 }
 
+/// Creates the node's components, connects them, and starts its groups.
 async fn assemble(
     config: &NodeConfig,
     limits: NodeLimits,
@@ -323,9 +329,12 @@ async fn assemble(
         security,
         tasks: Tasks::default(),
     };
-    let Environment { identity, bells, registry, log, counters, faults, security, tasks, .. } = environment.clone();
+    let Environment { identity, bells: reconnect, registry, log, counters, faults, security, tasks, .. } =
+        environment.clone();
+
+    // The cluster map and the access list.
     let links = environment.links(GroupId::NONE);
-    let keeper = Rc::new(MapKeeper::new(
+    let map_sync = Rc::new(MapKeeper::new(
         (config.node, factory::seed()),
         saved,
         links.clone(),
@@ -334,11 +343,13 @@ async fn assemble(
     ));
     let address = config.nodes.iter().find(|(node, _)| *node == config.node).map(|(_, address)| address);
     if let Some(address) = address {
-        keeper.with(|keeper, _| keeper.on_start(address, config.zone.as_deref(), clock.date()));
+        map_sync.with(|map_sync, _| map_sync.on_start(address, config.zone.as_deref(), clock.date()));
     }
-    keeper.load_access(log.access(), security.as_deref());
-    tasks.spawn(keeper.clone().store_access(log.clone(), security.clone()));
-    let about = about(config, &environment, keeper.clone(), links.clone());
+    map_sync.load_access(log.access(), security.as_deref());
+    tasks.spawn(map_sync.clone().store_access(log.clone(), security.clone()));
+
+    // The gateway.
+    let about = about(config, &environment, map_sync.clone(), links.clone());
     let clients = Clients::default();
     let is_cut_off = about.is_cut_off.clone();
     tasks.spawn(disk::watch(log.clone(), clock, about.disk.clone()));
@@ -350,19 +361,23 @@ async fn assemble(
         gateway.clone(),
         log.clone(),
     ));
+
+    // The groups.
     let mut host =
-        Host::new(environment, gateway.clone(), links.clone(), keeper.clone(), config.has_thread_per_group(cores()));
+        Host::new(environment, gateway.clone(), links.clone(), map_sync.clone(), config.has_thread_per_group(cores()));
     host.begin(disk.groups, disk.ledgers).await;
     // Only now may the map change: the snapshots were loaded for the one on disk.
-    tasks.spawn(keeper.clone().run(log.clone()));
+    tasks.spawn(map_sync.clone().run(log.clone()));
     // No client or seed may get a map with the node's previous address.
     let mut view = identity.view.clone();
     while view.addresses().get(&config.node).zip(address).is_some_and(|(saved, own)| saved != own) {
         view.changed().await;
     }
-    let seeker = Seeker { identity: identity.clone(), links, security: security.clone() };
+
+    // The transport.
+    let discovery = Seeker { identity: identity.clone(), links, security: security.clone() };
     for seed in seeds {
-        tasks.spawn(seeker.clone().run(seed));
+        tasks.spawn(discovery.clone().run(seed));
     }
     let groups = registry.groups().into_iter().filter(|group| !view.map().is_placement(*group)).count();
     let ingress = Ingress {
@@ -370,22 +385,22 @@ async fn assemble(
         clients,
         gateway: gateway.clone(),
         gauge,
-        bells,
-        keeper: keeper.clone(),
+        bells: reconnect,
+        keeper: map_sync.clone(),
         counters: counters.clone(),
     };
     let server = ServerState::new(identity, limits, counters, clock, Box::new(ingress), tasks.clone());
     let server = Rc::new(ServerState { faults, security, ..server });
     tasks.spawn(admission::dismiss_removed(server.clone()));
-    Node { server, keeper, groups, gateway, is_cut_off, host: actix_rt::spawn(host.run()), log }
+    Node { server, keeper: map_sync, groups, gateway, is_cut_off, host: actix_rt::spawn(host.run()), log }
 }
 
-fn about(config: &NodeConfig, environment: &Environment, keeper: Rc<MapKeeper>, links: Rc<Links>) -> About {
+fn about(config: &NodeConfig, environment: &Environment, map_sync: Rc<MapKeeper>, links: Rc<Links>) -> About {
     let Environment { identity, clock, counters, faults, security, .. } = environment.clone();
     let configuration = config.founding.clone();
     let settings = config.settings.clone();
     let mut shards = config.genesis.map.clone();
-    shards.learn(keeper.draft().owners.iter().copied());
+    shards.learn(map_sync.draft().owners.iter().copied());
     About {
         node: config.node,
         known_level: config.storage.known_level,
@@ -393,7 +408,7 @@ fn about(config: &NodeConfig, environment: &Environment, keeper: Rc<MapKeeper>, 
         shards,
         guests: Default::default(),
         view: identity.view,
-        keeper,
+        keeper: map_sync,
         disk: Rc::default(),
         memory: environment.memory.clone(),
         is_cut_off: Arc::default(),
@@ -408,10 +423,10 @@ fn about(config: &NodeConfig, environment: &Environment, keeper: Rc<MapKeeper>, 
 
 impl Node {
     // Transfers this node's leaderships, so that clients need not wait for elections.
-    async fn leave(&self, patience: Duration) {
-        let (done, left) = oneshot::channel();
+    async fn leave(&self, timeout: Duration) {
+        let (done, transferred) = oneshot::channel();
         self.gateway.do_send(TransferAllLeaders(done));
-        if tokio::time::timeout(patience, left).await.is_err() {
+        if tokio::time::timeout(timeout, transferred).await.is_err() {
             tracing::warn!("not all leaderships were transferred before the shutdown");
         }
     }
@@ -467,7 +482,8 @@ fn sink(registry: MailboxRegistry) -> Sink {
     })
 }
 
-// Binds the address for metrics or HTTP. The returned function starts listening, so that callers do not wait for the recovery.
+// Binds the address for metrics or HTTP. The returned function starts listening, so that callers do not wait for the
+// recovery.
 pub(crate) fn bind(
     what: &'static str,
     address: &str,
@@ -486,18 +502,18 @@ fn patience(config: &NodeConfig) -> Duration {
 /// Ends the process after a panic on any thread. Otherwise, after a role panicked, the process would still answer
 /// heartbeats and do nothing else.
 pub fn abort_on_panic() {
-    let tell = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         if logging::is_started() {
             // The default hook would wait forever for a reader that has stopped.
             let thread = std::thread::current();
             let trace = Backtrace::capture();
             let trace = if trace.status() == BacktraceStatus::Captured { trace.to_string() } else { String::new() };
-            let words = format!("thread '{}' {info}\n{trace}", thread.name().unwrap_or("<unnamed>"));
-            let _ = logging::Stderr.write_all(words.as_bytes());
+            let message = format!("thread '{}' {info}\n{trace}", thread.name().unwrap_or("<unnamed>"));
+            let _ = logging::Stderr.write_all(message.as_bytes());
             logging::flush();
         } else {
-            tell(info);
+            default_hook(info);
         }
         if !panics::is_caught() {
             std::process::abort();

@@ -17,7 +17,8 @@ pub(crate) struct Outcomes {
 }
 
 impl Outcomes {
-    /// Counts a response to a request with `count` transfers or transactions. Returns how many committed, and how many were rejected.
+    /// Counts a response to a request with `count` transfers or transactions. Returns how many committed, and how many
+    /// were rejected.
     pub(crate) fn record(&mut self, count: u32, response: &Response) -> (u64, u64) {
         let committed = self.committed;
         let rejections = self.rejections;
@@ -79,8 +80,14 @@ impl Outcomes {
 }
 
 fn snake_case(name: &str) -> String {
-    let underscore = |(index, letter): (usize, char)| (index > 0 && letter.is_ascii_uppercase()).then_some('_');
-    name.char_indices().flat_map(|it| underscore(it).into_iter().chain([it.1.to_ascii_lowercase()])).collect()
+    let mut snake = String::new();
+    for (index, letter) in name.char_indices() {
+        if index > 0 && letter.is_ascii_uppercase() {
+            snake.push('_');
+        }
+        snake.push(letter.to_ascii_lowercase());
+    }
+    snake
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Terminates the process when a role panics, and reports where.
 //!
-//! An entry that panics does so on every replica, and again at each start. So the node notes its slot in the data directory.
-//! After the second panic there, the replica is quarantined at its next start, and the node's other groups run. The first
-//! panic proves nothing: it may come from faulty memory, which a restart cures.
+//! An entry that panics does so on every replica, and again at each start. So the node notes its slot in the data
+//! directory. After the second panic there, the replica is quarantined at its next start, and the node's other groups
+//! run. The first panic proves nothing: it may come from faulty memory, which a restart cures.
 
 use std::cell::Cell;
 use std::fmt::Display;
@@ -18,8 +18,8 @@ thread_local! {
     static IS_CAUGHT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs a role's step, and returns false if it has panicked. The caller must then call [`end`], unless the work has changed nothing, and
-/// a role repeats it.
+/// Runs a role's step, and returns false if it has panicked. The caller must then call [`end`], unless the work has
+/// changed nothing, and a role repeats it.
 pub(crate) fn survives(step: impl FnOnce()) -> bool {
     IS_CAUGHT.set(true);
     let result = catch_unwind(AssertUnwindSafe(step));

@@ -215,9 +215,9 @@ mod tests {
             recorder.record(RequestKind::Balance, Span(latency * 1000), &good);
         }
         recorder.record(RequestKind::Balance, Span(1), &Response::refused(Why::NotLeader));
-        let told = recorder.take(Time(5_000_000));
-        let [row] = &told.kinds[..] else { panic!("{told:?}") };
-        assert_eq!((told.window, row.kind.as_str(), row.count, row.refused), (5_000_000, "balance", 100, 1));
+        let performance = recorder.take(Time(5_000_000));
+        let [row] = &performance.kinds[..] else { panic!("{performance:?}") };
+        assert_eq!((performance.window, row.kind.as_str(), row.count, row.refused), (5_000_000, "balance", 100, 1));
         assert!(row.p50.abs_diff(50_000) <= 1_000 && row.p99.abs_diff(99_000) <= 1_000, "{row:?}");
         assert!(row.max.abs_diff(100_000) <= 1_000, "{row:?}");
         let empty = recorder.take(Time(6_000_000));

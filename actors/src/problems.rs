@@ -1,10 +1,10 @@
 //! Everything on a node that needs an operator, in one list.
 //!
-//! Every second, and on request, the node derives its problems from its state. The log says when each begins and ends, and
-//! `status`, `cluster health`, `/ready` and the metric `drachma_problem` all show the same list.
+//! Every second, and on request, the node derives its problems from its state. The log says when each begins and ends,
+//! and `status`, `cluster health`, `/ready` and the metric `drachma_problem` all show the same list.
 //!
-//! To add a problem: name it in [`kinds`], derive it in [`find`], and give it an alert in `deploy/prometheus/alerts.yml` and a
-//! section in `docs/guides/runbook.md`.
+//! To add a problem: name it in [`kinds`], derive it in [`find`], and give it an alert in
+//! `deploy/prometheus/alerts.yml` and a section in `docs/operations/runbook.md`.
 
 mod damage;
 mod elections;
@@ -60,13 +60,13 @@ impl Problems {
         &mut self,
         now: Time,
         (node, map): (NodeId, &ClusterMap),
-        vitals: &Vitals,
+        health: &Vitals,
         views: &BTreeMap<GroupId, GroupView>,
     ) {
         let mut ended = std::mem::take(&mut self.open);
-        let mut findings = find::all(node, map, vitals, views);
+        let mut findings = find::all(node, map, health, views);
         findings.extend(self.repeated_elections(now, views));
-        findings.extend(self.damage.check(now, &vitals.damage, views));
+        findings.extend(self.damage.check(now, &health.damage, views));
         for finding in findings {
             let kind = finding.kind;
             let key = (finding.group, finding.kind.name, finding.peer);

@@ -15,7 +15,7 @@ use crate::storage::Space;
 pub(crate) struct Reporter {
     /// The requests that wait for the next poll.
     pub(crate) waiting: Vec<Origin>,
-    /// How long each group's thread had worked at the previous report.
+    /// The busy time of each group's thread at the previous report.
     worked: BTreeMap<GroupId, Span>,
     /// The disk space of each replica when it last responded.
     bytes: BTreeMap<GroupId, u64>,
@@ -25,15 +25,15 @@ impl Reporter {
     /// The report from a poll that has asked for the groups' load. `host` locates accounts that have moved.
     pub(crate) fn report(
         &mut self,
-        (uptime, space, known_level, is_disk_failing): (Span, Option<Space>, u8, bool),
+        (uptime, space, known_version, is_disk_failing): (Span, Option<Space>, u8, bool),
         views: &mut BTreeMap<GroupId, GroupView>,
         registry: &MailboxRegistry,
         host: impl Fn(AccountId) -> Option<ShardId>,
     ) -> NodeReport {
         let before = std::mem::replace(&mut self.worked, registry.worked());
         let of_group = |(group, view): (&GroupId, &mut GroupView)| {
-            let worked = self.worked.get(group)?.0.saturating_sub(before.get(group).map_or(0, |it| it.0));
-            GroupReport::of(*group, view.leader.as_ref()?, view.load.take()?, Span(worked), &host)
+            let busy = self.worked.get(group)?.0.saturating_sub(before.get(group).map_or(0, |span| span.0));
+            GroupReport::of(*group, view.leader.as_ref()?, view.load.take()?, Span(busy), &host)
         };
         let groups = views.iter_mut().filter_map(of_group).collect();
         self.bytes.retain(|group, _| self.worked.contains_key(group));
@@ -42,6 +42,6 @@ impl Reporter {
         // The replicas count their entries, but not the rest of the log's segments.
         let own = |log: u64| self.bytes.values().copied().fold(0, u64::saturating_add).max(log);
         let disk = space.map(|Space { free, log, .. }| DiskUse { free, total: free.saturating_add(own(log)) });
-        NodeReport { uptime, disk, groups, known_level, is_disk_failing }
+        NodeReport { uptime, disk, groups, known_level: known_version, is_disk_failing }
     }
 }

@@ -1,4 +1,4 @@
-//! The actor around a [`Shell`], with a separate type for each role of a group. It determines when turns end, and has
+//! The actor around a [`Shell`], with a separate type for each role of a group. It determines when turns end, and owns
 //! the timer.
 //!
 //! | actor | receives | from |
@@ -90,9 +90,9 @@ pub(crate) struct RoleActor<R: ActorRole> {
 
 impl<R: ActorRole> RoleActor<R> {
     /// An actor that is idle until its first message.
-    pub(crate) fn new(shell: Shell, gauge: Arc<Gauge>, own: Addr<RoleActor<R>>) -> RoleActor<R> {
-        assert_eq!(shell.me().role, R::KIND, "each role has its own type of actor");
-        RoleActor { shell, gauge, own, turning: false, timer: None, role: PhantomData }
+    pub(crate) fn new(driver: Shell, gauge: Arc<Gauge>, address: Addr<RoleActor<R>>) -> RoleActor<R> {
+        assert_eq!(driver.me().role, R::KIND, "each role has its own type of actor");
+        RoleActor { shell: driver, gauge, own: address, turning: false, timer: None, role: PhantomData }
     }
 
     fn end_turn_behind_mailbox(&mut self) {
@@ -105,11 +105,11 @@ impl<R: ActorRole> RoleActor<R> {
     fn finish(&mut self, ctx: &mut Context<Self>) {
         if self.shell.finish() && !self.turning {
             self.turning = true;
-            let own = self.own.clone();
+            let address = self.own.clone();
             // `turning` ensures that there is at most one such task.
             actix_rt::spawn(async move {
                 tokio::task::yield_now().await;
-                own.do_send(EndOfTurn);
+                address.do_send(EndOfTurn);
             });
         }
         self.arm(ctx);

@@ -1,11 +1,12 @@
 //! Steps one pure role, and executes its effects in order.
 //!
-//! The shell makes no decisions and never blocks. Messages of a handler run to other roles of the node and to the
-//! gateway are collected and sent at its end, one per recipient. Then the links are flushed, so all messages of a turn
-//! to other nodes are sent before the next turn applies anything. Links of several groups [wait](Links::flush_soon) for all of them.
+//! The driver makes no decisions and never blocks. It collects a handler run's messages to the node's other roles and
+//! to the gateway, and sends them at the end, one batch per recipient. It also flushes the links then, so all messages
+//! of a turn to other nodes are sent before the next turn applies anything. Links that several groups share
+//! [wait](Links::flush_soon) for all of them.
 //!
-//! **The log's credit.** Entries from other nodes reach a replica only while the log has room for them in addition to
-//! [`LOG_RESERVE`]. Otherwise they are dropped and counted, and the protocol resends them. All other records of a
+//! **The log's credit.** Entries from other nodes reach a replica only while the log has capacity for them in addition
+//! to [`LOG_RESERVE`]. Otherwise they are dropped and counted, and the protocol resends them. All other records of a
 //! replica are small, or limited by its own leader's window. If the log refuses them anyway, they wait here and are
 //! offered again in order, so no record is lost or overtaken.
 
@@ -48,12 +49,12 @@ pub(crate) const LOG_RESERVE: usize = LIMIT_PEER;
 /// Time after which refused records are offered to the log again, unless it reports progress earlier.
 const RETRY: Span = Span::from_millis(1);
 
-/// The shell's interface to the log.
+/// The node's interface to its storage. Tests replace it.
 pub(crate) trait Log: Send + Sync {
     /// Queues records; completed by `Persisted`.
     ///
     /// # Errors
-    /// If there is no room. Nothing was queued.
+    /// If the queue is full. Nothing was queued.
     fn append(&self, group: GroupId, token: PersistToken, records: Vec<Record>) -> Result<(), Full>;
     /// Requests entries; completed by `Fetched`.
     fn fetch(&self, group: GroupId, from: Slot, until: Slot, bytes: usize);
@@ -138,7 +139,7 @@ pub(crate) trait Log: Send + Sync {
     /// See [`LogHandle::hurry_scrubber`].
     fn hurry_scrubber(&self) {}
     /// See [`LogHandle::erase`].
-    fn erase(&self, _now: Date, _period: Span, _hurries: bool) -> Option<LogAge> {
+    fn erase(&self, _now: Date, _period: Span, _is_urgent: bool) -> Option<LogAge> {
         None
     }
     /// The progress of its thread.
@@ -234,8 +235,8 @@ impl Log for LogHandle {
         LogHandle::hurry_scrubber(self);
     }
 
-    fn erase(&self, now: Date, period: Span, hurries: bool) -> Option<LogAge> {
-        LogHandle::erase(self, now, period, hurries)
+    fn erase(&self, now: Date, period: Span, is_urgent: bool) -> Option<LogAge> {
+        LogHandle::erase(self, now, period, is_urgent)
     }
 
     fn progress(&self) -> Progress {
@@ -295,7 +296,7 @@ impl Log for LogHandle {
     }
 }
 
-/// Everything to which a shell is connected, shared by the roles of a group.
+/// Everything to which a role's driver is connected, shared by the roles of a group.
 #[derive(Clone)]
 pub(crate) struct Wiring {
     pub(crate) clock: Clock,
@@ -335,7 +336,7 @@ pub(crate) struct Shell {
 }
 
 impl Shell {
-    /// A shell for a role.
+    /// A driver for a role.
     pub(crate) fn new(me: Address, role: Box<dyn Role>, wiring: Wiring) -> Shell {
         Shell {
             me,
@@ -406,7 +407,7 @@ impl Shell {
         self.wiring.links.flush_soon();
         for (group, role, mut inputs) in self.local.drain(..) {
             if self.me.role == RoleKind::Placer && role == RoleKind::Placer {
-                // It only sends calls there, and repeats those that are dropped.
+                // A placer only sends calls to that address, and repeats those that are dropped.
                 self.wiring.registry.gateway().divert_calls(group, &mut inputs, 0);
                 continue;
             }
@@ -429,8 +430,8 @@ impl Shell {
         std::mem::take(&mut self.again)
     }
 
-    // Whether the log has room for an input. Only refuses entries from other nodes: heartbeats, promises and commits
-    // must pass even if the disk is slow.
+    // Whether the log has capacity for an input. Only refuses entries from other nodes: heartbeats, promises and
+    // commits must pass even if the disk is slow.
     fn admits(&mut self, input: &Input) -> bool {
         let Input::Message { from, message: Message::Paxos(message) } = input else { return true };
         if self.me.role != RoleKind::Replica || from.node == self.me.node {
@@ -446,6 +447,7 @@ impl Shell {
     }
 
     fn step(&mut self, now: Time, input: Input) {
+        // Roles read no clock and measure nothing, so they get the date, the disk space and the memory as inputs.
         if now >= self.clock_at && matches!(self.me.role, RoleKind::Replica | RoleKind::Leader) {
             self.clock_at = now + CLOCK_EVERY;
             if self.me.role == RoleKind::Replica {
@@ -454,12 +456,14 @@ impl Shell {
             }
             self.role.step(now, Input::Memory(self.wiring.memory.state()), &mut self.effects);
         }
+
         if !panics::survives(|| self.role.step(now, input, &mut self.effects)) {
             panics::end(
                 self.me,
                 self.role.last_state().applying.map(|slot| (slot, self.wiring.log.note_panic(self.me.group, slot))),
             );
         }
+
         while let Some(effect) = self.effects.pop() {
             self.carry_out(effect);
         }

@@ -1,7 +1,7 @@
 //! The signals that stop a node.
 //!
-//! Process 1 of a container only gets signals that it handles. So a node handles them from its first moment, on a thread
-//! that neither a silent seed nor a long recovery can hold up.
+//! Process 1 of a container only gets signals that it handles. So a node handles them from its first moment, on a
+//! thread that neither a silent seed nor a long recovery can hold up.
 
 use std::io;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl StopSignals {
         use std::task::Poll::{Pending, Ready};
         let signals = &mut self.0;
         std::future::poll_fn(|cx| {
-            if signals.iter_mut().any(|it| it.poll_recv(cx).is_ready()) { Ready(()) } else { Pending }
+            if signals.iter_mut().any(|handler| handler.poll_recv(cx).is_ready()) { Ready(()) } else { Pending }
         })
         .await;
     }
@@ -53,8 +53,8 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Handles the [`StopSignals`]. Until the node serves, they end the process at once, with exit status `status`. That is as
-    /// safe as a crash, and the node has neither clients nor leaderships yet.
+    /// Handles the [`StopSignals`]. Until the node serves, they end the process at once, with exit status `status`.
+    /// That is as safe as a crash, and the node has neither clients nor leaderships yet.
     ///
     /// # Errors
     /// If the handlers cannot be installed, or their thread cannot be started.

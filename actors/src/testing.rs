@@ -141,9 +141,9 @@ pub(crate) fn idle() -> Box<dyn Role> {
 pub(crate) struct Builds<F>(pub(crate) F);
 
 impl<F: Fn(GroupId) -> Roles + Send + Sync> RoleFactory for Builds<F> {
-    fn build(&self, birth: RoleInit) -> Roles {
-        let kinds = RoleKind::of(birth.map.group(birth.group).map_or(GroupKind::Data, |fact| fact.kind));
-        (self.0)(birth.group).into_iter().filter(|(kind, _)| kinds.contains(kind)).collect()
+    fn build(&self, init: RoleInit) -> Roles {
+        let kinds = RoleKind::of(init.map.group(init.group).map_or(GroupKind::Data, |fact| fact.kind));
+        (self.0)(init.group).into_iter().filter(|(kind, _)| kinds.contains(kind)).collect()
     }
 }
 
@@ -264,7 +264,7 @@ impl TestNode {
         factory: Arc<dyn RoleFactory>,
     ) -> TestNode {
         let (stop, stopped) = oneshot::channel::<()>();
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let thread = std::thread::spawn(move || {
             let hosted = map.open_groups().filter(|fact| fact.voters.contains(&config.node));
             let groups = hosted.map(|fact| (fact.group, Recovered::default())).collect();
@@ -276,9 +276,9 @@ impl TestNode {
             let stop = async {
                 let _ = stopped.await;
             };
-            serve(&config, limits, factory, None, open, |address| tell.send(address).unwrap(), stop).unwrap();
+            serve(&config, limits, factory, None, open, |address| sender.send(address).unwrap(), stop).unwrap();
         });
-        let address = told.recv_timeout(PATIENCE).expect("the node starts");
+        let address = receiver.recv_timeout(PATIENCE).expect("the node starts");
         TestNode { address, stop: Some(stop), thread: Some(thread) }
     }
 

@@ -49,7 +49,7 @@ impl View {
         self.configured.get(&fact.node).filter(|_| fact.version == 0).unwrap_or(&fact.address)
     }
 
-    /// The map for clients. `shards` is the founding shard map, or a later one.
+    /// The map for clients. `shards` is the initial shard map, or a later one.
     pub(crate) fn for_clients(&self, shards: &ShardMap, name: &str) -> MapDone {
         let map = self.map();
         let mut done = MapDone::of(&map, shards.clone(), name.to_owned());
@@ -62,7 +62,8 @@ impl View {
     }
 }
 
-/// Maximum number of connections that a node opens to each other one: one for its main thread, and one for each data group.
+/// Maximum number of connections that a node opens to each other one: one for its main thread, and one for each data
+/// group.
 pub(crate) fn links_of(map: &ClusterMap, node: NodeId) -> usize {
     1 + map.data_groups().filter(|fact| fact.nodes().any(|other| other == node)).count()
 }

@@ -1,7 +1,8 @@
-//! Serves HTTP/1.1 for the API, the console and the metrics: accepts connections, bounds their number, and closes silent ones.
+//! Serves HTTP/1.1 for the API, the console and the metrics: accepts connections, bounds their number, and closes
+//! silent ones.
 //!
-//! `axum::serve` does none of that, so slow headers would hold connections for ever (hazard H18). At the limit, a new
-//! connection replaces one of the largest party, so neither strangers nor one user can lock the others out.
+//! `axum::serve` does none of that, so slow headers would hold connections forever. At the limit, a new connection
+//! replaces one of the largest party, so neither anonymous callers nor one user can lock the others out.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -38,8 +39,8 @@ use crate::transport::listener::{AT_ONCE, next_connection};
 
 /// Timeout for the TLS handshake and the first request's headers.
 const FIRST_REQUEST: Duration = Duration::from_secs(10);
-/// Timeout for reading a response and sending the next request's headers. Longer than the 60 s for which most load balancers keep
-/// an idle connection, so that they close it first.
+/// Timeout for reading a response and sending the next request's headers. Longer than the 60 s for which most load
+/// balancers keep an idle connection, so that they close it first.
 const NEXT_REQUEST: Duration = Duration::from_secs(75);
 /// How long input is discarded after the last response.
 const LINGER: Duration = Duration::from_secs(2);
@@ -83,7 +84,8 @@ pub(crate) struct Server {
 
 /// Serves plain HTTP outside a node, until it is dropped.
 pub async fn serve_locally(listener: TcpListener, service: Service) {
-    let (counters, tasks) = Default::default();
+    let counters = Arc::default();
+    let tasks = Tasks::default();
     Server { kind: Kind::Api, service, limit: LOCAL_CONNECTIONS, security: None, counters, tasks }.run(listener).await;
 }
 
@@ -94,12 +96,13 @@ pub async fn serve_metrics(listener: TcpListener, page: impl Fn() -> String + Cl
 }
 
 impl Server {
-    /// Accepts connections until it is dropped. Open ones continue until the node stops, and then finish their requests.
+    /// Accepts connections until it is dropped. Open ones continue until the node stops, and then finish their
+    /// requests.
     pub(crate) async fn run(self, listener: TcpListener) {
         let server = Arc::new(self);
         let callers = Arc::new(Mutex::new(Callers::default()));
-        // Other threads may serve the connections, so accepting must not run ahead of them: a new one would be displaced before
-        // it is read, and displaced ones would use up the node's files.
+        // Other threads may serve the connections, so accepting must not run ahead of them: a new one would be
+        // displaced before it is read, and displaced ones would use up the node's files.
         let files = Arc::new(Semaphore::new(server.limit + AT_ONCE));
         let unread = Arc::new(Semaphore::new(AT_ONCE));
         // The node's own counters are about its main port.
@@ -112,7 +115,7 @@ impl Server {
         }
     }
 
-    /// Keeps `turn` until it begins, and `file` until it has closed the connection.
+    /// Serves a connection. Holds `turn` until it begins, and `file` until the connection is closed.
     async fn attend(
         self: Arc<Self>,
         stream: TcpStream,
@@ -182,11 +185,11 @@ impl Server {
     ) -> io::Result<()> {
         let is_api = self.kind == Kind::Api;
         let service = service_fn(|mut request: Request<hyper::body::Incoming>| {
-            let is_stranger = caller.ask();
+            let is_anonymous = caller.ask();
             let has_token = is_api && request.headers().contains_key(AUTHORIZATION);
             // The pages that need no token accept any, so they prove nothing.
             if has_token
-                && is_stranger
+                && is_anonymous
                 && let Some(user) = self.user_of(&request)
             {
                 caller.reach(Progress::Identified(Some(user)));
@@ -204,6 +207,7 @@ impl Server {
                 Ok::<_, Infallible>(response)
             }
         });
+
         let mut builder = http1::Builder::new();
         builder.keep_alive(is_api).half_close(!is_api).title_case_headers(true).header_read_timeout(None);
         builder.max_buf_size(if is_api { 64 * 1024 } else { 8 * 1024 });
@@ -215,7 +219,8 @@ impl Server {
             return connection.await.map_err(io::Error::other);
         };
         drop(connection);
-        // Closing with unread input resets the connection, and a client that still sends a large body would lose its 413.
+        // Closing with unread input resets the connection, and a client that still sends a large body would lose
+        // its 413.
         let _ = timeout(LINGER, async { stream.shutdown().await.and(copy(&mut stream, &mut sink()).await) }).await;
         ended.map_err(io::Error::other)
     }
@@ -240,7 +245,7 @@ impl Server {
     }
 }
 
-/// How far a connection has come. Connections with equal progress are one *party*.
+/// How far a connection has progressed. Connections in the same stage, or of the same user, are one *party*.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 enum Progress {
     Silent,
@@ -272,29 +277,29 @@ struct Callers {
 }
 
 impl Callers {
-    /// The connection that makes room for a new one. Every user arrives as a stranger, so strangers may keep a quarter of the places.
-    /// Beyond that they lose their oldest in the fullest stage. Otherwise the user with the most loses its longest idle one, or
-    /// else its newest.
+    /// The connection to close for a new one. Every user is anonymous at first, so anonymous callers may keep a quarter
+    /// of the connections. Beyond that, they lose their oldest one in the fullest stage. Otherwise the user with the
+    /// most connections loses its longest idle one, or else its newest.
     fn least_needed(&self) -> Option<u64> {
         let mut parties = BTreeMap::<&Progress, usize>::new();
-        for place in self.places.values() {
-            *parties.entry(&place.progress).or_default() += 1;
+        for state in self.places.values() {
+            *parties.entry(&state.progress).or_default() += 1;
         }
-        let strangers = self.places.values().filter(|place| place.progress.is_stranger()).count();
-        let is_crowded = strangers * 4 >= self.places.len();
+        let anonymous = self.places.values().filter(|state| state.progress.is_stranger()).count();
+        let is_crowded = anonymous * 4 >= self.places.len();
         let parties = parties.into_iter().filter(|(party, _)| party.is_stranger() == is_crowded);
         let (largest, _) = parties.min_by_key(|(_, count)| Reverse(*count))?;
-        let mut own = self.places.iter().filter(|(_, place)| place.progress == *largest);
+        let mut own = self.places.iter().filter(|(_, state)| state.progress == *largest);
         let found = if is_crowded {
             own.next()
         } else {
-            own.min_by_key(|(number, place)| (place.deadline.is_none(), place.deadline, Reverse(**number)))
+            own.min_by_key(|(number, state)| (state.deadline.is_none(), state.deadline, Reverse(**number)))
         };
         found.map(|(number, _)| *number)
     }
 }
 
-/// An open connection. It has a place until it is dropped or displaced.
+/// An open connection. It counts against the limit until it is dropped or displaced.
 struct Caller {
     callers: Arc<Mutex<Callers>>,
     number: u64,
@@ -311,8 +316,8 @@ impl Caller {
     fn enter(callers: &Arc<Mutex<Callers>>, limit: usize, from: IpAddr) -> (bool, Caller) {
         let mut all = lock(callers);
         let is_full = all.places.len() >= limit;
-        if is_full && let Some(place) = all.least_needed().and_then(|number| all.places.remove(&number)) {
-            place.displaced.cancel();
+        if is_full && let Some(state) = all.least_needed().and_then(|number| all.places.remove(&number)) {
+            state.displaced.cancel();
         }
         all.last += 1;
         let number = all.last;
@@ -326,34 +331,34 @@ impl Caller {
         lock(&self.callers).places.get_mut(&self.number).map(action)
     }
 
-    fn reach(&self, progress: Progress) {
-        self.with(|place| {
-            if progress > place.progress {
-                place.progress = progress;
+    fn reach(&self, stage: Progress) {
+        self.with(|state| {
+            if stage > state.progress {
+                state.progress = stage;
             }
         });
     }
 
-    /// Notes that a request has arrived. Returns whether its caller is still a stranger.
+    /// Records that a request has arrived. Returns whether its caller is still anonymous.
     fn ask(&self) -> bool {
-        let ask = |place: &mut Place| {
-            place.deadline = None;
-            if place.progress.is_stranger() {
-                place.progress = Progress::Asked;
+        let update = |state: &mut Place| {
+            state.deadline = None;
+            if state.progress.is_stranger() {
+                state.progress = Progress::Asked;
             }
-            place.progress.is_stranger()
+            state.progress.is_stranger()
         };
-        self.with(ask) != Some(false)
+        self.with(update) != Some(false)
     }
 
     fn expect_within(&self, timeout: Option<Duration>) {
-        self.with(|place| place.deadline = timeout.map(|timeout| Instant::now() + timeout));
+        self.with(|state| state.deadline = timeout.map(|timeout| Instant::now() + timeout));
     }
 
     /// Waits until the deadline has passed. Requests move it without touching the timer.
     async fn silence(&self) {
         loop {
-            let deadline = self.with(|place| place.deadline).flatten();
+            let deadline = self.with(|state| state.deadline).flatten();
             let now = Instant::now();
             if deadline.is_some_and(|deadline| deadline <= now) {
                 return;

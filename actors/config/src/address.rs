@@ -20,7 +20,8 @@ pub struct OwnAddresses {
     pub http: Option<String>,
 }
 
-/// Checks an address to connect to, and returns its canonical form. Names are not resolved, because they may not exist yet.
+/// Checks an address to connect to, and returns its canonical form. Names are not resolved, because they may not exist
+/// yet.
 ///
 /// # Errors
 /// What was expected.
@@ -120,8 +121,8 @@ impl Settings {
         self.own.metrics.clone().or_else(configured)
     }
 
-    /// How far a node's metrics or HTTP port is from the configured one: not at all if the node has its own host; otherwise counted
-    /// from n1. Only the configuration counts, so that the port does not change with the cluster map.
+    /// How far a node's metrics or HTTP port is from the configured one: not at all if the node has its own host;
+    /// otherwise counted from n1. Only the configuration counts, so that the port does not change with the cluster map.
     pub(super) fn port_offset(&self, node: NodeId) -> u16 {
         let Some(address) = self.node_address(node) else { return 0 };
         let (host, port) = split(address);

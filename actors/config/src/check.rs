@@ -105,11 +105,11 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
     }
     let groups: Vec<Group> = facts.iter().map(|fact| Group { id: fact.group, nodes: fact.voters.clone() }).collect();
     let zones = zones(source, &raw)?;
-    let mut founded = ClusterMap::founding(nodes.iter().map(|node| (node.id, node.address.clone())), facts);
-    for fact in founded.nodes.iter_mut() {
+    let mut initial_map = ClusterMap::founding(nodes.iter().map(|node| (node.id, node.address.clone())), facts);
+    for fact in initial_map.nodes.iter_mut() {
         fact.zone = zones.get(&fact.node).cloned();
     }
-    let founded = with_placement_group(source, &raw.placement, &nodes, founded)?;
+    let initial_map = with_placement_group(source, &raw.placement, &nodes, initial_map)?;
     let accounts = accounts(source, &raw.data_set)?;
     let map = placement::map(source, &raw.placement, &groups, accounts)?;
     let initial_balance = initial_balance(source, &raw.data_set, accounts)?;
@@ -123,8 +123,8 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         listed: nodes.clone(),
         zones,
         read_only,
-        present: founded.clone(),
-        founded,
+        present: initial_map.clone(),
+        founded: initial_map,
         nodes,
         groups,
         map,
@@ -167,9 +167,9 @@ fn clocks(source: &Source<'_>, chaos: &raw::Chaos) -> Result<Vec<(NodeId, i64)>,
 }
 
 fn small_tables(source: &Source<'_>, chaos: &raw::Chaos) -> Result<bool, SettingsError> {
-    match chaos.small_tables.as_ref().filter(|it| *it.get_ref()) {
-        Some(it) if chaos.allowed != Some(true) => {
-            Err(source.error(it.span(), "small tables are for tests, and need `allowed = true` in [chaos]"))
+    match chaos.small_tables.as_ref().filter(|setting| *setting.get_ref()) {
+        Some(setting) if chaos.allowed != Some(true) => {
+            Err(source.error(setting.span(), "small tables are for tests, and need `allowed = true` in [chaos]"))
         }
         set => Ok(set.is_some()),
     }
@@ -231,7 +231,7 @@ fn zones(source: &Source<'_>, raw: &Raw) -> Result<BTreeMap<NodeId, String>, Set
     raw.node.iter().filter_map(|node| Some((node, node.zone.as_ref()?))).map(zone).collect()
 }
 
-/// Adds the placement group to a founding map: on the configured nodes, or on the most suitable ones.
+/// Adds the placement group to an initial map: on the configured nodes, or on the most suitable ones.
 fn with_placement_group(
     source: &Source<'_>,
     raw: &raw::Placement,
@@ -474,19 +474,22 @@ fn metrics(
     let text = address::bindable(address.get_ref());
     let nodes = &settings.nodes;
     let text = text.map_err(|message| source.error(address.span(), message))?;
-    let wrong = |message: String| Err(source.error(address.span(), message));
+    let invalid = |message: String| Err(source.error(address.span(), message));
     let Some((host, Ok(port))) = text.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) else {
-        return wrong(format!("expected host:port, got `{text}`"));
+        return invalid(format!("expected host:port, got `{text}`"));
     };
     for node in nodes {
         let own = u32::from(port) + u32::from(settings.port_offset(node.id));
         if own > u32::from(u16::MAX) {
-            return wrong(format!("{} would serve its metrics at port {own} ({port}, counted from n1)", node.id));
+            return invalid(format!("{} would serve its metrics at port {own} ({port}, counted from n1)", node.id));
         }
-        let place = format!("{host}:{own}");
-        let taken = |other: &&Node| other.address == place;
+        let metrics_address = format!("{host}:{own}");
+        let taken = |other: &&Node| other.address == metrics_address;
         if let Some(other) = nodes.iter().find(taken) {
-            return wrong(format!("{} would serve its metrics where {} listens: {}", node.id, other.id, other.address));
+            return invalid(format!(
+                "{} would serve its metrics where {} listens: {}",
+                node.id, other.id, other.address
+            ));
         }
     }
     Ok(Some((host.to_owned(), port)))

@@ -19,7 +19,8 @@ pub struct HttpConfig {
     pub address: String,
     /// The file with the key and certificate for HTTPS; `None` for plain HTTP.
     pub certificate: Option<PathBuf>,
-    /// Whether only programs on this machine are meant to call it, so that other host names can be refused (hazard H14).
+    /// Whether only programs on this machine are meant to call it. Other host names are then refused, against DNS
+    /// rebinding.
     pub is_local: bool,
     /// The number of threads, if it is configured.
     threads: Option<usize>,
@@ -93,8 +94,8 @@ pub(super) fn check_exposure(source: &Source<'_>, settings: &Settings) -> Result
 }
 
 impl Settings {
-    /// The address on which a node serves HTTP, if it is configured. Nodes that share a host count down, away from their main
-    /// ports: if n1 has 7100, n2 has 7099.
+    /// The address on which a node serves HTTP, if it is configured. Nodes that share a host count down, away from
+    /// their main ports: if n1 has 7100, n2 has 7099.
     pub fn http_address(&self, node: NodeId) -> Option<String> {
         let configured = || {
             let (host, port) = self.http.address.as_ref()?.rsplit_once(':')?;
@@ -114,7 +115,8 @@ impl Settings {
         self.http.threads
     }
 
-    /// A warning if `[http]` has settings that have no effect. `gets_address` is whether a node has one, or may still get one.
+    /// A warning if `[http]` has settings that have no effect. `gets_address` is whether a node has one, or may still
+    /// get one.
     pub fn unused_http(&self, gets_address: bool) -> Option<String> {
         let Http { certificate, is_tls_off, threads, .. } = &self.http;
         let is_set = certificate.is_some() || *is_tls_off || threads.is_some();
@@ -137,7 +139,7 @@ impl Settings {
                 && (host == their_host || ["0.0.0.0", "::"].iter().any(|any| [host, their_host].contains(any)))
         };
         let uses = |node: &&super::Node| {
-            is_same(&node.address) || self.metrics_address(node.id).is_some_and(|it| is_same(&it))
+            is_same(&node.address) || self.metrics_address(node.id).is_some_and(|metrics| is_same(&metrics))
         };
         self.nodes.iter().find(uses).map(|node| node.id)
     }

@@ -1,8 +1,8 @@
 //! The configuration of a cluster ([`Settings`], from `cluster.toml`) and of each node ([`NodeConfig`]).
 //!
 //! The text is parsed as written (`raw`), then checked as a whole (`check`, `placement`). A part of it, the shape, is
-//! decided when the cluster is founded. Each data directory has a copy of that, which then replaces the file's
-//! ([`Settings::joined`]). Nodes and groups change later, and the cluster map has them (`present`).
+//! fixed at bootstrap. Each data directory has a copy of that, which then replaces the file's
+//! ([`Settings::joined`]). Nodes and groups change later, and the cluster map has them (`existing`).
 
 pub mod address;
 mod check;
@@ -122,14 +122,10 @@ impl LogSettings {
     /// # Errors
     /// If a level is unknown, or an item has several `=`.
     pub fn filter(level: &str) -> Result<Targets, ParseError> {
-        // `Targets` takes an empty item or level for `error`, and refuses the filters of spans, which nodes do not have.
+        // `Targets` takes an empty item or level for `error`, and refuses the filters of spans, which nodes do not
+        // have.
         let items = level.split(',').map(|item| item.trim().trim_end_matches('='));
-        items
-            .filter(|item| !item.is_empty() && !item.contains(['[', ']']))
-            .into_iter()
-            .collect::<Vec<_>>()
-            .join(",")
-            .parse()
+        items.filter(|item| !item.is_empty() && !item.contains(['[', ']'])).collect::<Vec<_>>().join(",").parse()
     }
 }
 
@@ -143,16 +139,17 @@ pub struct Settings {
     listen: Option<String>,
     // From the command line, in the settings of a single node.
     own: OwnAddresses,
-    // The nodes whose address is configured. `up` starts them there; once they run, the cluster map says where they are.
+    // The nodes whose address is configured. `up` starts them there; once they run, the cluster map says where they
+    // are.
     listed: Vec<Node>,
     // The zones that the configuration gives. Each node publishes its own when it starts.
     zones: BTreeMap<NodeId, String>,
-    // The read-only members that the configuration lists. A founding does not create them.
+    // The read-only members that the configuration lists. Bootstrapping does not create them.
     read_only: Vec<(GroupId, NodeId)>,
-    // The cluster map at the founding, and the newest known one.
+    // The cluster map at bootstrap, and the newest known one.
     founded: ClusterMap,
     present: ClusterMap,
-    // Derived from `present` and `listed`.
+    // Derived from `current_map` and `listed`.
     nodes: Vec<Node>,
     groups: Vec<Group>,
     map: ShardMap,
@@ -273,9 +270,12 @@ impl Settings {
 
     /// The addresses at which nodes other than `except` may be: the configured ones, and then those in the cluster map.
     pub fn seeds(&self, except: Option<NodeId>) -> Vec<String> {
-        let moved =
-            self.present.present_nodes().filter(|it| it.version > 0 && self.node_address(it.node) != Some(&it.address));
-        let all = self.nodes.iter().map(|it| (it.id, &it.address)).chain(moved.map(|it| (it.node, &it.address)));
+        let moved = self
+            .present
+            .present_nodes()
+            .filter(|fact| fact.version > 0 && self.node_address(fact.node) != Some(&fact.address));
+        let all =
+            self.nodes.iter().map(|node| (node.id, &node.address)).chain(moved.map(|fact| (fact.node, &fact.address)));
         all.filter(|(node, _)| Some(*node) != except).map(|(_, address)| address.clone()).collect()
     }
 
@@ -314,7 +314,7 @@ impl Settings {
         &self.warnings
     }
 
-    /// What never changes after the founding, as text with one fact per line, to show differences.
+    /// The settings that are fixed at bootstrap, as text with one fact per line, to show differences.
     pub fn shape(&self) -> String {
         shape::shape(self)
     }
@@ -398,11 +398,12 @@ impl Settings {
         Settings { chaos: true, ..self }
     }
 
-    /// The same cluster with different addresses and without metrics and HTTP, whose ports might be in use. Nodes that are not
-    /// named keep their address.
+    /// The same cluster with different addresses and without metrics and HTTP, whose ports might be in use. Nodes that
+    /// are not named keep their address.
     #[must_use]
     pub fn with_ports(mut self, addresses: Vec<(NodeId, String)>) -> Settings {
-        (self.listen, self.metrics) = Default::default();
+        self.listen = None;
+        self.metrics = None;
         self.http = http::Http { threads: self.http.threads, ..Default::default() };
         for (id, address) in addresses {
             let facts = self.founded.nodes.iter_mut().chain(&mut self.present.nodes).filter(|fact| fact.node == id);
@@ -414,7 +415,7 @@ impl Settings {
         self.derived()
     }
 
-    /// A complete `cluster.toml` of the effective settings, with the groups as they were founded.
+    /// A complete `cluster.toml` of the effective settings, with the groups as they were at bootstrap.
     pub fn to_toml(&self) -> String {
         shape::to_toml(self, &[])
     }

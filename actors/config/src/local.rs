@@ -13,22 +13,23 @@ impl Settings {
     pub fn single(mut self) -> Result<Settings, SettingsError> {
         self.listed.truncate(1);
         let nodes: Vec<_> = self.listed.iter().map(|node| node.id).collect();
-        let groups = self.founded.data_groups().map(|it| GroupFact::founding(it.group, nodes.clone(), Vec::new()));
+        let groups = self.founded.data_groups().map(|fact| GroupFact::founding(fact.group, nodes.clone(), Vec::new()));
         let addresses = self.listed.iter().map(|node| (node.id, node.address.clone()));
         self.founded = ClusterMap::founding(addresses, groups).with_placement_group();
         self.clocks.retain(|(node, _)| nodes.contains(node));
-        (self.zones, self.read_only) = Default::default();
+        self.zones.clear();
+        self.read_only.clear();
         self.checked_again("--single")
     }
 
-    /// The same cluster with its first HTTP port at `port`. The ports of nodes and metrics move by the same distance. Without an
-    /// address in `[http]`, that port is the one below n1's, as under `drachma up`.
+    /// The same cluster with its first HTTP port at `port`. The ports of nodes and metrics move by the same distance.
+    /// Without an address in `[http]`, that port is the one below n1's, as under `drachma up`.
     ///
     /// # Errors
     /// If a port would not be within 1 to 65535.
     pub fn at_port(mut self, port: u16) -> Result<Settings, SettingsError> {
-        let counted = || self.listed.first().map(|it| i32::from(split(&it.address).1) - i32::from(it.id.0));
-        let first = self.http.address.as_deref().map(|it| split(it).1.into()).or_else(counted);
+        let counted = || self.listed.first().map(|node| i32::from(split(&node.address).1) - i32::from(node.id.0));
+        let first = self.http.address.as_deref().map(|address| split(address).1.into()).or_else(counted);
         let distance = i32::from(port) - first.unwrap_or(0);
         let option = format!("--port {port}");
         let origin = self.origin_with(&option);

@@ -16,8 +16,8 @@ use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::time::Span;
 
 const MIB: u64 = 1 << 20;
-/// The memory of an account, also while a snapshot is written. Its terms take 33 bytes of that, and count whether or not it has any:
-/// no limit may refuse a freeze (hazard R34).
+/// The memory of an account, also while a snapshot is written. Its controls take 33 bytes of that, and count whether or
+/// not it has any, so that no limit can refuse a freeze.
 const ACCOUNT_BYTES: u64 = 233;
 /// The memory of an open hold with both sides in the group.
 const HOLD_BYTES: u64 = 500;
@@ -67,8 +67,8 @@ impl MemorySettings {
         self.bytes() / 5
     }
 
-    /// The bytes of history that may wait behind a flush, in each of `groups` groups. The other half of the share is for the rows
-    /// that are being flushed.
+    /// The bytes of history that may wait behind a flush, in each of `groups` groups. The other half of the share is
+    /// for the rows that are being flushed.
     pub fn backlog(self, groups: u64) -> u64 {
         self.bytes() / 20 / groups
     }
@@ -78,7 +78,8 @@ impl MemorySettings {
         self.bytes() / 100 * 35 / groups
     }
 
-    /// The limits of each of `groups` groups. A default fills half of the group's share, since few groups are full of everything.
+    /// The limits of each of `groups` groups. A default fills half of the group's share, since few groups are full of
+    /// everything.
     pub fn capacity(self, groups: u64) -> Capacity {
         let half = self.state(groups) / 2;
         let most = Capacity::default();
@@ -135,12 +136,13 @@ impl MemorySettings {
     }
 }
 
-/// The number of groups that share a node's memory; at least 1. A node without any, such as a spare, may take the place of the
-/// busiest one.
+/// The number of groups that share a node's memory; at least 1. A node without any, such as a spare, may take the place
+/// of the busiest one.
 pub fn sharing_groups(map: &ClusterMap, node: Option<NodeId>) -> u64 {
     let of = |node: NodeId| {
-        let full =
-            map.data_groups().filter(|fact| fact.nodes().any(|it| it == node) && !fact.witnesses.contains(&node));
+        let full = map
+            .data_groups()
+            .filter(|fact| fact.nodes().any(|member| member == node) && !fact.witnesses.contains(&node));
         full.count() as u64
     };
     let own = node.map(of).filter(|groups| *groups > 0);
@@ -157,7 +159,7 @@ fn available(root: &Path) -> Option<u64> {
         let (mount, files, cgroup): (_, &[&str], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
             // Above `memory.high`, the kernel throttles a process until it is as good as dead.
             [_, "", cgroup] => ("sys/fs/cgroup", &["memory.max", "memory.high"], cgroup),
-            [_, controllers, cgroup] if controllers.split(',').any(|it| it == "memory") => {
+            [_, controllers, cgroup] if controllers.split(',').any(|controller| controller == "memory") => {
                 ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"], cgroup)
             }
             _ => continue,

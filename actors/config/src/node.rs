@@ -19,7 +19,7 @@ pub struct NodeConfig {
     pub cluster: ClusterId,
     /// The cluster's name.
     pub name: String,
-    /// What was decided when the cluster was founded, for nodes whose disk is replaced.
+    /// The settings that were fixed at bootstrap, for nodes whose disk is replaced.
     pub founding: String,
     /// The groups with which the cluster was created.
     pub first_groups: Vec<GroupFact>,
@@ -29,8 +29,8 @@ pub struct NodeConfig {
     pub data: PathBuf,
     /// The address on which it listens, as `host:port`.
     pub listen: String,
-    /// The address that this node publishes, and the configured ones of others. Those count until a node has published its
-    /// own, and are seeds afterwards.
+    /// The address that this node publishes, and the configured ones of others. Those count until a node has published
+    /// its own, and are seeds afterwards.
     pub nodes: Vec<(NodeId, String)>,
     /// Further addresses at which it looks for peers that it cannot reach.
     pub seeds: Vec<String>,
@@ -62,8 +62,8 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// Whether each of several groups gets its own thread on a machine with this number of cores. With fewer than four, the log, the history
-    /// and the HTTP API need the other cores, and further threads would mostly wake each other.
+    /// Whether each of several groups gets its own thread on a machine with this number of cores. With fewer than four,
+    /// the log, the history and the HTTP API need the other cores, and further threads would mostly wake each other.
     pub fn has_thread_per_group(&self, cores: usize) -> bool {
         self.thread_per_group.unwrap_or(cores >= 4)
     }
@@ -72,7 +72,7 @@ impl NodeConfig {
 /// The TLS settings of a node.
 #[derive(Clone, Debug)]
 pub struct TlsConfig {
-    /// Whether connections without TLS are allowed, too, while a cluster changes over.
+    /// Whether connections without TLS are allowed, too, while a cluster switches to TLS.
     pub allows_plain: bool,
     /// The node's identity file.
     pub identity: PathBuf,
@@ -109,9 +109,10 @@ pub struct StorageConfig {
     pub segment_bytes: u64,
     /// A snapshot of a group is taken after about this many bytes of its log were applied.
     pub snapshot_every_bytes: u64,
-    /// The time within which the scrubber reads the whole history. If it is below an hour, it applies to all other files, too.
+    /// The time within which the scrubber reads the whole history. If it is below an hour, it applies to all other
+    /// files, too.
     pub scrub_every: Span,
-    /// The highest format level that the node reads and writes. Not a setting: it belongs to the program.
+    /// The highest format version that the node reads and writes. Not a setting: it belongs to the program.
     pub known_level: u8,
 }
 
@@ -120,7 +121,7 @@ pub struct StorageConfig {
 pub enum Fsync {
     /// Before anything that depends on it is acknowledged.
     Always,
-    /// At most this long afterwards. A restart of the machine then counts as a wiped disk (hazard S31).
+    /// At most this long afterwards. A restart of the machine then counts as a wiped disk.
     Interval(Span),
     /// Whenever the operating system decides; otherwise as `Interval`.
     Never,
@@ -165,7 +166,8 @@ pub struct NodeLimits {
     pub answer_bytes: usize,
     /// See [`answer_bytes`](NodeLimits::answer_bytes).
     pub answer_bytes_reserved: usize,
-    /// Maximum size in bytes of the messages from outside that wait in a mailbox. Further messages from peers are dropped.
+    /// Maximum size in bytes of the messages from outside that wait in a mailbox. Further messages from peers are
+    /// dropped.
     pub mailbox_bytes: usize,
     /// Maximum number of bytes that wait for a peer's socket, per group. Further frames are dropped and counted.
     pub link_bytes: usize,
@@ -207,8 +209,8 @@ impl NodeLimits {
         NodeLimits { before_hello: self.before_hello / 2, ..self }
     }
 
-    /// Reduces the buffers in proportion until they fit their share of the budget. Each keeps room for two frames, because one owner
-    /// gets half of it. Idle connections may take half as much again.
+    /// Reduces the buffers in proportion until they fit their share of the budget. Each keeps room for two frames,
+    /// because one owner gets half of it. Idle connections may take half as much again.
     pub fn within_memory(self, memory: MemorySettings) -> NodeLimits {
         const CONNECTION_BYTES: u64 = 24 * 1024;
         let all =
@@ -240,14 +242,14 @@ impl NodeLimits {
     pub fn within(self, files: usize, peers: usize, serves_http: bool) -> NodeLimits {
         const OTHER_FILES: usize = 192;
         let reserve = (OTHER_FILES + NodeLimits::unsynced_files(files)).max(256);
-        let room = files.saturating_sub(reserve + peers);
-        let http_connections = if serves_http { self.http_connections.min(room / 4) } else { 0 };
+        let available = files.saturating_sub(reserve + peers);
+        let http_connections = if serves_http { self.http_connections.min(available / 4) } else { 0 };
         // Half as many again for the API's own connections to the nodes.
-        let room = room - http_connections * 3 / 2;
-        let before_hello = self.before_hello.min(room / 8);
-        let tunnels = self.tunnels.min(room / 16);
+        let available = available - http_connections * 3 / 2;
+        let before_hello = self.before_hello.min(available / 8);
+        let tunnels = self.tunnels.min(available / 16);
         // Twice, because as many replaced connections may not be closed yet.
-        let clients = self.clients.min(room - 2 * before_hello - tunnels);
+        let clients = self.clients.min(available - 2 * before_hello - tunnels);
         NodeLimits { clients, before_hello, tunnels, http_connections, ..self }
     }
 }
@@ -260,8 +262,8 @@ mod tests {
     fn buffers_shrink_with_the_budget_down_to_two_frames() {
         let limits = |mebibytes: u64| {
             let settings = MemorySettings { budget: Some(mebibytes << 20), ..MemorySettings::default() };
-            let it = NodeLimits::default().within_memory(settings);
-            (it.request_bytes >> 20, it.partial_bytes >> 20, it.mailbox_bytes >> 20, it.clients)
+            let reduced = NodeLimits::default().within_memory(settings);
+            (reduced.request_bytes >> 20, reduced.partial_bytes >> 20, reduced.mailbox_bytes >> 20, reduced.clients)
         };
         assert_eq!([5_120, 512, 64].map(limits), [(256, 128, 64, 12_000), (25, 12, 8, 2_184), (8, 8, 8, 273)]);
     }

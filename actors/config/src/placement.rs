@@ -13,7 +13,7 @@ use super::{Group, SettingsError, raw};
 /// The default number of shards. More than there are groups, so that shards can move to groups that are added later.
 const SHARDS: usize = 64;
 
-/// A range of accounts and its group, with their positions in the text.
+/// A range of accounts and its group.
 struct Owned {
     range: AccountRange,
     group: GroupId,
@@ -202,7 +202,9 @@ fn shards_file(text: &str, origin: &str, groups: &[Group]) -> Result<Vec<Owned>,
 /// Reads the range and the group in a line of a shard file.
 pub fn shards_row(line: &str) -> Option<((u128, u128), GroupId)> {
     let mut cells = line.splitn(3, ',').map(str::trim);
-    let (_, group, range) = (cells.next()?, cells.next()?, cells.next()?);
+    let _shard = cells.next()?;
+    let group = cells.next()?;
+    let range = cells.next()?;
     let group = group.trim_matches('"').trim_start_matches(['g', 'G', 'c', 'C']).parse().ok().map(GroupId)?;
     let inner = range.trim_matches(['"', '[', ']', '(', ')', ' ']);
     let (first, last) = ["..", "-", ":", ","].into_iter().find_map(|separator| inner.split_once(separator))?;

@@ -1,4 +1,4 @@
-//! An existing cluster's settings: its founding record, plus its current nodes and groups.
+//! An existing cluster's settings: its bootstrap record, plus its current nodes and groups.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,41 +11,53 @@ use super::http::Http;
 use super::{Group, Node, OwnAddresses, Settings, SettingsError, Source, check, shape, tls};
 
 impl Settings {
-    /// The settings for a cluster that exists: what never changes as in its `founding`, the nodes and groups of its `map`,
-    /// both found at `place`, and the rest as configured. The only warnings are about differences.
+    /// The settings for an existing cluster. The immutable ones come from its `bootstrap` record, and the nodes and
+    /// groups from its `map`; both were found at `location`. The rest is as configured. The only warnings are about
+    /// differences.
     ///
     /// # Errors
     /// If this is the configuration of another cluster.
     pub fn joined(
         self,
         id: ClusterId,
-        founding: &str,
+        bootstrap: &str,
         map: ClusterMap,
-        place: &str,
+        location: &str,
     ) -> Result<Settings, SettingsError> {
         let wrong = |message: String| Err(SettingsError { origin: self.origin.clone(), at: None, message });
         // It has addresses but no [tls], which `parse` would refuse.
-        let founded = check::settings(&Source { text: founding, origin: place })?;
-        if founded.name != self.name {
+        let stored = check::settings(&Source { text: bootstrap, origin: location })?;
+        if stored.name != self.name {
             return wrong(format!(
-                "this is the configuration of cluster `{}`, but {place} belongs to cluster `{}`",
-                self.name, founded.name
+                "this is the configuration of cluster `{}`, but {location} belongs to cluster `{}`",
+                self.name, stored.name
             ));
         }
         if let Some(own) = self.id.filter(|own| *own != id) {
-            return wrong(format!("this is the configuration of cluster {own}, but {place} belongs to cluster {id}"));
-        }
-        if self.is_restored() && self.restore != founded.restore {
             return wrong(format!(
-                "{place} belongs to cluster {id}, which was not created with this [restore]; a restore needs empty data directories"
+                "this is the configuration of cluster {own}, but {location} belongs to cluster {id}"
             ));
         }
+        if self.is_restored() && self.restore != stored.restore {
+            return wrong(format!(
+                "{location} belongs to cluster {id}, which was not created with this [restore]; a restore needs empty data directories"
+            ));
+        }
+
         let written = self.shape();
-        let Settings { founded, map: shards, limits, accounts, initial_balance, restore, .. } = founded;
-        let joined =
-            Settings { id: Some(id), founded, map: shards, limits, accounts, initial_balance, restore, ..self }
-                .with_map(map);
-        let warnings = joined.ignored(&written, place).into_iter().chain(joined.missing_read_only()).collect();
+        let Settings { founded: initial_map, map: shards, limits, accounts, initial_balance, restore, .. } = stored;
+        let joined = Settings {
+            id: Some(id),
+            founded: initial_map,
+            map: shards,
+            limits,
+            accounts,
+            initial_balance,
+            restore,
+            ..self
+        }
+        .with_map(map);
+        let warnings = joined.ignored(&written, location).into_iter().chain(joined.missing_read_only()).collect();
         Ok(Settings { warnings, ..joined })
     }
 
@@ -60,7 +72,7 @@ impl Settings {
     }
 
     /// The warning about a configuration with the shape `written`, unless it describes the cluster as it was or is.
-    fn ignored(&self, written: &str, place: &str) -> Option<String> {
+    fn ignored(&self, written: &str, location: &str) -> Option<String> {
         // A configuration may list any of the cluster's nodes, for their addresses.
         let is_known = |line: &&str| self.present.nodes.iter().any(|fact| *line == format!("node {}", fact.node));
         // The default nodes of the placement group change with those, and with zones.
@@ -75,12 +87,13 @@ impl Settings {
         (!then.is_empty() && !now.is_empty()).then(|| {
             format!(
                 "only addresses, zones, [tls], [timers], [storage], [log], [metrics], [http], [chaos] and some [limits] can change after \
-                 the cluster was created. {place} has other settings, which stay in force (- in force, + ignored):\n{now}"
+                 the cluster was created. {location} has other settings, which stay in force (- in force, + ignored):\n{now}"
             )
         })
     }
 
-    /// The newest known cluster map: that of the founding, unless the settings are [joined](Settings::joined).
+    /// The newest known cluster map: the initial one, unless these are the settings of an [existing
+    /// cluster](Settings::joined).
     pub fn cluster_map(&self) -> &ClusterMap {
         &self.present
     }
@@ -96,7 +109,7 @@ impl Settings {
         Settings { present, ..self }.derived()
     }
 
-    /// The settings for a new cluster with this id, and the nodes and groups with which this one was founded.
+    /// The settings for a new cluster with this id, and this one's initial nodes and groups.
     #[must_use]
     pub fn founded_again(self, id: ClusterId) -> Settings {
         let mut map = self.founded.clone();
@@ -107,11 +120,14 @@ impl Settings {
         self.with_id(id).with_map(map)
     }
 
+    /// Recomputes `nodes` and `groups` from the current map.
     pub(super) fn derived(mut self) -> Settings {
         let address = |node, known: &String| self.listed_address(node).unwrap_or(known).to_owned();
-        let nodes = self.present.present_nodes().map(|it| Node { id: it.node, address: address(it.node, &it.address) });
+        let nodes =
+            self.present.present_nodes().map(|fact| Node { id: fact.node, address: address(fact.node, &fact.address) });
         self.nodes = nodes.collect();
-        self.groups = self.present.data_groups().map(|it| Group { id: it.group, nodes: it.voters.clone() }).collect();
+        self.groups =
+            self.present.data_groups().map(|fact| Group { id: fact.group, nodes: fact.voters.clone() }).collect();
         self
     }
 
@@ -120,8 +136,8 @@ impl Settings {
         self.listed.iter().find(|listed| listed.id == node).map(|listed| listed.address.as_str())
     }
 
-    /// The settings of one node. Its address is that on its command line, else the one that it has published last, else the
-    /// configured one. Unchanged if it has none.
+    /// The settings of one node. Its address is that on its command line, else the one that it has published last, else
+    /// the configured one. Unchanged if it has none.
     ///
     /// # Errors
     /// If the node would accept plain connections from the network, and the configuration does not allow that.
@@ -135,7 +151,9 @@ impl Settings {
                 format!("{id} stays at {address}, where it ran last; to move it, start it with --address {listed}");
             self.warnings.push(warning);
         }
-        if is_loopback(address) && self.present.present_nodes().any(|it| it.node != id && !is_loopback(&it.address)) {
+        if is_loopback(address)
+            && self.present.present_nodes().any(|fact| fact.node != id && !is_loopback(&fact.address))
+        {
             self.warnings
                 .push(format!("nodes on other machines cannot reach {id} at {address}: start it with --address"));
         }
@@ -153,8 +171,8 @@ impl Settings {
         Settings { listed: Vec::new(), zones: BTreeMap::new(), ..self }.derived()
     }
 
-    /// The settings for a node without a configuration, from `text`, that of another node: the same timers, limits and TLS
-    /// mode, but nothing that belongs to the other machine, and no fault injection.
+    /// The settings for a node without a configuration, from `text`, that of another node: the same timers, limits and
+    /// TLS mode, but nothing that belongs to the other machine, and no fault injection.
     ///
     /// # Errors
     /// If the text is invalid.
@@ -174,27 +192,27 @@ impl Settings {
     /// A complete `cluster.toml` with the nodes, addresses, zones and members that the cluster has now.
     pub fn export(&self) -> String {
         let groups = self.present.data_groups();
-        let read_only: Vec<_> = groups.flat_map(|it| it.read_only.iter().map(|node| (it.group, *node))).collect();
+        let read_only: Vec<_> = groups.flat_map(|fact| fact.read_only.iter().map(|node| (fact.group, *node))).collect();
         shape::to_toml(&self.clone().without_addresses().as_it_is(), &read_only)
     }
 
-    /// The settings of a cluster that is founded with the present nodes, voters and owners.
+    /// The settings that would bootstrap a cluster with the current nodes, voters and owners.
     fn as_it_is(&self) -> Settings {
         let groups = self.present.data_groups().map(|fact| {
             // A configuration has at most one witness, after the other nodes.
             let (mut witnesses, mut nodes): (Vec<_>, Vec<_>) =
-                fact.voters.iter().partition(|it| fact.witnesses.contains(it));
+                fact.voters.iter().partition(|node| fact.witnesses.contains(node));
             witnesses.truncate(1);
             nodes.extend(&witnesses);
             GroupFact::founding(fact.group, nodes, witnesses)
         });
         let placement =
-            self.present.placement_group().map(|it| GroupFact::founding_placement(it.group, it.voters.clone()));
+            self.present.placement_group().map(|fact| GroupFact::founding_placement(fact.group, fact.voters.clone()));
         let nodes = self.nodes.iter().map(|node| (node.id, node.address.clone()));
-        let founded = ClusterMap::founding(nodes, groups.chain(placement));
+        let initial_map = ClusterMap::founding(nodes, groups.chain(placement));
         let zones = self.present.present_nodes().filter_map(|fact| Some((fact.node, fact.zone.clone()?))).collect();
         let mut map = self.map.clone();
         map.learn(self.present.owners.iter().copied());
-        Settings { founded, map, zones, listed: self.nodes.clone(), ..self.clone() }
+        Settings { founded: initial_map, map, zones, listed: self.nodes.clone(), ..self.clone() }
     }
 }

@@ -1,4 +1,4 @@
-//! `[restore]`: a cluster that is founded without data, and gets it from a backup.
+//! `[restore]`: a cluster that is bootstrapped without data, and gets it from a backup.
 
 use drachma_protocol::ids::ClusterId;
 use drachma_protocol::message::changes::StreamOrigin;
@@ -12,16 +12,17 @@ use super::{Settings, SettingsError, Source, placement, raw, shape};
 /// How the lines of a restore begin in a shape.
 pub(super) const RESTORED: &str = "restored";
 
-/// Where a cluster's data comes from. Part of the founding.
+/// Where a cluster's data comes from. Part of the bootstrap record.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Restore {
-    /// The clusters from which it descends, each with its cut; that of the backup is the last. Empty without `[restore]`.
+    /// The clusters from which it descends, each with its cut; that of the backup is the last. Empty without
+    /// `[restore]`.
     pub(super) ancestors: Vec<(ClusterId, Timestamp)>,
     /// Tells two restores of one cut apart.
     nonce: String,
 }
 
-/// The first users of a restored cluster. They are no part of its founding, and nodes do not pass them on.
+/// The first users of a restored cluster. They are not part of its bootstrap record, and nodes do not pass them on.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RestoredUsers {
     /// The text of its first access list.
@@ -77,7 +78,7 @@ impl Restore {
 
     /// Its table in `cluster.toml`, if it has one.
     pub(super) fn table(&self) -> String {
-        let mut cuts: Vec<_> = self.cuts().map(|cut| format!("\"{cut}\"")).into_iter().collect();
+        let mut cuts: Vec<_> = self.cuts().map(|cut| format!("\"{cut}\"")).collect();
         let Some(cut) = cuts.pop() else { return String::new() };
         format!("\n[restore]\ncut = {cut}\nancestors = [{}]\nnonce = \"{}\"\n", cuts.join(", "), self.nonce)
     }
@@ -94,8 +95,8 @@ impl Settings {
         !self.restore.ancestors.is_empty()
     }
 
-    /// The `cluster.toml` of a new cluster with these nodes and groups, for the backup of `cluster` up to `cut`. It has the backup's
-    /// layout (hazard B16), with the shards spread evenly. `nonce` should be random.
+    /// The `cluster.toml` of a new cluster with these nodes and groups, for the backup of `cluster` up to `cut`. It has
+    /// the backup's layout, with the shards spread evenly. `nonce` should be random.
     ///
     /// # Panics
     /// If the layout is invalid.

@@ -13,8 +13,8 @@ use super::{Fsync, Settings};
 /// How the line of the placement group begins in a shape.
 pub(super) const PLACEMENT_GROUP: &str = "placement group";
 
-/// What never changes after the founding, with one fact per line, independent of the order in the file. `cluster init`
-/// requires the same on all nodes.
+/// The settings that are fixed at bootstrap, with one fact per line, independent of the order in the file.
+/// `cluster init` requires the same on all nodes.
 pub(super) fn shape(settings: &Settings) -> String {
     let mut lines = vec![format!("cluster {}", settings.name)];
     lines.extend(settings.founded.nodes.iter().map(|fact| format!("node {}", fact.node)));
@@ -47,17 +47,17 @@ pub(super) fn shape(settings: &Settings) -> String {
 }
 
 /// The lines in which two shapes differ: `-` for the old, `+` for the new one. Empty if they are equal.
-pub fn difference(was: &str, is: &str) -> String {
+pub fn difference(before: &str, after: &str) -> String {
     let lines = |text: &'_ str| -> BTreeSet<String> { text.lines().map(str::to_owned).collect() };
-    let old = lines(was);
-    let new = lines(is);
-    let gone = was.lines().filter(|line| !new.contains(*line)).map(|line| format!("  - {line}\n"));
-    let come = is.lines().filter(|line| !old.contains(*line)).map(|line| format!("  + {line}\n"));
-    gone.chain(come).collect()
+    let old = lines(before);
+    let new = lines(after);
+    let removed = before.lines().filter(|line| !new.contains(*line)).map(|line| format!("  - {line}\n"));
+    let added = after.lines().filter(|line| !old.contains(*line)).map(|line| format!("  + {line}\n"));
+    removed.chain(added).collect()
 }
 
-/// A complete `cluster.toml` of the effective settings, with these read-only members. Nodes store it, and must still read it after
-/// going back to an earlier version: so a new key is only written if it differs from its default.
+/// A complete `cluster.toml` of the effective settings, with these read-only members. Nodes store it, and must still
+/// read it after going back to an earlier version: so a new key is only written if it differs from its default.
 pub(super) fn to_toml(settings: &Settings, read_only: &[(GroupId, NodeId)]) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
@@ -65,8 +65,8 @@ pub(super) fn to_toml(settings: &Settings, read_only: &[(GroupId, NodeId)]) -> S
     text
 }
 
-/// A `cluster.toml` of what never changes after the founding. Data directories keep it, so later versions must read it
-/// with the same meaning: a key that is added later and absent here must have the value that clusters had before.
+/// A `cluster.toml` of the settings that are fixed at bootstrap. Data directories keep it, so later versions must read
+/// it with the same meaning: a key that is added later and absent here must have the value that clusters had before.
 pub(super) fn founding(settings: &Settings) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
@@ -125,8 +125,8 @@ fn write_founding(
     Ok(())
 }
 
-/// Writes the first nodes, and if `whole` also the others that the configuration lists. Addresses may change, but every node
-/// needs one.
+/// Writes the first nodes, and if `whole` also the others that the configuration lists. Addresses may change, but every
+/// node needs one.
 fn write_nodes(out: &mut String, settings: &Settings, whole: bool) -> std::fmt::Result {
     let is_taken = |address: &String| settings.listed.iter().any(|node| node.address == *address);
     // A configured node may have the address of a first one that is gone, and addresses must differ.

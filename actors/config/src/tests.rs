@@ -327,13 +327,13 @@ fn small_tables_are_only_for_tests() {
 /// Data directories keep this text, so it must always be read with the same meaning.
 #[test]
 fn the_founding_of_a_cluster_means_the_same_in_every_version() {
-    let founding = "[cluster]\nname = \"old\"\n\n[[node]]\nid = \"n1\"\naddress = \"127.0.0.1:7101\"\n\n\
+    let bootstrap = "[cluster]\nname = \"old\"\n\n[[node]]\nid = \"n1\"\naddress = \"127.0.0.1:7101\"\n\n\
         [[group]]\nid = \"g1\"\nnodes = [\"n1\"]\n\n[[group]]\nid = \"g2\"\nnodes = [\"n1\"]\n\n\
         [placement]\nnodes = [\"n1\"]\nmode = \"hash\"\nshards = 5\nlocality_bits = 3\n\n\
         [data_set]\naccounts = 7\ninitial_balance = \"10\"\n\n\
         [limits]\nwaiting = 1\nsessions = 2\nsession_lifetime = \"3s\"\nin_doubt_per_group = 4\n";
-    let settings = Settings::parse(founding, "data/n1").unwrap();
-    assert_eq!(settings.founding(), founding);
+    let settings = Settings::parse(bootstrap, "data/n1").unwrap();
+    assert_eq!(settings.founding(), bootstrap);
     assert_eq!(settings.shard_map().owners, [1, 1, 1, 2, 2].map(GroupId));
     assert_eq!(
         settings.shape(),
@@ -365,8 +365,8 @@ fn settings_survive_being_written_and_read_again() {
         let settings = small(more).unwrap();
         let again = Settings::parse(&settings.to_toml(), "again").unwrap_or_else(|error| panic!("{more}: {error}"));
         assert_eq!(again.to_toml(), settings.to_toml());
-        let founded = Settings::parse(&settings.founding(), "founding").unwrap();
-        assert_eq!(founded.shape(), settings.shape());
+        let initial_map = Settings::parse(&settings.founding(), "founding").unwrap();
+        assert_eq!(initial_map.shape(), settings.shape());
         assert_eq!(again.shape(), settings.shape());
         assert_eq!(again.log(), settings.log());
         let of = |s: &Settings| format!("{:?}", s.node_config(NodeId(1), "d".into()));

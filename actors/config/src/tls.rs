@@ -14,7 +14,7 @@ const ACCESS: &str = "access.toml";
 pub enum TlsMode {
     /// Only plain ones, on which any caller may do anything.
     Off,
-    /// Plain ones and TLS, while a cluster changes over.
+    /// Plain ones and TLS, while a cluster switches to TLS.
     Both,
     /// Only TLS.
     Required,
@@ -124,8 +124,8 @@ impl Settings {
         self
     }
 
-    /// The TLS settings of a node, if `data` contains its data directory. Unless `[tls] dir` is set, an `access.toml` beside a
-    /// named identity file counts, so that one mounted secret can hold both.
+    /// The TLS settings of a node, if `data` contains its data directory. Unless `[tls] dir` is set, an `access.toml`
+    /// beside a named identity file counts, so that one mounted secret can hold both.
     pub fn tls_config(&self, node: NodeId, data: &Path) -> Option<TlsConfig> {
         let directory = self.tls_dir(data);
         let beside = self.tls.identity.as_ref().map(|file| file.with_file_name(ACCESS));

@@ -19,9 +19,10 @@ pub fn zone(text: &str) -> Result<String, String> {
 }
 
 impl Settings {
-    /// Warnings about the layout in the [cluster map](Settings::cluster_map): a majority in one zone, too few shards, or a node
-    /// without a replica. The configured zones count, because the nodes publish them with their next start. They are not among
-    /// the [warnings](Settings::warnings) that every command prints: a spare has no replica, and the number of shards is final.
+    /// Warnings about the layout in the [cluster map](Settings::cluster_map): a majority in one zone, too few shards,
+    /// or a node without a replica. The configured zones count, because the nodes publish them with their next start.
+    /// They are not among the [warnings](Settings::warnings) that every command prints: a spare has no replica, and the
+    /// number of shards is final.
     pub fn layout_warnings(&self) -> Vec<String> {
         let map = self.with_zones(self.present.clone());
         let crowded = map.open_groups().filter_map(|fact| {

@@ -16,8 +16,8 @@ use super::{GatewayActor, Question};
 use crate::shell::blocking;
 
 impl GatewayActor {
-    /// Handles a call about the access list, and refuses users while that is outdated. Returns any other request, and a
-    /// change that the placer shall log.
+    /// Handles a call about the access list, and refuses users while that list is outdated. Returns the request if it
+    /// still has to be routed: any other call, or a change for the placer to log.
     pub(super) fn intercept_access(
         &mut self,
         (origin, mut request): (Origin, Request),
@@ -39,7 +39,11 @@ impl GatewayActor {
                 Ok(false) => Ok(OperatorAnswer::Catalog(CatalogDone { result: CatalogResult::Invalid(Nothing {}) })),
                 Err(why) => Err(why),
             },
-            Call::Operator(OperatorCall::Deny(call)) => Err(self.deny(origin, &call.denial, by, ctx).err()?),
+            Call::Operator(OperatorCall::Deny(call)) => match self.deny(origin, &call.denial, by, ctx) {
+                // The response follows once the denial is durable.
+                Ok(()) => return None,
+                Err(why) => Err(why),
+            },
             _ => return Some(request),
         };
         let answer = answer.unwrap_or_else(|why| OperatorAnswer::AccessRefused(AccessRefusal { why }));
@@ -65,7 +69,7 @@ impl GatewayActor {
     }
 
     fn access_page(&self, with_text: bool, by: &Grant) -> AccessPage {
-        // Only once the map has it does the node pass it on, and notice its loss.
+        // Report a list only once the saved map names it: only then does the node pass it on, and notice its loss.
         let list = self.about.keeper.access_list().filter(|list| self.about.view.map().access == Some(list.version));
         let page = AccessPage {
             has_list: self.about.keeper.knows_of_access_list(),
@@ -86,10 +90,10 @@ impl GatewayActor {
         }
     }
 
-    /// Whether a change replaces the list by which this node has judged its caller. Otherwise a revoked admin could name the number
-    /// of the list that revokes it.
+    /// Whether a change is based on the list that this node has authorized its caller with. Without this check, a
+    /// revoked admin could overwrite the list that revokes them by naming its number.
     fn check_list(&self, origin: Origin, group: GroupId, call: &mut SetAccessCall) -> Result<bool, String> {
-        // Without TLS every caller has all rights. That is how a cluster gets its list before it changes over.
+        // Without TLS every caller has all rights. That is how a cluster gets its list before it switches to TLS.
         if self.about.security.is_some() {
             self.check_change(origin, |rules, caller| rules.check_list(&call.text, caller))?;
         }
@@ -117,7 +121,7 @@ impl GatewayActor {
         let log = self.log.clone();
         let text = denial.to_string();
         let by = by.clone();
-        for security in self.about.security.iter() {
+        if let Some(security) = &self.about.security {
             security.deny([denial.clone()]);
         }
         let saved = async move { blocking(&log, move |log| log.save_denial(text)).await };

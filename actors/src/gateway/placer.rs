@@ -19,7 +19,7 @@ impl Handler<PlacerCalls> for GatewayActor {
         self.gauge.handled(bytes);
         self.begin_own_turn();
         for (from, call) in calls {
-            // By the draft, so that a slow disk does not keep out a new member.
+            // Check against the draft map, so that a slow disk does not lock out a new member.
             let Some(origin) = call.admit(&self.about.keeper.draft(), from, group) else {
                 self.about.counters.placer_calls_refused.bump();
                 continue;

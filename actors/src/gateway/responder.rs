@@ -4,7 +4,7 @@ use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::Call;
 use drachma_protocol::message::operator::OperatorCall;
 
-/// Who responds to a call.
+/// The component that responds to a call.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Responder {
     /// A role of the request's group.

@@ -178,7 +178,7 @@ fn the_placement_group_shares_the_main_thread_and_serves_only_operators() {
     let mut client = node.client();
     let refused = Response::refused(Why::WrongNode);
     let [status, close] =
-        [OperatorCall::LeaderStatus, OperatorCall::Close].map(|it| Call::Operator(it(NoArguments {})));
+        [OperatorCall::LeaderStatus, OperatorCall::Close].map(|variant| Call::Operator(variant(NoArguments {})));
     for (call, response) in [(status, sized(1)), (close, refused.clone()), (read(1), refused)] {
         client.request(1, 7, call);
         assert_eq!(client.response(), (1, response));

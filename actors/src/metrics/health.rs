@@ -24,27 +24,30 @@ pub(super) fn label(name: &'static str, value: Option<impl ToString>) -> (&'stat
 
 impl Snapshot {
     pub(super) fn health(&self, writer: &mut Writer<'_>) -> fmt::Result {
-        let problems = self
-            .problems
-            .iter()
-            .map(|it| (vec![label("kind", Some(&it.kind)), label("group", it.group), label("peer", it.peer)], 1.0));
+        let problems = self.problems.iter().map(|problem| {
+            (vec![label("kind", Some(&problem.kind)), label("group", problem.group), label("peer", problem.peer)], 1.0)
+        });
         let problems: Vec<Row> = problems.collect();
         writer.gauges(("problem", "1 while the node has a problem of this kind"), borrowed(&problems))?;
         let links = self.vitals.links.iter().map(|(peer, is_up)| (vec![label("peer", Some(peer))], flag(*is_up)));
         let links: Vec<Row> = links.collect();
         writer.gauges(("link_up", "1 if this node's connection to a peer is up"), borrowed(&links))?;
         let space = |bytes: fn(Space) -> u64| self.vitals.space.map(|space| (Labels::new(), bytes(space) as f64));
-        writer.gauges(("disk_free_bytes", "Free space on the disk of the data directory"), space(|it| it.free))?;
-        writer.gauges(("disk_size_bytes", "Size of the disk of the data directory"), space(|it| it.total))?;
-        writer.gauges(("log_size_bytes", "Size of the log on disk"), space(|it| it.log))?;
-        let memory =
-            |bytes: fn(&MemoryStatus) -> u64| self.vitals.memory.as_ref().map(|it| (Labels::new(), bytes(it) as f64));
-        writer.gauges(("memory_budget_bytes", "The node's memory budget: [limits] memory"), memory(|it| it.budget))?;
+        writer.gauges(("disk_free_bytes", "Free space on the disk of the data directory"), space(|disk| disk.free))?;
+        writer.gauges(("disk_size_bytes", "Size of the disk of the data directory"), space(|disk| disk.total))?;
+        writer.gauges(("log_size_bytes", "Size of the log on disk"), space(|disk| disk.log))?;
+        let memory = |bytes: fn(&MemoryStatus) -> u64| {
+            self.vitals.memory.as_ref().map(|status| (Labels::new(), bytes(status) as f64))
+        };
+        writer.gauges(
+            ("memory_budget_bytes", "The node's memory budget: [limits] memory"),
+            memory(|status| status.budget),
+        )?;
         writer.gauges(
             ("memory_used_bytes", "Resident memory that counts against the budget"),
-            memory(|it| it.resident),
+            memory(|status| status.resident),
         )?;
-        let erased = self.vitals.erasure.as_ref().map(|it| (Labels::new(), seconds(it.before.0)));
+        let erased = self.vitals.erasure.as_ref().map(|erasure| (Labels::new(), seconds(erasure.before.0)));
         let help = "The node's files have no value of a key that was replaced before this Unix time";
         writer.gauges(("erased_before_seconds", help), erased)?;
         let stalled = [(Labels::new(), seconds(self.vitals.stalled.0))];
@@ -58,18 +61,18 @@ impl Snapshot {
             let parts = [(None, &self.vitals.damage)].into_iter().chain(replicas);
             parts.map(|(group, damage)| (vec![label("group", group)], value(damage) as f64)).collect()
         };
-        writer.counters(("damage_found", "Files found damaged or missing"), borrowed(&rows(|it| it.found)))?;
-        writer.counters(("damage_repaired", "Damaged files repaired"), borrowed(&rows(|it| it.repaired)))?;
-        writer.gauges(("damage_open", "Holes that are not repaired yet"), borrowed(&rows(|it| it.open)))?;
+        writer.counters(("damage_found", "Files found damaged or missing"), borrowed(&rows(|damage| damage.found)))?;
+        writer.counters(("damage_repaired", "Damaged files repaired"), borrowed(&rows(|damage| damage.repaired)))?;
+        writer.gauges(("damage_open", "Holes that are not repaired yet"), borrowed(&rows(|damage| damage.open)))?;
         let passes = |value: fn(&PassStatus) -> f64| {
-            let passes = self.scrub.iter().flat_map(|it| [("log", &it.log), ("history", &it.history)]);
+            let passes = self.scrub.iter().flat_map(|scrub| [("log", &scrub.log), ("history", &scrub.history)]);
             passes.map(move |(files, pass)| (vec![("files", files)], value(pass)))
         };
         let help = "Time since the scrubber began its last complete pass";
-        writer.gauges(("scrub_age_seconds", help), passes(|it| seconds(it.age.0)))?;
+        writer.gauges(("scrub_age_seconds", help), passes(|pass| seconds(pass.age.0)))?;
         let help = "Time within which the scrubber should find damage";
-        writer.gauges(("scrub_period_seconds", help), passes(|it| seconds(it.period.0)))?;
-        writer.counters(("scrub_read_bytes", "Bytes that the scrubber has read"), passes(|it| it.bytes as f64))
+        writer.gauges(("scrub_period_seconds", help), passes(|pass| seconds(pass.period.0)))?;
+        writer.counters(("scrub_read_bytes", "Bytes that the scrubber has read"), passes(|pass| pass.bytes as f64))
     }
 
     pub(super) fn outcomes(&self, writer: &mut Writer<'_>) -> fmt::Result {

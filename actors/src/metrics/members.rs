@@ -7,7 +7,7 @@ use drachma_protocol::model::Members;
 
 use super::{Labels, Snapshot, Writer, flag};
 
-/// What a node is in its group.
+/// A node's kind of membership in its group.
 fn kind(members: &Members, node: NodeId) -> &'static str {
     match members.voter(node) {
         Some(voter) if voter.incarnation.is_witness() => "witness",
@@ -40,22 +40,25 @@ impl Snapshot {
             })
         });
         writer.gauges(("members", "On the leader: replicas of the group, by kind"), counts)?;
-        let changing = led.iter().map(|(group, it, _)| (vec![("group", group.as_str())], flag(!it.is_settled())));
+        let changing =
+            led.iter().map(|(group, members, _)| (vec![("group", group.as_str())], flag(!members.is_settled())));
         writer.gauges(("members_changing", "On the leader: 1 while a change of members is in progress"), changing)?;
         let followers = led.iter().flat_map(|(group, members, followers)| {
-            followers.iter().map(move |it| (group, it.node.to_string(), kind(members, it.node), it))
+            followers
+                .iter()
+                .map(move |follower| (group, follower.node.to_string(), kind(members, follower.node), follower))
         });
         let followers: Vec<_> = followers.collect();
-        let rows = followers.iter().map(|(group, node, kind, it)| {
-            (vec![("group", group.as_str()), ("member", node.as_str()), ("kind", *kind)], it)
+        let rows = followers.iter().map(|(group, node, kind, follower)| {
+            (vec![("group", group.as_str()), ("member", node.as_str()), ("kind", *kind)], follower)
         });
-        let lags = rows.clone().map(|(labels, it)| (labels, it.lag as f64));
+        let lags = rows.clone().map(|(labels, follower)| (labels, follower.lag as f64));
         writer.gauges(("member_lag_entries", "On the leader: chosen entries that a replica lacks"), lags)?;
-        let heard = rows.map(|(labels, it)| (labels, flag(it.is_heard)));
+        let heard = rows.map(|(labels, follower)| (labels, flag(follower.is_heard)));
         writer.gauges(("member_up", "On the leader: 1 if a replica has responded recently"), heard)
     }
 
-    /// Only on a node with a witness.
+    /// The length of each witness's log on this node.
     pub(super) fn witness(&self, writer: &mut Writer<'_>) -> fmt::Result {
         let kept = self.groups.iter().filter_map(|(group, view)| {
             let replica = view.replica.as_ref().filter(|replica| replica.witness)?;

@@ -117,8 +117,12 @@ impl Writer<'_> {
     }
 
     /// Writes a counter; its name gets the suffix `_total`.
-    fn counters<'a>(&mut self, what: (&str, &str), rows: impl IntoIterator<Item = (Labels<'a>, f64)>) -> fmt::Result {
-        self.rows(what, MetricType::Counter, rows, |metric, (labels, value)| {
+    fn counters<'a>(
+        &mut self,
+        descriptor: (&str, &str),
+        rows: impl IntoIterator<Item = (Labels<'a>, f64)>,
+    ) -> fmt::Result {
+        self.rows(descriptor, MetricType::Counter, rows, |metric, (labels, value)| {
             if labels.is_empty() {
                 metric.encode_counter::<NoLabelSet, f64, f64>(&value, None)
             } else {
@@ -127,8 +131,12 @@ impl Writer<'_> {
         })
     }
 
-    fn gauges<'a>(&mut self, what: (&str, &str), rows: impl IntoIterator<Item = (Labels<'a>, f64)>) -> fmt::Result {
-        self.rows(what, MetricType::Gauge, rows, |metric, (labels, value)| {
+    fn gauges<'a>(
+        &mut self,
+        descriptor: (&str, &str),
+        rows: impl IntoIterator<Item = (Labels<'a>, f64)>,
+    ) -> fmt::Result {
+        self.rows(descriptor, MetricType::Gauge, rows, |metric, (labels, value)| {
             if labels.is_empty() {
                 metric.encode_gauge(&value)
             } else {
@@ -139,10 +147,10 @@ impl Writer<'_> {
 
     fn histograms<'a>(
         &mut self,
-        what: (&str, &str),
+        descriptor: (&str, &str),
         rows: impl IntoIterator<Item = (Labels<'a>, Times)>,
     ) -> fmt::Result {
-        self.rows(what, MetricType::Histogram, rows, |metric, (labels, times)| {
+        self.rows(descriptor, MetricType::Histogram, rows, |metric, (labels, times)| {
             let Times { sum, count, buckets } = times;
             if labels.is_empty() {
                 metric.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
@@ -240,22 +248,24 @@ impl Snapshot {
         }
         let used = [(Labels::new(), value("log_segments_used") as f64)];
         writer.gauges(("log_segments_used", "Log segments on disk that are still needed"), used)?;
-        let room = [(Labels::new(), self.log_credit as f64)];
-        writer.gauges(("log_queue_free_bytes", "Free bytes in the log's queue"), room)
+        let free = [(Labels::new(), self.log_credit as f64)];
+        writer.gauges(("log_queue_free_bytes", "Free bytes in the log's queue"), free)
     }
 
     fn snapshots(&self, writer: &mut Writer<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&SnapshotState) -> f64);
         const ROWS: [Row; 5] = [
-            ("snapshot_entries", "Entries covered by the last snapshot; 0 if there is none", |it| it.slot.0 as f64),
-            ("snapshot_bytes", "Size of the last snapshot", |it| it.bytes as f64),
+            ("snapshot_entries", "Entries covered by the last snapshot; 0 if there is none", |state| {
+                state.slot.0 as f64
+            }),
+            ("snapshot_bytes", "Size of the last snapshot", |state| state.bytes as f64),
             (
                 "snapshot_seconds",
                 "Time taken to write the last snapshot; 0 if it was written before this start",
-                |it| it.took.as_secs_f64(),
+                |state| state.took.as_secs_f64(),
             ),
-            ("snapshot_writing", "1 while a snapshot is being written", |it| flag(it.writing)),
-            ("snapshots_total", "Snapshots written", |it| it.written as f64),
+            ("snapshot_writing", "1 while a snapshot is being written", |state| flag(state.writing)),
+            ("snapshots_total", "Snapshots written", |state| state.written as f64),
         ];
         let groups: Vec<String> = self.snapshots.iter().map(|(group, _)| group.to_string()).collect();
         ROWS.into_iter().try_for_each(|(name, help, value)| {
@@ -283,35 +293,37 @@ impl Snapshot {
     fn by_group<T>(
         &self,
         writer: &mut Writer<'_>,
-        what: (&str, &str),
+        descriptor: (&str, &str),
         of: fn(&GroupView) -> Option<&T>,
         value: fn(&T) -> f64,
     ) -> fmt::Result {
         let rows = self.groups.iter().filter_map(|(group, view)| Some((group.to_string(), value(of(view)?))));
         let rows: Vec<(String, f64)> = rows.collect();
         let rows = rows.iter().map(|(group, value)| (vec![("group", group.as_str())], *value));
-        match what.0.strip_suffix("_total") {
-            Some(name) => writer.counters((name, what.1), rows),
-            None => writer.gauges(what, rows),
+        match descriptor.0.strip_suffix("_total") {
+            Some(name) => writer.counters((name, descriptor.1), rows),
+            None => writer.gauges(descriptor, rows),
         }
     }
 
     fn leaders(&self, writer: &mut Writer<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&LeaderStatus) -> f64);
         const ROWS: [Row; 7] = [
-            ("leader", "1 if this node leads the group and serves requests", |it| {
-                flag(it.phase == LeaderPhase::Serving)
+            ("leader", "1 if this node leads the group and serves requests", |leader| {
+                flag(leader.phase == LeaderPhase::Serving)
             }),
-            ("no_quorum", "1 if this node cannot reach a quorum of the group", |it| flag(it.no_quorum)),
+            ("no_quorum", "1 if this node cannot reach a quorum of the group", |leader| flag(leader.no_quorum)),
             (
                 "differing_replicas",
                 "On the leader: replicas whose state differs from the others; writing has stopped",
-                |it| it.differ.len() as f64,
+                |leader| leader.differ.len() as f64,
             ),
-            ("ballot_round", "Round of the highest ballot known", |it| it.ballot.round as f64),
-            ("elections_total", "Elections that this node started for lack of a leader", |it| it.elections as f64),
-            ("waiting_commands", "Commands waiting to be proposed", |it| it.waiting as f64),
-            ("in_flight_entries", "Entries proposed and not yet chosen", |it| it.in_flight as f64),
+            ("ballot_round", "Round of the highest ballot known", |leader| leader.ballot.round as f64),
+            ("elections_total", "Elections that this node started for lack of a leader", |leader| {
+                leader.elections as f64
+            }),
+            ("waiting_commands", "Commands waiting to be proposed", |leader| leader.waiting as f64),
+            ("in_flight_entries", "Entries proposed and not yet chosen", |leader| leader.in_flight as f64),
         ];
         ROWS.into_iter().try_for_each(|(name, help, value)| {
             self.by_group(writer, (name, help), |view| view.leader.as_ref(), value)
@@ -323,14 +335,14 @@ impl Snapshot {
     fn clocks(&self, writer: &mut Writer<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&ClocksStatus) -> f64);
         const ROWS: [Row; 3] = [
-            ("date_seconds", "The group's time, in seconds since 1970", |it| seconds(it.date.0)),
+            ("date_seconds", "The group's time, in seconds since 1970", |status| seconds(status.date.0)),
             (
                 "clocks_agree",
                 "1 if the wall clocks of a majority agree; otherwise the group's time runs on without them",
-                |it| flag(it.agree),
+                |status| flag(status.agree),
             ),
-            ("clock_offset_seconds", "Largest difference between a node's wall clock and the group's time", |it| {
-                seconds(it.clocks.iter().map(|clock| clock.ahead.unsigned_abs()).max().unwrap_or(0))
+            ("clock_offset_seconds", "Largest difference between a node's wall clock and the group's time", |status| {
+                seconds(status.clocks.iter().map(|clock| clock.ahead.unsigned_abs()).max().unwrap_or(0))
             }),
         ];
         ROWS.into_iter().try_for_each(|(name, help, value)| {
@@ -341,46 +353,50 @@ impl Snapshot {
     fn replicas(&self, writer: &mut Writer<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&ReplicaStatus) -> f64);
         const ROWS: [Row; 17] = [
-            ("format_level_known", "Highest format level that this node knows", |it| f64::from(it.known_level)),
+            ("format_level_known", "Highest format level that this node knows", |replica| {
+                f64::from(replica.known_level)
+            }),
             (
                 "format_level",
                 "Format level of the replica's data; below the known one until an upgrade is finished",
-                |it| f64::from(it.stored_level),
+                |replica| f64::from(replica.stored_level),
             ),
-            ("accounts", "Accounts of the group", |it| it.used.accounts as f64),
-            ("accounts_limit", "Maximum number of accounts of the group: [limits] accounts", |it| {
-                it.capacity.accounts as f64
+            ("accounts", "Accounts of the group", |replica| replica.used.accounts as f64),
+            ("accounts_limit", "Maximum number of accounts of the group: [limits] accounts", |replica| {
+                replica.capacity.accounts as f64
             }),
-            ("key_bytes", "Memory of the group's keys and values", |it| it.used.key_bytes as f64),
-            ("key_bytes_limit", "Maximum size of the group's keys and values: [limits] key_bytes", |it| {
-                it.capacity.key_bytes as f64
+            ("key_bytes", "Memory of the group's keys and values", |replica| replica.used.key_bytes as f64),
+            ("key_bytes_limit", "Maximum size of the group's keys and values: [limits] key_bytes", |replica| {
+                replica.capacity.key_bytes as f64
             }),
-            ("holds", "Open holds of the group; one between two groups counts half in each", |it| it.holds.open as f64),
-            ("holds_limit", "Maximum number of open holds of the group: [limits] holds; 0 for none", |it| {
-                it.holds.limit as f64
+            ("holds", "Open holds of the group; one between two groups counts half in each", |replica| {
+                replica.holds.open as f64
             }),
-            ("key_change_bytes", "Bytes of the recent changes of keys that the group keeps", |it| {
-                it.used.key_change_bytes as f64
+            ("holds_limit", "Maximum number of open holds of the group: [limits] holds; 0 for none", |replica| {
+                replica.holds.limit as f64
             }),
-            ("group_disk_bytes", "Bytes of the group's history, snapshot and log on this node", |it| {
-                it.history.disk_bytes as f64
+            ("key_change_bytes", "Bytes of the recent changes of keys that the group keeps", |replica| {
+                replica.used.key_change_bytes as f64
             }),
-            ("history_cleaning", "1 while this replica has yet to give back disk space after a move", |it| {
-                flag(it.history.is_cleaning)
+            ("group_disk_bytes", "Bytes of the group's history, snapshot and log on this node", |replica| {
+                replica.history.disk_bytes as f64
             }),
-            ("move_rows_read_total", "Rows of the history that this replica has read for moves", |it| {
-                it.history.rows_read as f64
+            ("history_cleaning", "1 while this replica has yet to give back disk space after a move", |replica| {
+                flag(replica.history.is_cleaning)
             }),
-            ("log_length_entries", "Entries of the group's log on this node", |it| it.length.0 as f64),
-            ("chosen_entries", "Entries known to be chosen on this node", |it| it.chosen.0 as f64),
-            ("applied_entries", "Entries applied on this node", |it| it.applied.0 as f64),
-            ("apply_lag_entries", "Entries chosen and not yet applied on this node", |it| {
-                if it.witness { 0.0 } else { it.chosen.0.saturating_sub(it.applied.0) as f64 }
+            ("move_rows_read_total", "Rows of the history that this replica has read for moves", |replica| {
+                replica.history.rows_read as f64
+            }),
+            ("log_length_entries", "Entries of the group's log on this node", |replica| replica.length.0 as f64),
+            ("chosen_entries", "Entries known to be chosen on this node", |replica| replica.chosen.0 as f64),
+            ("applied_entries", "Entries applied on this node", |replica| replica.applied.0 as f64),
+            ("apply_lag_entries", "Entries chosen and not yet applied on this node", |replica| {
+                if replica.witness { 0.0 } else { replica.chosen.0.saturating_sub(replica.applied.0) as f64 }
             }),
             (
                 "not_voting",
                 "1 if this replica does not vote: its log tail may be lost, or it is not admitted yet",
-                |it| flag(it.maybe_truncated || (it.foreign && !it.read_only)),
+                |replica| flag(replica.maybe_truncated || (replica.foreign && !replica.read_only)),
             ),
         ];
         ROWS.into_iter().try_for_each(|(name, help, value)| {
@@ -391,14 +407,19 @@ impl Snapshot {
     fn in_doubt(&self, writer: &mut Writer<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&InDoubtPage) -> f64);
         const ROWS: [Row; 2] = [
-            ("in_doubt_transactions", "Transactions in doubt", |it| it.total as f64),
-            ("waiting_operations", "Operations waiting in the queues of accounts", |it| it.waiting as f64),
+            ("in_doubt_transactions", "Transactions in doubt", |page| page.total as f64),
+            ("waiting_operations", "Operations waiting in the queues of accounts", |page| page.waiting as f64),
         ];
         ROWS.into_iter().try_for_each(|(name, help, value)| {
             self.by_group(writer, (name, help), |view| view.pending.as_ref(), value)
         })?;
-        let what = ("in_doubt_oldest_seconds", "Age of the oldest transaction among the first 1,000 in doubt");
-        self.by_group(writer, what, |view| view.pending.as_ref().map(|_| view), |view| seconds(oldest_in_doubt(view).0))
+        let descriptor = ("in_doubt_oldest_seconds", "Age of the oldest transaction among the first 1,000 in doubt");
+        self.by_group(
+            writer,
+            descriptor,
+            |view| view.pending.as_ref().map(|_| view),
+            |view| seconds(oldest_in_doubt(view).0),
+        )
     }
 }
 

@@ -44,37 +44,43 @@ fn name(phase: MovePhase) -> &'static str {
 /// The shards that this node's replicas have.
 pub(super) fn shards(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'_>) -> fmt::Result {
     const GAUGES: [Gauge<ShardStatus>; 4] = [
-        ("shard_term", "Term of a shard in this group: one more than the number of its moves", |it| it.term.0 as f64),
-        ("shard_accounts", "Accounts in a shard", |it| it.accounts as f64),
-        ("shard_key_bytes", "Bytes of keys and values in a shard", |it| it.key_bytes as f64),
-        ("shard_disk_bytes", "Estimated bytes of a shard on disk, with its history", |it| it.disk_bytes as f64),
+        ("shard_term", "Term of a shard in this group: one more than the number of its moves", |shard| {
+            shard.term.0 as f64
+        }),
+        ("shard_accounts", "Accounts in a shard", |shard| shard.accounts as f64),
+        ("shard_key_bytes", "Bytes of keys and values in a shard", |shard| shard.key_bytes as f64),
+        ("shard_disk_bytes", "Estimated bytes of a shard on disk, with its history", |shard| shard.disk_bytes as f64),
     ];
-    let rows = groups
-        .iter()
-        .flat_map(|(group, view)| view.shards.iter().map(move |it| ([group.to_string(), it.shard.to_string()], it)));
+    let rows = groups.iter().flat_map(|(group, view)| {
+        view.shards.iter().map(move |status| ([group.to_string(), status.shard.to_string()], status))
+    });
     write(writer, &GAUGES, ["group", "shard"], &rows.collect::<Vec<_>>())
 }
 
 /// The moves in progress from the groups that this node leads.
 pub(super) fn moves(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'_>) -> fmt::Result {
     const GAUGES: [Gauge<MoveStatus>; 5] = [
-        ("move_copied_bytes", "Bytes that the target of a move has acknowledged", |it| it.bytes as f64),
-        ("move_bytes_per_second", "Rate of copying in the current or last round", |it| it.bytes_per_second as f64),
-        ("move_rows_left", "Rows that the current round has yet to examine", |it| it.rows_left as f64),
-        ("move_attempts", "Attempts to hand the shard or the accounts over", |it| it.attempts as f64),
-        ("move_pause_seconds", "Time for which the last attempt has kept writes out", |it| seconds(it.pause)),
+        ("move_copied_bytes", "Bytes that the target of a move has acknowledged", |status| status.bytes as f64),
+        ("move_bytes_per_second", "Rate of copying in the current or last round", |status| {
+            status.bytes_per_second as f64
+        }),
+        ("move_rows_left", "Rows that the current round has yet to examine", |status| status.rows_left as f64),
+        ("move_attempts", "Attempts to hand the shard or the accounts over", |status| status.attempts as f64),
+        ("move_pause_seconds", "Time for which the last attempt has kept writes out", |status| seconds(status.pause)),
     ];
     let mut rows = Vec::new();
     for (group, view) in groups {
-        let shards = view.moves.iter().map(|it| (it.shard.to_string(), it));
+        let shards = view.moves.iter().map(|status| (status.shard.to_string(), status));
         // Several moves of accounts may have the same source and target.
-        let accounts = view.orders.iter().map(|it| (format!("accounts-{:x}", it.order), &it.progress));
-        let open = shards.chain(accounts).filter(|(_, it)| !matches!(it.phase, MovePhase::Done | MovePhase::Cancelled));
-        rows.extend(open.map(|(subject, it)| ([group.to_string(), subject, it.target.to_string()], it)));
+        let accounts = view.orders.iter().map(|status| (format!("accounts-{:x}", status.order), &status.progress));
+        let open = shards
+            .chain(accounts)
+            .filter(|(_, status)| !matches!(status.phase, MovePhase::Done | MovePhase::Cancelled));
+        rows.extend(open.map(|(subject, status)| ([group.to_string(), subject, status.target.to_string()], status)));
     }
     write(writer, &GAUGES, ["group", "shard", "target"], &rows)?;
-    let phases = rows.iter().map(|([group, shard, target], it)| {
-        ([group, shard, target, &name(it.phase).to_owned()].map(String::clone), *it)
+    let phases = rows.iter().map(|([group, shard, target], status)| {
+        ([group, shard, target, &name(status.phase).to_owned()].map(String::clone), *status)
     });
     let gauge: Gauge<MoveStatus> = ("move_phase", "Always 1; the phase of a move is a label", |_| 1.0);
     write(writer, &[gauge], ["group", "shard", "target", "phase"], &phases.collect::<Vec<_>>())

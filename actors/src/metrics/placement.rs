@@ -1,4 +1,5 @@
-//! Metrics for load, advice, dead nodes, zones, events and configurations. Only the placement group's leader has samples.
+//! Metrics for load, advice, dead nodes, zones, events and configurations. Only the placement group's leader has
+//! samples.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,8 +14,8 @@ use super::health::{Row, borrowed, label};
 use super::{Writer, flag, seconds};
 use crate::group_view::GroupView;
 
-fn write(writer: &mut Writer<'_>, what: (&str, &str), rows: impl IntoIterator<Item = Row>) -> fmt::Result {
-    writer.gauges(what, borrowed(&rows.into_iter().collect::<Vec<_>>()))
+fn write(writer: &mut Writer<'_>, descriptor: (&str, &str), rows: impl IntoIterator<Item = Row>) -> fmt::Result {
+    writer.gauges(descriptor, borrowed(&rows.into_iter().collect::<Vec<_>>()))
 }
 
 pub(super) fn all(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'_>) -> fmt::Result {
@@ -33,31 +34,42 @@ pub(super) fn all(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'_>
     events(groups.values().find_map(|view| view.events.as_ref()), writer)
 }
 
-fn outlook(outlook: Option<&Outlook>, writer: &mut Writer<'_>) -> fmt::Result {
+fn outlook(placement: Option<&Outlook>, writer: &mut Writer<'_>) -> fmt::Result {
     type Gauge = (&'static str, &'static str, fn(&GroupFigures, &Outlook) -> f64);
     const GAUGES: [Gauge; 4] = [
-        ("group_busy_ratio", "Share of the time that the leader's thread works", |it, _| f64::from(it.busy) / 100.0),
-        ("group_load", "Operations per second, weighted by their cost", |it, _| it.load as f64),
-        ("group_load_to_mean_ratio", "Load relative to the mean of all groups", |it, _| it.of_mean as f64 / 100.0),
-        ("group_overloaded", "1 if the group has been overloaded for a whole period", |it, outlook| {
-            flag(outlook.overloaded == Some(it.group))
+        ("group_busy_ratio", "Share of the time that the leader's thread works", |group, _| {
+            f64::from(group.busy) / 100.0
+        }),
+        ("group_load", "Operations per second, weighted by their cost", |group, _| group.load as f64),
+        ("group_load_to_mean_ratio", "Load relative to the mean of all groups", |group, _| {
+            group.of_mean as f64 / 100.0
+        }),
+        ("group_overloaded", "1 if the group has been overloaded for a whole period", |figures, placement| {
+            flag(placement.overloaded == Some(figures.group))
         }),
     ];
     for (name, help, value) in GAUGES {
-        let groups = outlook.iter().flat_map(|outlook| outlook.groups.iter().map(move |it| (it, outlook)));
-        write(writer, (name, help), groups.map(|(it, all)| (vec![label("group", Some(it.group))], value(it, all))))?;
+        let groups =
+            placement.iter().flat_map(|placement| placement.groups.iter().map(move |figures| (figures, placement)));
+        write(
+            writer,
+            (name, help),
+            groups.map(|(figures, all)| (vec![label("group", Some(figures.group))], value(figures, all))),
+        )?;
     }
-    let plain = |value: fn(&Outlook) -> f64| outlook.map(|outlook| (Vec::new(), value(outlook)));
-    write(writer, ("balance_advice", "1 while the placer has advice"), plain(|it| flag(it.advice.is_some())))?;
-    write(writer, ("spare_nodes", "Spares that are up and in no group"), plain(|it| it.spares.len() as f64))?;
-    let row =
-        |it: &DeadNode| (vec![label("peer", Some(it.node)), label("replaceable", Some(it.obstacle.is_none()))], 1.0);
-    let failing = outlook.iter().flat_map(|outlook| &outlook.failing).map(row);
+    let plain = |value: fn(&Outlook) -> f64| placement.map(|placement| (Vec::new(), value(placement)));
+    write(writer, ("balance_advice", "1 while the placer has advice"), plain(|status| flag(status.advice.is_some())))?;
+    write(writer, ("spare_nodes", "Spares that are up and in no group"), plain(|status| status.spares.len() as f64))?;
+    let row = |member: &DeadNode| {
+        (vec![label("peer", Some(member.node)), label("replaceable", Some(member.obstacle.is_none()))], 1.0)
+    };
+    let failing = placement.iter().flat_map(|placement| &placement.failing).map(row);
     write(writer, ("failing_node", "1 for each member of a group whose disk is failing"), failing)?;
-    let dead = outlook.iter().flat_map(|outlook| &outlook.dead).map(row);
+    let dead = placement.iter().flat_map(|placement| &placement.dead).map(row);
     write(writer, ("dead_node", "1 for each dead member of a group"), dead)?;
-    let crowded = outlook.iter().flat_map(|outlook| &outlook.crowded);
-    let crowded = crowded.map(|it| (vec![label("group", Some(it.group)), label("zone", Some(&it.zone))], 1.0));
+    let crowded = placement.iter().flat_map(|placement| &placement.crowded);
+    let crowded =
+        crowded.map(|crowding| (vec![label("group", Some(crowding.group)), label("zone", Some(&crowding.zone))], 1.0));
     write(writer, ("zone_majority", "1 for each group with a majority in one zone"), crowded)
 }
 
@@ -65,14 +77,15 @@ fn events(page: Option<&EventsPage>, writer: &mut Writer<'_>) -> fmt::Result {
     use EventState::{Cancelling, Paused, Running, Waiting};
     let open = || page.into_iter().flat_map(|page| &page.events);
     let states = page.iter().flat_map(|_| [Waiting, Running, Paused, Cancelling]);
-    let count = |state| (vec![label("state", Some(state))], open().filter(|it| it.state == state).count() as f64);
+    let count = |state| (vec![label("state", Some(state))], open().filter(|event| event.state == state).count() as f64);
     write(writer, ("events", "Open events by state"), states.map(count))?;
-    let stuck = page.map(|_| (Vec::new(), open().filter(|it| it.is_stuck()).count() as f64));
+    let stuck = page.map(|_| (Vec::new(), open().filter(|event| event.is_stuck()).count() as f64));
     write(writer, ("events_stuck", "Events that wait for a silent node or group"), stuck)?;
-    let labels = |it: &EventSummary| vec![label("event", Some(it.number)), label("kind", Some(it.kind))];
-    let progress = open().map(|it| (labels(it), f64::from(it.done + it.skipped) / f64::from(it.steps.max(1))));
+    let labels = |event: &EventSummary| vec![label("event", Some(event.number)), label("kind", Some(event.kind))];
+    let progress =
+        open().map(|event| (labels(event), f64::from(event.done + event.skipped) / f64::from(event.steps.max(1))));
     write(writer, ("event_progress_ratio", "Share of an open event's steps that have ended"), progress)?;
     let date = page.map(|page| page.date).unwrap_or_default();
-    let idle = open().map(|it| (labels(it), seconds(date.since(it.changed).0)));
+    let idle = open().map(|event| (labels(event), seconds(date.since(event.changed).0)));
     write(writer, ("event_idle_seconds", "Time since an open event last changed"), idle)
 }

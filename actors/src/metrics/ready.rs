@@ -11,8 +11,9 @@ use drachma_protocol::quorum::Quorum;
 
 use crate::group_view::{GroupView, LAG};
 
-/// Whether the node can serve clients: all data replicas that `map` gives it are ready, and no problem takes one out of service.
-/// A node without replicas is ready while it reaches another node: it serves the map, and must not hold up a rolling restart.
+/// Whether the node can serve clients: all data replicas that `map` gives it are ready, and no problem takes one out of
+/// service. A node without replicas is ready while it reaches another node: it serves the map, and must not hold up a
+/// rolling restart.
 ///
 /// # Errors
 /// The reasons, one per line.
@@ -24,12 +25,16 @@ pub(crate) fn judge(
 ) -> Result<(), String> {
     let unknown = GroupView::default();
     let failure = |group: Option<GroupId>| {
-        problems.iter().find(|it| it.group == group && it.impact > Impact::Warning).map(|it| it.text.clone())
+        problems
+            .iter()
+            .find(|problem| problem.group == group && problem.impact > Impact::Warning)
+            .map(|problem| problem.text.clone())
     };
-    // A group does not need a removed member, and one that is learning does not keep the node from serving other groups.
+    // A group does not need a removed member, and one that is learning does not keep the node from serving other
+    // groups.
     let groups = map.data_groups().filter(|fact| fact.voters.contains(&node) || fact.read_only.contains(&node));
     let groups: Vec<GroupId> = groups.map(|fact| fact.group).collect();
-    let is_lost = |peer: NodeId| problems.iter().any(|it| it.peer == Some(peer));
+    let is_lost = |peer: NodeId| problems.iter().any(|problem| problem.peer == Some(peer));
     let is_cut_off = groups.is_empty() && neighbours(map, node).into_iter().all(is_lost);
     let of_groups = groups.iter().filter_map(|group| match reason(views.get(group).unwrap_or(&unknown)) {
         Some(reason) => Some(format!("{group} {reason}")),
@@ -40,17 +45,19 @@ pub(crate) fn judge(
     if reasons.is_empty() { Ok(()) } else { Err(reasons) }
 }
 
-/// Whether the node reaches no data group's majority, so that it can serve no request. `problems` are those that have lasted. In a large
-/// cluster, it has no `links` to most groups, and judges by the others.
+/// Whether the node reaches no data group's majority, so that it can serve no request. `problems` must only contain
+/// lasting ones. In a large cluster it has no `links` to most groups, and decides by the others.
 pub(crate) fn is_cut_off(node: NodeId, map: &ClusterMap, links: &[(NodeId, bool)], problems: &[Problem]) -> bool {
-    let is_lost = |peer: NodeId| problems.iter().any(|it| it.kind == "link_down" && it.peer == Some(peer));
+    let is_lost =
+        |peer: NodeId| problems.iter().any(|problem| problem.kind == "link_down" && problem.peer == Some(peer));
     let is_reached = |peer: NodeId| peer == node || !is_lost(peer) && links.iter().any(|(to, _)| *to == peer);
     let has_majority = |fact: &GroupFact, counts: &dyn Fn(NodeId) -> bool| {
         Quorum::new(fact.voters.len()).is_quorum(fact.voters.iter().filter(|voter| counts(**voter)).count())
     };
     let is_out = |fact: &GroupFact| {
-        let lacks_leader =
-            |it: &Problem| it.group == Some(fact.group) && matches!(&*it.kind, "no_leader" | "no_quorum");
+        let lacks_leader = |problem: &Problem| {
+            problem.group == Some(fact.group) && matches!(&*problem.kind, "no_leader" | "no_quorum")
+        };
         problems.iter().any(lacks_leader) || !has_majority(fact, &|voter| !is_lost(voter))
     };
     let is_alone = !links.is_empty() && links.iter().all(|(peer, _)| is_lost(*peer));
@@ -122,7 +129,8 @@ mod tests {
         assert_eq!(judged(|_, _| {}), Ok(()));
         assert_eq!(
             judged(|leader, replica| {
-                (leader.phase, replica.announced) = (LeaderPhase::Serving, None);
+                leader.phase = LeaderPhase::Serving;
+                replica.announced = None;
             }),
             Ok(())
         );
@@ -142,16 +150,16 @@ mod tests {
         let (leader, replica) = follower();
         let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
         let views = BTreeMap::from([(GroupId(1), view)]);
-        let judged = |node, problems: &[Problem]| judge(NodeId(node), &map(), &views, problems);
-        assert_eq!(judged(1, &[problem(Impact::Warning, None, None)]), Ok(()));
-        assert_eq!(judged(1, &[problem(Impact::Replica, None, None)]), Err("not ready: broken\n".to_owned()));
+        let readiness = |node, problems: &[Problem]| judge(NodeId(node), &map(), &views, problems);
+        assert_eq!(readiness(1, &[problem(Impact::Warning, None, None)]), Ok(()));
+        assert_eq!(readiness(1, &[problem(Impact::Replica, None, None)]), Err("not ready: broken\n".to_owned()));
         assert_eq!(
-            judged(1, &[problem(Impact::Group, Some(GroupId(1)), None)]),
+            readiness(1, &[problem(Impact::Group, Some(GroupId(1)), None)]),
             Err("not ready: g1: broken\n".to_owned())
         );
         let links = [1, 2].map(|peer| problem(Impact::Warning, None, Some(NodeId(peer))));
-        assert_eq!(judged(3, &links[..1]), Ok(()));
-        assert_eq!(judged(3, &links), Err("not ready: no other node is reachable\n".to_owned()));
+        assert_eq!(readiness(3, &links[..1]), Ok(()));
+        assert_eq!(readiness(3, &links), Err("not ready: no other node is reachable\n".to_owned()));
     }
 
     #[test]
@@ -166,13 +174,13 @@ mod tests {
         let mut map = map();
         map.groups[0].voters = [1, 2, 3].map(NodeId).to_vec();
         let links = [1, 2, 3, 4, 5].map(|peer| (NodeId(peer), true));
-        let judged = |map: &ClusterMap, node, problems: &[Problem]| is_cut_off(NodeId(node), map, &links, problems);
-        assert!(!judged(&map, 1, &[lost(2), lost(4)]) && judged(&map, 1, &[lost(2), lost(3)]));
-        assert!(judged(&map, 1, &[problem("no_quorum", Some(GroupId(1)), None)]), "the links may look intact");
-        assert!(judged(&map, 5, &[lost(2), lost(3)]), "a node without groups, in a minority");
+        let cut_off = |map: &ClusterMap, node, problems: &[Problem]| is_cut_off(NodeId(node), map, &links, problems);
+        assert!(!cut_off(&map, 1, &[lost(2), lost(4)]) && cut_off(&map, 1, &[lost(2), lost(3)]));
+        assert!(cut_off(&map, 1, &[problem("no_quorum", Some(GroupId(1)), None)]), "the links may look intact");
+        assert!(cut_off(&map, 5, &[lost(2), lost(3)]), "a node without groups, in a minority");
         assert!(is_cut_off(NodeId(5), &map, &links[3..4], &[lost(4)]) && !is_cut_off(NodeId(5), &map, &[], &[]));
         map.groups.push(GroupFact { group: GroupId(2), voters: vec![NodeId(4)], ..map.groups[0].clone() });
-        assert!(!judged(&map, 1, &[lost(2), lost(3)]), "it can still serve g2 (hazard H17)");
+        assert!(!cut_off(&map, 1, &[lost(2), lost(3)]), "it can still serve g2");
     }
 
     #[test]

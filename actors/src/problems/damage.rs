@@ -17,7 +17,7 @@ const STUCK: Span = Span::from_millis(1_000);
 /// The number of holes that a problem's text names.
 const NAMED: usize = 4;
 
-/// What the problems of a disk depend on, apart from its present damage.
+/// The history from which a disk's problems are derived, together with its present damage.
 #[derive(Debug, Default)]
 pub(super) struct Damage {
     pub(super) health: DiskHealth,
@@ -48,26 +48,33 @@ impl Damage {
             is_open |= damage.open > 0 || replica.is_restoring;
             let is_waiting = self.is_stuck(now, group, replica) && damage.holes.iter().any(|hole| !hole.is_covered);
             let is_stopped = is_waiting || replica.is_restoring;
-            let effect = match () {
-                () if replica.is_restoring => "; no state to serve from",
-                () if is_waiting => "; applying waits",
-                () => "",
+            let effect = if replica.is_restoring {
+                "; no state to serve from"
+            } else if is_waiting {
+                "; applying waits"
+            } else {
+                ""
             };
             if damage.holes.iter().any(|hole| hole.is_lost) {
                 // The other replicas lack the same data, so they stop at the same entry.
                 let kind =
                     if is_stopped || replica.maybe_truncated { &kinds::DATA_LOST_STOPS } else { &kinds::DATA_LOST };
-                // It takes no snapshot within an entry, and the groups of a node share their log.
+                // A replica takes no snapshot in the middle of an entry, so the log that all groups share cannot be
+                // truncated.
                 let log = if is_waiting { "; the node's log grows until this ends" } else { "" };
                 add(
                     Some(group),
                     kind,
-                    format!("no replica has a good copy of {}{effect}{log}", name(damage, |it| it.is_lost)),
+                    format!("no replica has a good copy of {}{effect}{log}", name(damage, |hole| hole.is_lost)),
                 );
             }
             let kind = if is_stopped { &kinds::DISK_DAMAGED_STOPS } else { &kinds::DISK_DAMAGED };
             if damage.holes.iter().any(|hole| !hole.is_lost) {
-                add(Some(group), kind, format!("damaged, being repaired: {}{effect}", name(damage, |it| !it.is_lost)));
+                add(
+                    Some(group),
+                    kind,
+                    format!("damaged, being repaired: {}{effect}", name(damage, |hole| !hole.is_lost)),
+                );
             } else if damage.holes.is_empty() && replica.is_restoring {
                 add(Some(group), kind, "no state to serve from; fetching it from the other replicas".to_owned());
             }

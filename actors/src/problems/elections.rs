@@ -18,13 +18,13 @@ const FAILOVERS: usize = 5;
 pub(super) struct Elections {
     // Their number when the node last had a leader.
     before: u64,
-    // When it has had a leader again after one or more of them.
+    // The times at which the group regained a leader after such elections.
     failovers: VecDeque<Time>,
 }
 
 impl Elections {
-    /// Takes in the present status; returns the problem's text, if there is one. An outage counts as one failover once it has
-    /// ended, however many elections failed during it.
+    /// Takes in the present status; returns the problem's text, if there is one. An outage counts as one failover once
+    /// it has ended, however many elections failed during it.
     pub(super) fn check(&mut self, now: Time, status: &LeaderStatus) -> Option<String> {
         self.failovers.retain(|at| now.since(*at) < RECENT);
         if has_leader(status) && std::mem::replace(&mut self.before, status.elections) < status.elections {

@@ -17,7 +17,7 @@ use drachma_protocol::quorum::Quorum;
 use drachma_protocol::role::FreeSpace;
 use drachma_protocol::time::{Span, Timestamp};
 
-use super::kinds::{self, Kind};
+use super::kinds::{self, ProblemKind};
 use crate::disk;
 use crate::group_view::{GroupView, LAG, has_leader, oldest_in_doubt};
 use crate::storage::Space;
@@ -34,7 +34,7 @@ const CLOCK_ERROR: u64 = 1_000_000;
 pub(crate) struct Vitals {
     pub(crate) space: Option<Space>,
     pub(crate) memory: Option<MemoryStatus>,
-    /// What the limits of its groups follow from.
+    /// The settings from which its groups' limits are derived.
     pub(crate) settings: MemorySettings,
     /// How long the disk has completed nothing.
     pub(crate) stalled: Span,
@@ -71,7 +71,7 @@ pub(crate) struct Vitals {
 /// A problem that exists at this moment.
 #[derive(Debug)]
 pub(super) struct Finding {
-    pub(super) kind: &'static Kind,
+    pub(super) kind: &'static ProblemKind,
     pub(super) group: Option<GroupId>,
     pub(super) peer: Option<NodeId>,
     pub(super) text: String,
@@ -84,17 +84,17 @@ struct Findings {
 }
 
 impl Findings {
-    fn add(&mut self, kind: &'static Kind, text: impl Into<String>) {
+    fn add(&mut self, kind: &'static ProblemKind, text: impl Into<String>) {
         self.all.push(Finding { kind, group: self.group, peer: None, text: text.into() });
     }
 
-    fn add_if(&mut self, exists: bool, kind: &'static Kind, text: &str) {
+    fn add_if(&mut self, exists: bool, kind: &'static ProblemKind, text: &str) {
         if exists {
             self.add(kind, text);
         }
     }
 
-    fn add_for(&mut self, peer: NodeId, kind: &'static Kind, text: String) {
+    fn add_for(&mut self, peer: NodeId, kind: &'static ProblemKind, text: String) {
         self.all.push(Finding { kind, group: self.group, peer: Some(peer), text });
     }
 }
@@ -103,14 +103,14 @@ impl Findings {
 pub(super) fn all(
     node: NodeId,
     map: &ClusterMap,
-    vitals: &Vitals,
+    health: &Vitals,
     views: &BTreeMap<GroupId, GroupView>,
 ) -> Vec<Finding> {
     let mut found = Findings { group: None, all: Vec::new() };
-    of_node(vitals, &mut found);
-    of_placement(node, map, vitals, views, &mut found);
+    of_node(health, &mut found);
+    of_placement(node, map, health, views, &mut found);
     let silent = GroupView::default();
-    let capacity = vitals.settings.capacity(sharing_groups(map, Some(node)));
+    let capacity = health.settings.capacity(sharing_groups(map, Some(node)));
     for fact in map.open_groups().filter(|fact| fact.nodes().any(|member| member == node)) {
         found.group = Some(fact.group);
         let view = views.get(&fact.group).unwrap_or(&silent);
@@ -118,7 +118,7 @@ pub(super) fn all(
         if let (Some(_), Some(replica)) = (&view.leader, &view.replica) {
             let may_lead = fact.is_data() && fact.voters.contains(&node) && !fact.witnesses.contains(&node);
             let own = if may_lead { capacity } else { Capacity::ZERO };
-            for text in near_limits(replica, own) {
+            if let Some(text) = near_limits(replica, own) {
                 found.add(&kinds::NEAR_LIMIT, text);
             }
         }
@@ -130,31 +130,33 @@ pub(super) fn all(
     found.all
 }
 
-fn of_node(vitals: &Vitals, found: &mut Findings) {
-    if vitals.stalled >= STALL {
-        found.add(&kinds::DISK_STALLED, format!("the disk has not responded for {} s", vitals.stalled.0 / 1_000_000));
+fn of_node(health: &Vitals, found: &mut Findings) {
+    if health.stalled >= STALL {
+        found.add(&kinds::DISK_STALLED, format!("the disk has not responded for {} s", health.stalled.0 / 1_000_000));
     }
-    if let Some(Space { free, total, reserve, .. }) = vitals.space.filter(|space| disk::is_low(*space)) {
+    if let Some(Space { free, total, reserve, .. }) = health.space.filter(|space| disk::is_low(*space)) {
         if (FreeSpace { free, reserve }).pressure().is_full() {
             let text = format!("the disk has {} MiB free, and needs {}", free >> 20, reserve.div_ceil(1 << 20));
             found.add(&kinds::DISK_FULL, format!("its groups may refuse writes: {text}"));
         }
         found.add(&kinds::DISK_LOW, format!("disk nearly full: {} of {} MiB free", free >> 20, total >> 20));
     }
-    for memory in vitals.memory.iter() {
+    if let Some(memory) = &health.memory {
         of_memory(memory, found);
     }
-    for (peer, _) in vitals.links.iter().filter(|(_, is_up)| !is_up) {
+
+    for (peer, _) in health.links.iter().filter(|(_, is_up)| !is_up) {
         found.add_for(*peer, &kinds::LINK_DOWN, format!("cannot reach {peer}"));
     }
-    let has_expired = vitals.certificate_expires == Some(0);
+
+    let has_expired = health.certificate_expires == Some(0);
     found.add_if(has_expired, &kinds::CERTIFICATE_EXPIRED, "new connections fail: the certificate has expired");
-    if let Some(left) = vitals.certificate_due.filter(|_| !has_expired) {
+    if let Some(left) = health.certificate_due.filter(|_| !has_expired) {
         found.add(&kinds::CERTIFICATE_DUE, format!("a certificate {}", drachma_tls::expiry(left)));
     }
-    found.add_if(vitals.has_lost_lines, &kinds::LOG_LINES_LOST, "log lines are lost");
-    found.add_if(vitals.reload_fails, &kinds::RELOAD_FAILED, "cannot reload access.toml or the certificate");
-    if let Some(lag) = vitals.access_lag {
+    found.add_if(health.has_lost_lines, &kinds::LOG_LINES_LOST, "log lines are lost");
+    found.add_if(health.reload_fails, &kinds::RELOAD_FAILED, "cannot reload access.toml or the certificate");
+    if let Some(lag) = health.access_lag {
         let text = match lag {
             AccessLag::Missing => "has no access list, and admits no users".to_owned(),
             AccessLag::Behind(peer, version) => {
@@ -169,33 +171,35 @@ fn of_node(vitals: &Vitals, found: &mut Findings) {
         };
         found.add(&kinds::ACCESS_STALE, text);
     }
-    if !vitals.rescuers.is_empty() {
+    if !health.rescuers.is_empty() {
         found.add(
             &kinds::ACCESS_RESCUE,
-            format!("access.toml admits {} beside the access list", list(&vitals.rescuers)),
+            format!("access.toml admits {} beside the access list", list(&health.rescuers)),
         );
     }
-    found.add_if(vitals.has_duplicates, &kinds::DUPLICATE_ID, "two nodes or groups use the same id");
-    found.add_if(vitals.has_oversized, &kinds::OVERSIZED_MESSAGE, "dropped a message that fits no frame");
-    found.add_if(vitals.has_kept_replica, &kinds::REPLICA_KEPT, "stopped a replica, and kept its files");
-    if let Some(erasure) = vitals.erasure.as_ref().filter(|erasure| erasure.is_late) {
+
+    found.add_if(health.has_duplicates, &kinds::DUPLICATE_ID, "two nodes or groups use the same id");
+    found.add_if(health.has_oversized, &kinds::OVERSIZED_MESSAGE, "dropped a message that fits no frame");
+    found.add_if(health.has_kept_replica, &kinds::REPLICA_KEPT, "stopped a replica, and kept its files");
+    if let Some(erasure) = health.erasure.as_ref().filter(|erasure| erasure.is_late) {
         found.add(&kinds::ERASURE_STALLED, format!("old values of keys are not erased in time: {}", erasure.cause));
     }
-    if let Some(Timestamp(at)) = vitals.unreadable {
+    if let Some(Timestamp(at)) = health.unreadable {
         let text = format!("readers of the change stream and backups stop at the transaction with timestamp {at}");
         found.add(&kinds::UNREADABLE_CHANGE, text);
     }
-    if let Some((group, peer)) = vitals.unverified.first() {
+    if let Some((group, peer)) = health.unverified.first() {
         let text = format!("{peer} says that {group} has changed, but no member known to this node confirms it");
         found.add_for(*peer, &kinds::MAP_UNVERIFIED, text);
     }
 }
 
-/// Whether the placement service is down. Its voters know; other nodes judge by their links, in case all voters are down.
+/// Reports if the placement service is down. Its voters know that; other nodes decide by their links, in case all
+/// voters are down.
 fn of_placement(
     node: NodeId,
     map: &ClusterMap,
-    vitals: &Vitals,
+    health: &Vitals,
     views: &BTreeMap<GroupId, GroupView>,
     found: &mut Findings,
 ) {
@@ -206,7 +210,7 @@ fn of_placement(
     let is_down = match views.get(&fact.group).and_then(|view| view.leader.as_ref()) {
         Some(leader) if fact.voters.contains(&node) => leader.no_quorum || !has_leader(leader),
         _ => {
-            let reached = fact.voters.iter().filter(|voter| !vitals.links.contains(&(**voter, false)));
+            let reached = fact.voters.iter().filter(|voter| !health.links.contains(&(**voter, false)));
             !Quorum::new(fact.voters.len()).is_quorum(reached.count())
         }
     };
@@ -225,11 +229,11 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
         let text = format!("stopped: the group went back in time, and lacks writes known to {}", list(&sources));
         found.add(&kinds::WRITES_LOST, text);
     } else if fact.level > replica.known_level {
-        let level = fact.level;
+        let version = fact.level;
         let known = replica.known_level;
         found.add(
             &kinds::LEVEL_UNKNOWN,
-            format!("the group has format level {level}, this version only knows {known}; not voting"),
+            format!("the group has format level {version}, this version only knows {known}; not voting"),
         );
     } else if let Some(slot) = replica.quarantined {
         found.add(&kinds::QUARANTINED, format!("quarantined: the entry at slot {slot} panics, so it is not applied"));
@@ -242,6 +246,7 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
     } else if is_voter || fact.read_only.contains(&node) {
         found.add_if(fact.is_data() && !has_leader(leader), &kinds::NO_LEADER, "no leader");
     }
+
     if !leader.forked.is_empty() {
         found.add(&kinds::LOG_FORKED, format!("the log contradicts that of {}", list(&leader.forked)));
     }
@@ -255,7 +260,7 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
             format!("not copying the group: needs at least {lacks} MiB more disk space"),
         );
     }
-    for text in leader.clocks.as_deref().into_iter().filter_map(wrong_clocks) {
+    if let Some(text) = leader.clocks.as_deref().and_then(wrong_clocks) {
         found.add(&kinds::WRONG_CLOCK, text);
     }
     if leader.phase == LeaderPhase::Serving {
@@ -264,7 +269,7 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
 }
 
 fn of_leader(fact: &GroupFact, leader: &LeaderStatus, view: &GroupView, found: &mut Findings) {
-    for follower in leader.followers.iter().filter(|it| !fact.retired.contains(&it.node)) {
+    for follower in leader.followers.iter().filter(|follower| !fact.retired.contains(&follower.node)) {
         let peer = follower.node;
         if !follower.is_heard {
             found.add_for(peer, &kinds::MEMBER_DOWN, format!("{peer} does not respond"));
@@ -277,10 +282,10 @@ fn of_leader(fact: &GroupFact, leader: &LeaderStatus, view: &GroupView, found: &
         found.add(&kinds::IN_DOUBT, format!("a transaction has been in doubt for {} s", oldest.0 / 1_000_000));
     }
     let is_stuck = |phase| matches!(phase, MovePhase::Waiting | MovePhase::DatesDiffer | MovePhase::Committed);
-    let shards = view.moves.iter().filter(|it| is_stuck(it.phase)).map(|it| it.shard.to_string());
-    let orders = view.orders.iter().filter(|it| is_stuck(it.progress.phase));
+    let shards = view.moves.iter().filter(|status| is_stuck(status.phase)).map(|status| status.shard.to_string());
+    let orders = view.orders.iter().filter(|order| is_stuck(order.progress.phase));
     let stuck: Vec<_> =
-        shards.chain(orders.map(|it| format!("{} accounts to {}", it.accounts, it.progress.target))).collect();
+        shards.chain(orders.map(|order| format!("{} accounts to {}", order.accounts, order.progress.target))).collect();
     found.add_if(!stuck.is_empty(), &kinds::MOVE_STUCK, &format!("the move of {} cannot continue", list(&stuck)));
 }
 
@@ -307,7 +312,7 @@ fn of_placer(view: &GroupView, found: &mut Findings) {
     }
 }
 
-/// With fewer than three zones, one of them has a majority whatever an operator does.
+/// Reports a majority in one zone, unless there are fewer than three zones, where that is unavoidable.
 fn of_zones(map: &ClusterMap, fact: &GroupFact, found: &mut Findings) {
     let zones = || map.present_nodes().filter_map(|node| node.zone.as_deref()).collect::<BTreeSet<_>>().len();
     if let Some(zone) = map.majority_zone(&fact.voters).filter(|_| zones() >= 3) {
@@ -317,7 +322,7 @@ fn of_zones(map: &ClusterMap, fact: &GroupFact, found: &mut Findings) {
 
 fn wrong_clocks(clocks: &ClocksStatus) -> Option<String> {
     let wrong = clocks.clocks.iter().filter(|clock| clock.ahead.unsigned_abs() > CLOCK_ERROR);
-    let wrong: Vec<String> = wrong.map(|it| format!("{} {:+.1} s", it.node, it.ahead as f64 / 1e6)).collect();
+    let wrong: Vec<String> = wrong.map(|clock| format!("{} {:+.1} s", clock.node, clock.ahead as f64 / 1e6)).collect();
     match (clocks.agree, wrong.is_empty()) {
         (true, true) => None,
         (true, false) => Some(format!("wrong clock: {}", list(&wrong))),
@@ -325,20 +330,21 @@ fn wrong_clocks(clocks: &ClocksStatus) -> Option<String> {
     }
 }
 
-/// Resources used to at least four fifths of `[limits]`: of those in force, or else of the lower ones that this node would set as the
-/// leader, at the latest after a restart. Rejections are final, so the warning must come before the limit drops.
+/// Resources used to at least four fifths of `[limits]`: of those in force, or else of the lower ones that this node
+/// would set as the leader, at the latest after a restart. Rejections are final, so the warning must come before the
+/// limit drops.
 fn near_limits(replica: &ReplicaStatus, own: Capacity) -> Option<String> {
     let used = &replica.used;
-    let most = &replica.capacity;
+    let maximum = &replica.capacity;
     let HoldsStatus { open, limit, ledger } = *replica.holds;
     let holds = ledger.map_or("holds".to_owned(), |ledger| format!("holds (most are in ledger {ledger})"));
     let parts = [
-        ("accounts", used.accounts, most.accounts, own.accounts),
-        ("key_bytes", used.key_bytes, most.key_bytes, own.key_bytes),
+        ("accounts", used.accounts, maximum.accounts, own.accounts),
+        ("key_bytes", used.key_bytes, maximum.key_bytes, own.key_bytes),
         (&*holds, open, limit, own.holds),
     ];
-    let text = |(name, used, most, own): (&str, u64, u64, u64)| {
-        let limits = [(most, ""), (own.min(most), " once this node restarts or leads")];
+    let text = |(name, used, maximum, own): (&str, u64, u64, u64)| {
+        let limits = [(maximum, ""), (own.min(maximum), " once this node restarts or leads")];
         let (limit, when) = limits.into_iter().find(|(limit, _)| *limit > 0 && is_near(used, *limit))?;
         Some(format!("{}% of [limits] {name}{when}", u128::from(used) * 100 / u128::from(limit)))
     };

@@ -1,11 +1,12 @@
-//! The kinds of problems. Each has an alert in `deploy/prometheus/alerts.yml` and a section in `docs/guides/runbook.md`.
+//! The kinds of problems. Each has an alert in `deploy/prometheus/alerts.yml` and a section in
+//! `docs/operations/runbook.md`.
 
 use drachma_protocol::message::health::Impact;
 use drachma_protocol::time::Span;
 
 /// A kind of problem. Kinds that differ only in their impact share a name.
 #[derive(Debug)]
-pub(crate) struct Kind {
+pub(crate) struct ProblemKind {
     /// Its name in reports, logs and metrics.
     pub(crate) name: &'static str,
     pub(crate) impact: Impact,
@@ -21,7 +22,7 @@ pub(crate) struct Kind {
 
 macro_rules! kinds {
     ($($kind:ident: $name:literal, $impact:ident, $when:ident($seconds:literal), $advice:literal;)+) => {
-        $(pub(super) const $kind: Kind = Kind {
+        $(pub(super) const $kind: ProblemKind = ProblemKind {
             name: $name,
             impact: Impact::$impact,
             delay: Span::from_millis($seconds * 1_000),
@@ -31,7 +32,7 @@ macro_rules! kinds {
         };)+
 
         #[cfg(test)]
-        pub(super) const ALL: &[Kind] = &[$($kind),+];
+        pub(super) const ALL: &[ProblemKind] = &[$($kind),+];
     };
     (@is_routine shown_after) => { true };
     (@is_routine logged_after) => { false };
@@ -42,15 +43,15 @@ macro_rules! kinds {
 
 kinds! {
     NO_LEADER: "no_leader", Replica, shown_after(3), "start the nodes of GROUP that are down, and check the network between them";
-    NO_QUORUM: "no_quorum", Replica, logged_after(3), "start the nodes of GROUP that are down, and check the network between them; if their disks are lost, follow docs/guides/recover.md";
+    NO_QUORUM: "no_quorum", Replica, logged_after(3), "start the nodes of GROUP that are down, and check the network between them; if their disks are lost, follow docs/operations/recover.md";
     REPEATED_ELECTIONS: "repeated_elections", Warning, logged_after(0), "if GROUP has no leader, start all its nodes; if it has one, give them more CPU time or raise `leader_timeout`";
     PLACEMENT_DOWN: "placement_down", Warning, shown_after(10), "start the nodes of the placement group; if they are lost for good, run `drachma cluster placement reset`";
-    WRITING_STOPPED: "writing_stopped", Group, logged_after(0), "delete and replace nothing yet; follow `writing_stopped` in docs/guides/runbook.md";
-    WRITES_LOST: "writes_lost", Group, logged_after(0), "delete nothing; start the nodes of GROUP on their newest disks, or run `drachma backup recover`; see `writes_lost` in docs/guides/runbook.md";
-    LOG_FORKED: "log_forked", Warning, logged_after(0), "delete and replace nothing yet; follow `log_forked` in docs/guides/runbook.md";
+    WRITING_STOPPED: "writing_stopped", Group, logged_after(0), "delete and replace nothing yet; follow `writing_stopped` in docs/operations/runbook.md";
+    WRITES_LOST: "writes_lost", Group, logged_after(0), "delete nothing; start the nodes of GROUP on their newest disks, or run `drachma backup recover`; see `writes_lost` in docs/operations/runbook.md";
+    LOG_FORKED: "log_forked", Warning, logged_after(0), "delete and replace nothing yet; follow `log_forked` in docs/operations/runbook.md";
     NOT_ADMITTED: "not_admitted", Replica, logged_after(2), "if its disk was replaced or restored, run `drachma group member replace-disk NODE`";
     LOG_TAIL_LOST: "log_tail_lost", Replica, logged_after(5), "start all nodes of GROUP, so that NODE can catch up; then check its disk";
-    QUARANTINED: "quarantined", Replica, logged_after(0), "install a corrected build, then run `drachma group resume GROUP`; `drachma log GROUP --offline DIR` shows the entry; without such a build, follow docs/guides/recover.md";
+    QUARANTINED: "quarantined", Replica, logged_after(0), "install a corrected build, then run `drachma group resume GROUP`; `drachma log GROUP --offline DIR` shows the entry; without such a build, follow docs/operations/recover.md";
     LEVEL_UNKNOWN: "level_unknown", Replica, logged_after(0), "restart NODE with the version of the other nodes; its data is intact";
     GROUP_HANGS: "group_hangs", Replica, shown_after(5), "check the CPU, memory and disk of NODE; restart it if this lasts";
     MEMBER_DOWN: "member_down", Warning, shown_after(3), "start PEER; if it is lost for good, run `drachma group member replace PEER NEW`";
@@ -69,8 +70,8 @@ kinds! {
     DISK_DAMAGED: "disk_damaged", Warning, logged_after(0), "start all peers of NODE, which repairs itself from them; delete nothing, and read its kernel's log";
     DISK_DAMAGED_STOPS: "disk_damaged", Replica, logged_after(0), "start all peers of NODE, which repairs itself from them; delete nothing, and read its kernel's log";
     DISK_REPAIRED: "disk_damaged", Warning, past(0), "read the kernel's log of NODE and the counters of its disk; this warning ends a day after the last repair";
-    DATA_LOST: "data_lost", Warning, logged_after(0), "keep all disks of GROUP as they are, and follow `data_lost` in docs/guides/runbook.md";
-    DATA_LOST_STOPS: "data_lost", Group, logged_after(0), "keep all disks of GROUP as they are, and follow `data_lost` in docs/guides/runbook.md";
+    DATA_LOST: "data_lost", Warning, logged_after(0), "keep all disks of GROUP as they are, and follow `data_lost` in docs/operations/runbook.md";
+    DATA_LOST_STOPS: "data_lost", Group, logged_after(0), "keep all disks of GROUP as they are, and follow `data_lost` in docs/operations/runbook.md";
     DISK_FAILING: "disk_failing", Warning, logged_after(0), "keep NODE running; provide a spare with `drachma node mark NEW --spare`, or run `drachma group member replace NODE NEW`";
     DISK_LOW: "disk_low", Warning, logged_after(0), "add disk space to NODE before its groups refuse writes";
     DISK_FULL: "disk_full", Warning, logged_after(0), "add disk space to NODE, or move shards to groups on other nodes; delete nothing in its data directory";
@@ -81,10 +82,10 @@ kinds! {
     ACCESS_STALE: "access_stale", Warning, shown_after(2), "let NODE reach the placement group; if that is lost, run `drachma cluster placement reset`; if it has no list, run `drachma access apply`";
     ACCESS_RESCUE: "access_rescue", Warning, logged_after(0), "once an admin of the access list can connect, remove `rescue = true` from the access.toml of NODE";
     LOG_LINES_LOST: "log_lines_lost", Warning, logged_after(0), "check the program or file that takes the standard error of NODE";
-    DUPLICATE_ID: "duplicate_id", Warning, logged_after(0), "the log of NODE names the id; follow `duplicate_id` in docs/guides/runbook.md";
+    DUPLICATE_ID: "duplicate_id", Warning, logged_after(0), "the log of NODE names the id; follow `duplicate_id` in docs/operations/runbook.md";
     MAP_UNVERIFIED: "map_unverified", Warning, logged_after(0), "if `drachma group member list` agrees with PEER, run `drachma node sync NODE --from PEER`; otherwise revoke the certificate of PEER";
     REPLICA_KEPT: "replica_kept", Warning, logged_after(0), "delete the directory that the log of NODE names once `drachma cluster audit` passes";
-    ERASURE_STALLED: "erasure_stalled", Warning, shown_after(10), "resolve the other problems of NODE, and follow `erasure_stalled` in docs/guides/runbook.md";
-    UNREADABLE_CHANGE: "unreadable_change", Warning, logged_after(0), "run `drachma cluster audit`, and follow `unreadable_change` in docs/guides/runbook.md";
+    ERASURE_STALLED: "erasure_stalled", Warning, shown_after(10), "resolve the other problems of NODE, and follow `erasure_stalled` in docs/operations/runbook.md";
+    UNREADABLE_CHANGE: "unreadable_change", Warning, logged_after(0), "run `drachma cluster audit`, and follow `unreadable_change` in docs/operations/runbook.md";
     OVERSIZED_MESSAGE: "oversized_message", Warning, logged_after(0), "report this bug, with the log of NODE";
 }

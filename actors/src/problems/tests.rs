@@ -17,15 +17,15 @@ const SECOND: u64 = 1_000_000;
 
 /// The problems of n1, a voter of g1, after it has been in one state for some seconds.
 fn after(seconds: u64, change: impl Fn(&mut Vitals, &mut LeaderStatus, &mut ReplicaStatus)) -> Problems {
-    let mut vitals = Vitals::default();
+    let mut health = Vitals::default();
     let (mut leader, mut replica) = follower();
-    change(&mut vitals, &mut leader, &mut replica);
+    change(&mut health, &mut leader, &mut replica);
     let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
     let mut problems = Problems::default();
     let views = [(GroupId(1), view)].into();
     let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]);
     for second in 0..=seconds {
-        problems.update(Time(second * SECOND), (NodeId(1), &map), &vitals, &views);
+        problems.update(Time(second * SECOND), (NodeId(1), &map), &health, &views);
     }
     problems
 }
@@ -69,7 +69,7 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|vitals, _, _| vitals.has_kept_replica = true), "replica_kept");
     assert_eq!(found(|vitals, _, _| vitals.erasure = Some(ErasureStatus::default())), "");
     assert_eq!(
-        found(|vitals, _, _| vitals.erasure = Some(ErasureStatus { is_late: true, ..ErasureStatus::default() })),
+        found(|health, _, _| health.erasure = Some(ErasureStatus { is_late: true, ..ErasureStatus::default() })),
         "erasure_stalled"
     );
     assert_eq!(
@@ -91,9 +91,9 @@ fn each_fault_is_one_problem() {
 #[test]
 fn a_node_warns_before_it_would_lower_a_limit_to_what_its_group_has() {
     let found = |mebibytes: u64, groups: &[u16]| {
-        let mut vitals = Vitals::default();
+        let mut health = Vitals::default();
         let (leader, mut replica) = follower();
-        vitals.settings.budget = Some(mebibytes << 20);
+        health.settings.budget = Some(mebibytes << 20);
         replica.used.accounts = 300_000;
         replica.capacity.accounts = 403_229;
         let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
@@ -101,8 +101,13 @@ fn a_node_warns_before_it_would_lower_a_limit_to_what_its_group_has() {
         let views = [(GroupId(1), view)].into();
         let mut map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), groups);
         map.groups[0].level = 2;
-        problems.update(Time(0), (NodeId(1), &map), &vitals, &views);
-        problems.current().iter().find(|it| it.kind == "near_limit").map(|it| it.text.clone()).unwrap_or_default()
+        problems.update(Time(0), (NodeId(1), &map), &health, &views);
+        problems
+            .current()
+            .iter()
+            .find(|problem| problem.kind == "near_limit")
+            .map(|problem| problem.text.clone())
+            .unwrap_or_default()
     };
     let warning = "148% of [limits] accounts once this node restarts or leads";
     assert_eq!(found(512, &[1]), "");
@@ -114,7 +119,11 @@ fn a_node_warns_before_it_would_lower_a_limit_to_what_its_group_has() {
 fn damage_takes_a_replica_or_its_group_out_of_service_only_if_that_cannot_continue() {
     let found = |change: &dyn Fn(&mut ReplicaStatus)| {
         let problems = after(2, |_, _, replica| change(replica)).current();
-        problems.iter().map(|it| format!("{} {:?}: {}", it.kind, it.impact, it.text)).collect::<Vec<_>>().join(" | ")
+        problems
+            .iter()
+            .map(|problem| format!("{} {:?}: {}", problem.kind, problem.impact, problem.text))
+            .collect::<Vec<_>>()
+            .join(" | ")
     };
     let with = |hole: &Hole, waits: bool| {
         found(&|replica| {
@@ -139,19 +148,24 @@ fn damage_takes_a_replica_or_its_group_out_of_service_only_if_that_cannot_contin
 
 #[test]
 fn repaired_damage_is_a_warning_for_a_day() {
-    let mut problems = after(0, |vitals, _, _| {
-        vitals.damage.found = 1;
-        vitals.damage.add(Hole::covered("map"));
+    let mut problems = after(0, |health, _, _| {
+        health.damage.found = 1;
+        health.damage.add(Hole::covered("map"));
     });
     assert!(problems.take_new_damage() && !problems.take_new_damage());
-    let mut vitals = Vitals::default();
-    vitals.damage.found = 1;
+    let mut health = Vitals::default();
+    health.damage.found = 1;
     let are_past = |problems: &Problems| {
-        problems.lasting().iter().filter(|it| it.kind == "disk_damaged").map(|it| it.is_past).collect::<Vec<_>>()
+        problems
+            .lasting()
+            .iter()
+            .filter(|problem| problem.kind == "disk_damaged")
+            .map(|problem| problem.is_past)
+            .collect::<Vec<_>>()
     };
     assert_eq!(are_past(&problems), [false]);
     for (second, expected) in [(1, &[true][..]), (86_399, &[true]), (86_400, &[])] {
-        problems.update(Time(second * SECOND), (NodeId(1), &ClusterMap::default()), &vitals, &BTreeMap::new());
+        problems.update(Time(second * SECOND), (NodeId(1), &ClusterMap::default()), &health, &BTreeMap::new());
         assert_eq!(are_past(&problems), expected, "after {second} s");
     }
 }
@@ -171,9 +185,9 @@ fn a_placement_group_without_a_leader_is_a_problem_of_its_own_kind() {
         };
         let views = [(GroupId(1), view(true)), (placement.group, view(has_leader))].into();
         let mut problems = Problems::default();
-        let vitals = Vitals { links, ..Vitals::default() };
+        let health = Vitals { links, ..Vitals::default() };
         for second in [0, 60] {
-            problems.update(Time(second * SECOND), (node, &map), &vitals, &views);
+            problems.update(Time(second * SECOND), (node, &map), &health, &views);
         }
         names(problems.lasting())
     };
@@ -282,7 +296,7 @@ fn an_event_counts_for_two_minutes() {
 #[test]
 fn every_kind_has_an_alert_and_every_alert_a_section_of_the_runbook() {
     let alerts = include_str!("../../../deploy/prometheus/alerts.yml");
-    let runbook = include_str!("../../../docs/guides/runbook.md");
+    let runbook = include_str!("../../../docs/operations/runbook.md");
     for kind in kinds::ALL {
         let rule = format!("expr: drachma_problem{{kind=\"{}\"}}", kind.name);
         let alert = alerts.split("- alert: ").find(|alert| alert.contains(&rule));
@@ -291,6 +305,6 @@ fn every_kind_has_an_alert_and_every_alert_a_section_of_the_runbook() {
     }
     for alert in alerts.split("- alert: ").skip(1) {
         let section = alert.split_once("runbook.md#").and_then(|(_, rest)| rest.split(['"', '\n']).next());
-        assert!(section.is_some_and(|it| runbook.contains(&format!("\n## {it}\n"))), "no section for {alert}");
+        assert!(section.is_some_and(|title| runbook.contains(&format!("\n## {title}\n"))), "no section for {alert}");
     }
 }

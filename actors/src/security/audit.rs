@@ -1,5 +1,5 @@
-//! Logs who connects, who is refused or denied, and who changes the cluster, under the target `audit`. The ledger itself
-//! records who moves money.
+//! Logs who connects, who is refused or denied, and who changes the cluster, under the target `audit`. The ledger
+//! itself records who moves money.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -61,7 +61,8 @@ impl Audit {
         }
     }
 
-    /// Logs an admitted request if it changes the cluster. These lines are never omitted, so none can be hidden in a flood.
+    /// Logs an admitted request if it changes the cluster. These lines are never omitted, so none can be hidden in a
+    /// flood.
     pub(crate) fn admitted(by: &Grant, Request { group, call }: &Request) {
         const TEXT: &str = "admitted a call that changes the cluster";
         let user = || by.user().map(UserName::as_str);
@@ -71,12 +72,20 @@ impl Audit {
                 let kind = event.kind;
                 let steps = event.goals.len();
                 let [subject, reason] =
-                    [&event.subject, &event.reason].map(|it| &it[..it.floor_char_boundary(TEXT_LIMIT)]);
-                tracing::info!(target: "audit", user = user(), %group, call = "Submit", %kind, subject, reason, steps, "{TEXT}");
+                    [&event.subject, &event.reason].map(|text| &text[..text.floor_char_boundary(TEXT_LIMIT)]);
+                tracing::info!(
+                    target: "audit",
+                    user = user(), %group, call = "Submit", %kind, subject, reason, steps,
+                    "{TEXT}"
+                );
             }
             // Without the text, which the placement group's log has.
             Call::Operator(OperatorCall::SetAccess(call)) => {
-                tracing::info!(target: "audit", user = user(), %group, call = "SetAccess", after = call.after, "{TEXT}");
+                tracing::info!(
+                    target: "audit",
+                    user = user(), %group, call = "SetAccess", after = call.after,
+                    "{TEXT}"
+                );
             }
             Call::Operator(OperatorCall::Deny(DenyCall { denial })) => {
                 let denial = &denial[..denial.floor_char_boundary(TEXT_LIMIT)];

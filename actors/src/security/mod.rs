@@ -1,4 +1,5 @@
-//! The node's certificate and the rules for its callers, shared by all its threads. [`reload`] keeps its files up to date.
+//! The node's certificate and the rules for its callers, shared by all its threads. [`reload`] keeps its files up to
+//! date.
 
 mod audit;
 pub(crate) mod reload;

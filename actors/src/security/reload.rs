@@ -1,7 +1,7 @@
 //! Loads the node's TLS files, and reloads them when they change.
 //!
-//! The files are polled, because Kubernetes replaces secrets by moving links, which notifications miss. Each is reloaded
-//! by itself, so that a damaged certificate cannot delay a revocation.
+//! The files are polled, because Kubernetes replaces secrets by moving links, which notifications miss. Each is
+//! reloaded by itself, so that a damaged certificate cannot delay a revocation.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -76,7 +76,7 @@ impl<T> Watched<T> {
     }
 }
 
-/// Whether a node does without this file. It needs its keys, but no `access.toml`.
+/// Whether this file is optional and absent. A node needs its keys, but no `access.toml`.
 fn is_omitted(path: &Path, protection: Protection) -> bool {
     protection == Protection::Trusted && matches!(path.try_exists(), Ok(false))
 }
@@ -151,7 +151,7 @@ impl Reloader {
                 counters.tls_reloads.bump();
             }
             let errors =
-                [Some(&self.access.error), Some(&self.identity.error), self.https.as_ref().map(|it| &it.error)];
+                [Some(&self.access.error), Some(&self.identity.error), self.https.as_ref().map(|file| &file.error)];
             let unusable = errors.into_iter().flatten().flatten().count() as u64;
             self.security.unusable_files.store(unusable, Ordering::Relaxed);
         }

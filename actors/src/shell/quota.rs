@@ -1,5 +1,5 @@
-//! Limits the log lines about another node's messages. A node repeats a refused message many times a second, for as long as the
-//! cause lasts.
+//! Limits the log lines about another node's messages. A node repeats a refused message many times a second, for as
+//! long as the cause lasts.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Tests how a shell executes effects, and which inputs it drops.
+//! Tests how a role's driver executes effects, and which inputs it drops.
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
@@ -116,12 +116,12 @@ fn one_handler_run_is_one_message_to_each_sibling_and_to_the_gateway_in_order() 
             effects.reply(origin(number as u64), sized(1));
             effects.send_local(RoleKind::Participant, propose(10 + number));
         });
-        let (mut shell, seen) = surround(RoleKind::Replica, pure, &log);
-        shell.take(vec![Input::Turn, Input::Turn, Input::Turn]);
+        let (mut driver, seen) = surround(RoleKind::Replica, pure, &log);
+        driver.take(vec![Input::Turn, Input::Turn, Input::Turn]);
         assert_eq!(log.tokens(), [1, 2, 3], "records are sent at once");
         run_task().await;
         assert!(seen.lock().unwrap().is_empty(), "messages are sent at the end");
-        assert!(!shell.finish());
+        assert!(!driver.finish());
         run_task().await;
         let mut told = seen.lock().unwrap().clone();
         told.sort();
@@ -147,12 +147,12 @@ fn snapshots_do_not_wait_for_what_the_log_refuses() {
             effects.push(Effect::Snapshot(Ledger::new(0, &genesis).snapshot()));
             effects.push(Effect::ReadSnapshot { slot: Slot(7), offset: 64 });
         });
-        let (mut shell, _) = surround(RoleKind::Replica, pure, &log);
+        let (mut driver, _) = surround(RoleKind::Replica, pure, &log);
         log.refusals.store(1, Ordering::SeqCst);
-        shell.take(vec![Input::Turn]);
+        driver.take(vec![Input::Turn]);
         assert_eq!(log.snapshots.lock().unwrap()[..], [(GROUP, Slot(0), None), (GROUP, Slot(7), Some(64))]);
         assert!(log.tokens().is_empty());
-        shell.finish();
+        driver.finish();
         assert_eq!(log.tokens(), [1]);
     });
 }
@@ -167,11 +167,11 @@ fn another_turn_is_asked_for_once() {
                 effects.push(Effect::Continue);
             }
         });
-        let (mut shell, _) = surround(RoleKind::Replica, pure, &TestLog::new());
-        shell.turn();
-        assert!(shell.finish());
-        shell.turn();
-        assert!(!shell.finish());
+        let (mut driver, _) = surround(RoleKind::Replica, pure, &TestLog::new());
+        driver.turn();
+        assert!(driver.finish());
+        driver.turn();
+        assert!(!driver.finish());
     });
 }
 
@@ -184,18 +184,18 @@ fn what_the_log_refuses_is_kept_and_offered_again_in_order() {
             token += 1;
             effects.push(Effect::Persist { token: PersistToken(token), records: record() });
         });
-        let (mut shell, _) = surround(RoleKind::Replica, pure, &log);
+        let (mut driver, _) = surround(RoleKind::Replica, pure, &log);
         // Refuses the first append, its repetition before the second one, and the one at the end of the run.
         log.refusals.store(3, Ordering::SeqCst);
-        shell.take(vec![Input::Turn, Input::Turn]);
-        shell.finish();
+        driver.take(vec![Input::Turn, Input::Turn]);
+        driver.finish();
         assert!(log.tokens().is_empty(), "the second may not overtake the first");
-        assert!(shell.deadline().is_some(), "it is offered again automatically");
-        shell.timer();
-        shell.finish();
+        assert!(driver.deadline().is_some(), "it is offered again automatically");
+        driver.timer();
+        driver.finish();
         assert_eq!(log.tokens(), [1, 2]);
-        assert_eq!(shell.deadline(), None);
-        shell.take(vec![Input::Turn]);
+        assert_eq!(driver.deadline(), None);
+        driver.take(vec![Input::Turn]);
         assert_eq!(log.tokens(), [1, 2, 3]);
     });
 }
@@ -220,18 +220,18 @@ fn without_credit_entries_of_other_nodes_are_dropped_and_counted_and_nothing_els
         let taken = Arc::new(Mutex::new(0));
         let count = taken.clone();
         let pure = acts(move |_, input, _, _| *count.lock().unwrap() += i32::from(!matches!(input, Input::Turn)));
-        let (mut shell, _) = surround(RoleKind::Replica, pure, &log);
+        let (mut driver, _) = surround(RoleKind::Replica, pure, &log);
         log.credit.store(LOG_RESERVE + 1_000, Ordering::SeqCst);
-        shell.take(vec![accept(2, 600), accept(2, 400), accept(2, 1)]);
+        driver.take(vec![accept(2, 600), accept(2, 400), accept(2, 1)]);
         assert_eq!(*taken.lock().unwrap(), 2, "entries accepted since the last turn count");
-        shell.take(vec![commit(2), accept(1, 1_000_000)]);
+        driver.take(vec![commit(2), accept(1, 1_000_000)]);
         assert_eq!(*taken.lock().unwrap(), 4, "small messages pass, and entries of the own leader");
-        shell.turn();
-        shell.take(vec![accept(3, 1_001)]);
+        driver.turn();
+        driver.take(vec![accept(3, 1_001)]);
         assert_eq!(*taken.lock().unwrap(), 4);
-        shell.take(vec![accept(3, 1_000)]);
+        driver.take(vec![accept(3, 1_000)]);
         assert_eq!(*taken.lock().unwrap(), 5);
-        assert_eq!(shell.wiring.counters.log_full_dropped.get(), 2);
+        assert_eq!(driver.wiring.counters.log_full_dropped.get(), 2);
     });
 }
 
@@ -244,13 +244,13 @@ fn while_records_wait_for_the_log_no_entries_are_let_in() {
                 effects.push(Effect::Persist { token: PersistToken(1), records: record() });
             }
         });
-        let (mut shell, _) = surround(RoleKind::Replica, pure, &log);
+        let (mut driver, _) = surround(RoleKind::Replica, pure, &log);
         log.refusals.store(1, Ordering::SeqCst);
-        shell.turn();
-        shell.take(vec![accept(2, 10)]);
-        assert_eq!(shell.wiring.counters.log_full_dropped.get(), 1);
-        shell.finish();
-        shell.take(vec![accept(2, 10)]);
-        assert_eq!(shell.wiring.counters.log_full_dropped.get(), 1);
+        driver.turn();
+        driver.take(vec![accept(2, 10)]);
+        assert_eq!(driver.wiring.counters.log_full_dropped.get(), 1);
+        driver.finish();
+        driver.take(vec![accept(2, 10)]);
+        assert_eq!(driver.wiring.counters.log_full_dropped.get(), 1);
     });
 }

@@ -1,5 +1,5 @@
-//! The file with the cluster's access list and the node's denials. It has a twin, and exists once the map names a list, or the
-//! node has had either.
+//! The file with the cluster's access list and the node's denials. It has a mirror, and exists once the map names a
+//! list, or the node has had either.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::twins::TwinFile;
 
 const FORMAT: Format = Format { title: b"Drachma access list\n", version: 1, single_version: None };
 
-/// What the file has.
+/// The contents of the access file.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct StoredAccess {
     /// The last list that the node has taken.
@@ -26,7 +26,7 @@ pub struct StoredAccess {
     pub denials: Vec<String>,
 }
 
-/// What a data directory has; nothing if no copy is intact. Changes nothing, so the node may be running.
+/// Reads the access file of a data directory; empty if no copy is intact. Changes nothing, so the node may be running.
 ///
 /// # Errors
 /// If it is no data directory, or the file has an unknown version.
@@ -37,7 +37,7 @@ pub fn stored_access(data: &Path) -> Result<StoredAccess, StorageError> {
     Ok(found.and_then(|found| file.decode(&found.bytes)).unwrap_or_default())
 }
 
-/// The file of a directory.
+/// The access file of a data directory.
 pub(super) struct AccessFile {
     file: TwinFile,
     cluster: ClusterId,
@@ -53,8 +53,8 @@ impl AccessFile {
         if map.access.is_some() { self.write(&StoredAccess::default()) } else { Ok(()) }
     }
 
-    /// Reads the file, if there is one, and rewrites bad copies. Also returns their paths. If both are bad, the node must fetch
-    /// the list again, and has lost its denials.
+    /// Reads the file, if there is one, and rewrites bad copies. Also returns their paths. If both are bad, the node
+    /// must fetch the list again, and has lost its denials.
     pub(super) fn open(&self, is_expected: bool) -> Result<(Option<StoredAccess>, Vec<PathBuf>), StorageError> {
         match self.file.repair(|bytes| self.decode(bytes).map(drop))? {
             Ok(found) => Ok((self.decode(&found.bytes).ok(), found.damaged(false).into_iter().collect::<Vec<_>>())),
@@ -77,13 +77,13 @@ impl AccessFile {
         is_running: bool,
         mut read: impl FnMut(&Path) -> Option<Vec<u8>>,
     ) -> Result<Vec<PathBuf>, StorageError> {
-        // Asked first, because a running node may create the file meanwhile.
+        // Check for existence before reading, because a running node may create the file meanwhile.
         let paths = self.file.paths();
         let is_expected = is_expected || self.exists();
         if !is_expected {
             return Ok(Vec::new());
         }
-        let found = self.file.choose(paths.each_ref().map(|it| read(it)), |bytes| self.decode(bytes).map(drop))?;
+        let found = self.file.choose(paths.each_ref().map(|path| read(path)), |bytes| self.decode(bytes).map(drop))?;
         Ok(found.map_or(paths.to_vec(), |found| found.damaged(is_running).into_iter().collect::<Vec<_>>()))
     }
 

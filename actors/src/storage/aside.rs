@@ -1,8 +1,9 @@
 //! Moves a replica aside before it is taken out of the log.
 //!
 //! `aside/g1-ID` gets hard links to everything that the replica has on disk, laid out like a data directory, so that
-//! [`LogReader`](super::LogReader) reads it. That takes no time and no space, but the space is only freed with the directory.
-//! The node deletes one named `g1-ID.confirmed` after a few seconds; any other stays until an operator deletes it.
+//! [`LogReader`](super::LogReader) reads it. That takes no time and no space, but the space is only freed with the
+//! directory. The node deletes one named `g1-ID.confirmed` after a few seconds; any other stays until an operator
+//! deletes it.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -37,7 +38,9 @@ pub(super) fn link(
     folders.iter().try_for_each(|path| private::make_directory(path).map_err(StorageError::io(path)))?;
     let mut paths = vec![layout.identity(), layout.promise(group)];
     paths.extend(Side::BOTH.map(|side| layout.snapshot_side(group, log.start(), side)));
-    paths.extend(layout.segments()?.into_iter().filter(|it| *it <= end.segment).map(|it| layout.segment(it)));
+    paths.extend(
+        layout.segments()?.into_iter().filter(|number| *number <= end.segment).map(|number| layout.segment(number)),
+    );
     paths.extend(files::entries(&linked)?);
     for path in paths {
         let to = aside.data.join(path.strip_prefix(&layout.data).unwrap_or(&path));
@@ -59,18 +62,19 @@ pub(super) fn end(layout: &Layout) -> Option<Position> {
     Some(Position { segment: segment.parse().ok()?, offset: offset.parse().ok()? })
 }
 
-/// Whether a replica stays, on purpose or because its deletion has failed; or whether that cannot be ruled out.
+/// Whether a replica is kept aside, on purpose or because its deletion has failed. Also true if the directory is
+/// unreadable.
 pub(super) fn has_kept(layout: &Layout) -> bool {
     !files::entries(&layout.aside()).is_ok_and(|all| all.iter().all(|path| is_about_to_go(path)))
 }
 
 fn is_confirmed(path: &Path) -> bool {
-    path.extension().is_some_and(|it| it == CONFIRMED)
+    path.extension().is_some_and(|extension| extension == CONFIRMED)
 }
 
-/// Counting these, too, would raise an alert for a few seconds whenever a replica leaves.
+/// Whether a replica is about to be deleted. Counting it as kept would raise a brief alert whenever a replica leaves.
 fn is_about_to_go(path: &Path) -> bool {
-    match fs::metadata(path).and_then(|it| it.modified()) {
+    match fs::metadata(path).and_then(|metadata| metadata.modified()) {
         Ok(changed) => is_confirmed(path) && changed.elapsed().unwrap_or_else(|ahead| ahead.duration()) < OVERDUE,
         Err(error) => error.kind() == ErrorKind::NotFound,
     }

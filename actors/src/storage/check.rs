@@ -31,9 +31,9 @@ pub struct Checked {
 ///
 /// # Errors
 /// If it is not a data directory, is in use, has a newer format, or cannot be read for another reason than damage.
-pub fn check(data: &Path, known_level: u8) -> Result<Checked, StorageError> {
+pub fn check(data: &Path, known_version: u8) -> Result<Checked, StorageError> {
     let layout = Layout::new(data);
-    let mut checked = Checked::default();
+    let mut report = Checked::default();
     let _lock = share(&layout)?;
     let owner = match Stored::read(&layout) {
         Ok(Some(stored)) => stored.owner,
@@ -46,41 +46,46 @@ pub fn check(data: &Path, known_level: u8) -> Result<Checked, StorageError> {
     };
     // For the scrubber of a running node, a small file of a newer version is damage. Here it is not.
     super::damaged_own_files(data, false, |path| std::fs::read(path).ok())?;
-    let log = ReadOnly::open(Files::new(layout.clone()), owner, None, known_level);
+    let log = ReadOnly::open(Files::new(layout.clone()), owner, None, known_version);
     let inventory = match log.map_err(|error| open::refusal(&layout, error)) {
         Ok(log) => {
-            checked.damaged = open::damaged_files(&layout, log.found());
+            report.damaged = open::damaged_files(&layout, log.found());
             Inventory::of_stopped(&log, owner)
         }
         Err(StorageError::Damaged { path, offset, what }) => {
-            checked.damaged.insert(path, format!("offset {offset}: {what}"));
+            report.damaged.insert(path, format!("offset {offset}: {what}"));
             listed(&layout, owner)?
         }
         Err(error) => return Err(error),
     };
+
+    // Without a readable log, neither the promises nor the last segment can be checked.
     let unknown = inventory.replicas.iter().filter(|(_, (replica, _))| *replica == UNKNOWN);
     let unknown: Vec<DataFile> = unknown.map(|(group, _)| DataFile::Promise(*group)).collect();
     let last = (inventory.end.offset == 0).then_some(DataFile::Segment(inventory.end.segment));
     let mut files = ScrubFiles::new(layout.clone(), || Some(inventory.clone()), false);
-    let all = scrub::check_all(&mut files, |file, bytes, flaw| {
-        checked.bytes += bytes;
-        let Some(flaw) = flaw.filter(|_| !unknown.contains(&file) && last != Some(file)) else { return };
-        let copies = match (file, &flaw) {
+    let result = scrub::check_all(&mut files, |file, bytes, corruption| {
+        report.bytes += bytes;
+        let Some(corruption) = corruption.filter(|_| !unknown.contains(&file) && last != Some(file)) else { return };
+        let copies = match (file, &corruption) {
             (DataFile::Snapshot(group, slot, _), Flaw::Copies(verdict)) => {
                 let bad = Side::BOTH.into_iter().zip(verdict.is_bad).filter(|(_, is_bad)| *is_bad);
                 bad.map(|(side, _)| DataFile::Snapshot(group, slot, side)).collect()
             }
             _ => vec![file],
         };
-        copies.into_iter().for_each(|file| _ = checked.damaged.entry(path(&layout, file)).or_insert(flaw.to_string()));
+        for file in copies {
+            report.damaged.entry(path(&layout, file)).or_insert(corruption.to_string());
+        }
     });
-    files.error.filter(|_| all.is_err()).map_or(Ok(checked), Err)
+    files.error.filter(|_| result.is_err()).map_or(Ok(report), Err)
 }
 
 /// Stands for the id of a replica whose log is unreadable. Its promises cannot be checked.
 const UNKNOWN: Incarnation = Incarnation(0);
 
-/// The files in a directory whose log cannot be recovered. The end of its last segment is unknown, and given as offset 0.
+/// The files in a directory whose log cannot be recovered. The end of its last segment is unknown, and given as
+/// offset 0.
 fn listed(layout: &Layout, owner: Owner) -> Result<Inventory, StorageError> {
     let segments = layout.segments()?;
     let mut snapshots = layout.whole_snapshots()?;
@@ -92,7 +97,8 @@ fn listed(layout: &Layout, owner: Owner) -> Result<Inventory, StorageError> {
     Ok(Inventory { owner, small_files: Vec::new(), first_segment, end, outline, replicas })
 }
 
-/// Keeps nodes out of a directory. Unlike [`lock`](super::files::lock) it writes nothing, so the disk may be mounted read-only.
+/// Keeps nodes out of a directory. Unlike [`lock`](super::files::lock) it writes nothing, so the disk may be mounted
+/// read-only.
 fn share(layout: &Layout) -> Result<Option<File>, StorageError> {
     let path = layout.lock();
     let Ok(file) = File::open(&path) else { return Ok(None) };

@@ -1,4 +1,12 @@
-//! The file-backed log device.
+//! The log's device on real files: segments, promises and the summary.
+//!
+//! It keeps three invariants:
+//!
+//! - A failed sync is never retried, because the kernel may have dropped the dirty pages and would then report success
+//!   (Rebello et al., "Can Applications Recover from fsync Failures?", 2020).
+//! - Only errors that mean lost data are reported as damage. All others remain errors.
+//! - Every file in use has a stamp (inode, size, modification time), which reveals that another program has deleted or
+//!   replaced it.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -26,10 +34,10 @@ use super::{StorageError, aside, private};
 
 /// Maximum number of segments kept open for reading.
 const OPEN: usize = 8;
-/// The bytes that a read error costs.
+/// The unit in which a read error loses data, in bytes.
 const BLOCK: usize = 4096;
 
-/// The files of a data directory.
+/// The log's files in a data directory.
 pub(super) struct Files {
     layout: Layout,
     /// Creates segments ahead of time; `None` while the directory is being opened.
@@ -41,7 +49,7 @@ pub(super) struct Files {
     reading: BTreeMap<u32, File>,
     /// The thread that writes a summary, or has written one.
     summarising: Option<JoinHandle<Result<Option<Stamp>, StorageError>>>,
-    /// Whether the last one has failed.
+    /// Whether writing the last summary has failed.
     is_summary_failing: bool,
     pub(super) shared: Arc<Shared>,
     /// The disk; `None` while the directory is being opened.
@@ -50,8 +58,8 @@ pub(super) struct Files {
     stamps: Stamps,
     /// The path and stamp of the current segment, which are compared after every commit.
     current_stamp: Option<(PathBuf, Stamp)>,
-    /// The first bytes of the last write, and of the last one before the previous inspection. They reveal an older copy
-    /// that was written over the current segment, whose time of change says nothing.
+    /// The first bytes of the last write, and of the last one before the previous inspection. They reveal that an older
+    /// copy was written over the current segment, which its ever-changing modification time cannot.
     samples: [Option<(Position, [u8; 8])>; 2],
 }
 
@@ -86,7 +94,7 @@ impl Files {
         groups.iter().try_for_each(|group| self.stamp_promise(*group))
     }
 
-    /// Does a write that the log cannot do without; see [`Volume::insist`].
+    /// Performs a write that the log cannot do without, waiting for disk space if necessary; see [`Volume::insist`].
     fn insist<T>(&mut self, mut write: impl FnMut(&mut Files) -> Result<T, StorageError>) -> Result<T, StorageError> {
         match self.volume.clone() {
             Some(volume) => volume.insist(|| write(self)),
@@ -139,8 +147,8 @@ impl Files {
         self.summarising.as_ref().is_some_and(|thread| !thread.is_finished())
     }
 
-    /// Writes a summary on another thread, after the previous one. A failure leaves an older summary, which is still true. So it is
-    /// only logged, and a full disk does not stop a log that has room in its segment.
+    /// Writes a summary on another thread, after the previous one. A failure leaves an older summary, which is still
+    /// valid. So it is only logged, and a full disk does not stop a log that has space in its segment.
     pub(super) fn summarise(&mut self, summary: Summary) {
         self.await_summary();
         let path = self.layout.summary();
@@ -151,7 +159,7 @@ impl Files {
         }
     }
 
-    /// Waits for that thread.
+    /// Waits until the summary in progress, if any, is written.
     pub(super) fn await_summary(&mut self) {
         // A panic on that thread would have ended the process.
         if let Some(Ok(written)) = self.summarising.take().map(JoinHandle::join) {
@@ -164,8 +172,11 @@ impl Files {
             self.stamps.set(self.layout.summary(), Some(*stamp));
         }
         let was_failing = std::mem::replace(&mut self.is_summary_failing, written.is_err());
-        if let (Err(error), false) = (written, was_failing) {
-            tracing::warn!(%error, "cannot write the summary of the log: damage to newer records would cost their replicas' votes");
+        if !was_failing && let Err(error) = written {
+            tracing::warn!(
+                %error,
+                "cannot write the summary of the log: damage to newer records would cost their replicas' votes"
+            );
         }
     }
 
@@ -178,7 +189,8 @@ impl Files {
             let previous =
                 self.current.replace((number, opened)).zip(std::mem::replace(&mut self.current_stamp, stamp));
             if let Some(((_, file), (path, begun))) = previous {
-                // From now on its time of change counts, too. If it was cut off, it keeps the stamp that says so.
+                // The previous segment is sealed, so its modification time counts from now on. If it was truncated, it
+                // keeps its original stamp, so that the next inspection notices.
                 let ended = Stamp::of(&file).filter(|ended| ended.size == begun.size);
                 self.stamps.set(path, ended.or(Some(begun)));
             }
@@ -254,16 +266,16 @@ impl Device for Files {
         Ok(())
     }
 
-    fn create(&mut self, segment: u32, size: u32, least: u32) -> Result<u32, StorageError> {
-        let begun = Instant::now();
+    fn create(&mut self, segment: u32, size: u32, min_size: u32) -> Result<u32, StorageError> {
+        let started = Instant::now();
         // The file previously opened under this name is a different one.
         self.reading.remove(&segment);
         let (file, size) = self.insist(|Files { preparer, layout, .. }| match preparer {
-            Some(preparer) => preparer.take(segment, &layout.segment(segment), size, least),
-            None => Ok((files::make_segment(layout, segment, size.max(least))?, size.max(least))),
+            Some(preparer) => preparer.take(segment, &layout.segment(segment), size, min_size),
+            None => Ok((files::make_segment(layout, segment, size.max(min_size))?, size.max(min_size))),
         })?;
         self.next = Some((segment, file));
-        count(&self.shared.counters.segment_micros, begun.elapsed().as_micros() as u64);
+        count(&self.shared.counters.segment_micros, started.elapsed().as_micros() as u64);
         Ok(size)
     }
 
@@ -300,7 +312,7 @@ impl Device for Files {
     }
 
     fn read_promise(&mut self, group: GroupId) -> Result<Vec<u8>, StorageError> {
-        // The open file may be one that has lost its name.
+        // The open file may have been deleted or replaced.
         self.promises.remove(&group);
         let mut bytes = Vec::new();
         read_whole(&self.layout.promise(group), &mut bytes).map(|_| bytes)
@@ -357,7 +369,7 @@ impl Device for Files {
     }
 }
 
-/// Replaces the contents of `into` by a file, and returns whether that exists. One that the disk cannot open is empty.
+/// Reads a file into `into`, and returns whether the file exists. One that the disk cannot open counts as empty.
 fn read_whole(path: &Path, into: &mut Vec<u8>) -> Result<bool, StorageError> {
     into.clear();
     let mut read = || {
@@ -374,8 +386,8 @@ fn read_whole(path: &Path, into: &mut Vec<u8>) -> Result<bool, StorageError> {
     }
 }
 
-/// As [`files::read_at`], but only the blocks that the disk cannot read are lost. Other errors say nothing about the data, and
-/// remain errors (hazard D10).
+/// As [`files::read_at`], but only the blocks that the disk cannot read are lost. Other errors say nothing about the
+/// data, and remain errors.
 pub(super) fn read_around(
     read: impl Fn(u64, &mut [u8]) -> std::io::Result<usize>,
     offset: u64,

@@ -1,4 +1,4 @@
-//! Reads files past the page cache, which would hide a bad sector (hazard D9).
+//! Reads files bypassing the page cache, which would hide a bad sector.
 
 use std::fs::File;
 use std::io::{ErrorKind, Result};
@@ -13,7 +13,8 @@ use super::files;
 /// A multiple of the sector size of any disk. Direct reads need it for their offset, length and buffer.
 const ALIGNMENT: usize = 4096;
 
-/// Replaces the contents of `into` by `length` bytes from `offset` on, or fewer at the end of the file. Returns the file's size.
+/// Replaces the contents of `into` by `length` bytes from `offset` on, or fewer at the end of the file. Returns the
+/// file's size.
 pub(super) fn read(path: &Path, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64> {
     match read_direct(path, offset, length, into) {
         // The file system has no direct reads, or needs another alignment.
@@ -26,21 +27,24 @@ fn read_direct(path: &Path, offset: u64, length: usize, into: &mut Vec<u8>) -> R
     let file = File::from(rustix::fs::open(path, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())?);
     let size = file.metadata()?.len();
     let length = within(size, offset, length);
-    let before = (offset % ALIGNMENT as u64) as usize;
-    let aligned = (before + length).next_multiple_of(ALIGNMENT);
+    let padding = (offset % ALIGNMENT as u64) as usize;
+    let aligned = (padding + length).next_multiple_of(ALIGNMENT);
+
+    // Allocate one extra block, so that the buffer contains an aligned range.
     into.clear();
     into.resize(aligned + ALIGNMENT, 0);
     let start = into.as_ptr().addr().wrapping_neg() % ALIGNMENT;
     let mut filled = 0;
-    while length > 0 && filled < before + length {
-        match file.read_at(&mut into[start + filled..start + aligned], offset - before as u64 + filled as u64) {
+    while length > 0 && filled < padding + length {
+        match file.read_at(&mut into[start + filled..start + aligned], offset - padding as u64 + filled as u64) {
             Ok(0) => break,
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             read => filled += read?,
         }
     }
-    into.truncate(start + filled.min(before + length));
-    into.drain(..into.len().min(start + before));
+
+    into.truncate(start + filled.min(padding + length));
+    into.drain(..into.len().min(start + padding));
     Ok(size)
 }
 

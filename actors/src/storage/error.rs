@@ -109,7 +109,7 @@ pub enum StorageError {
     #[error(
         "{path}: written by Drachma 0.3.0 or earlier, whose data directories this version cannot use. The data is \
          unchanged. To keep it, start the cluster with 0.3.0 and run its commands `upgrade finish` and \
-         `backup`; then run `drachma backup restore` with this version. See docs/guides/upgrade.md"
+         `backup`; then run `drachma backup restore` with this version. See docs/operations/upgrade.md"
     )]
     EarlierVersion {
         /// The identity file.
@@ -126,7 +126,7 @@ pub enum StorageError {
         /// Its format.
         found: u16,
     },
-    /// It is intact, and has a format level that this build does not know.
+    /// It is intact, and has a format version that this build does not know.
     #[error(
         "{path}: written by a newer version of Drachma, at format level {level}, which this version does not know. The data \
          is intact. Start the node with the newer version: there is no way back once `drachma cluster upgrade finish` has begun"
@@ -134,7 +134,7 @@ pub enum StorageError {
     NewerLevel {
         /// The file.
         path: PathBuf,
-        /// Its level.
+        /// Its format version.
         level: u8,
     },
     /// It belongs to another cluster.
@@ -176,10 +176,10 @@ pub enum StorageError {
     /// A recovery has read it.
     #[error(
         "{path}: `drachma backup recover` has collected this node for a new cluster, so it must not start again; see \
-         docs/guides/recover.md. Only if you abandon the recovery, and the new cluster has never served, delete this file"
+         docs/operations/recover.md. Only if you abandon the recovery, and the new cluster has never served, delete this file"
     )]
     Collected {
-        /// The mark.
+        /// The marker file.
         path: PathBuf,
     },
     /// Synced data is missing or invalid.

@@ -236,8 +236,8 @@ pub(super) fn rows_file(number: u64) -> String {
     format!("{number:016x}.rows")
 }
 
-/// Whether an error of opening or reading a file means that its contents are lost. A lack of descriptors, memory or rights does not
-/// (hazard D10).
+/// Whether an error of opening or reading a file means that its contents are lost. A lack of descriptors, memory or
+/// rights does not.
 pub(super) fn is_damage(error: &std::io::Error) -> bool {
     use rustix::io::Errno;
     // File systems report their own failed checksums as the last two.
@@ -254,8 +254,8 @@ pub(super) fn entries(path: &Path) -> Result<Vec<PathBuf>, StorageError> {
 
 /// Number of bytes written between two syncs.
 const STEP: usize = 1 << 20;
-/// Number of zeros in one write to a new segment. Linux sizes the folios of the page cache by the writes that create them, and each
-/// later sync of a few bytes takes more processor time in a large folio.
+/// Number of zeros in one write to a new segment. Linux sizes the folios of the page cache by the writes that create
+/// them, and each later sync of a few bytes takes more processor time in a large folio.
 const ZEROS: usize = 64 * 1024;
 
 /// Writes a large file and syncs it in steps. So a concurrent sync of the log waits for one step, and not for gigabytes
@@ -366,18 +366,19 @@ pub(super) fn remove_file(path: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// The most deleted files whose space is not freed yet. Further ones are freed at once.
+/// Maximum number of deleted files whose space is not freed yet. Further ones are freed at once.
 const UNFREED_FILES: usize = 32;
 /// The pause after freeing a file, in which the disk serves the log.
 const FREE_PAUSE: Duration = Duration::from_millis(20);
 
-/// As [`remove_file`], but another thread frees the space, one file at a time. Freeing the segments before a snapshot can
-/// take longer than a leader may wait for its log, above all on a file system that discards blocks.
+/// As [`remove_file`], but another thread frees the space, one file at a time. Freeing the segments before a snapshot
+/// can take longer than a leader may wait for its log, above all on a file system that discards blocks.
 pub(super) fn remove_large_file(path: &Path) -> Result<(), StorageError> {
     static TO_CLOSE: LazyLock<SyncSender<File>> = LazyLock::new(|| {
-        let (sender, files) = sync_channel(UNFREED_FILES);
+        let (sender, files) = sync_channel::<File>(UNFREED_FILES);
         let free = move || {
-            for () in files.into_iter().map(drop) {
+            for file in files {
+                drop(file);
                 std::thread::sleep(FREE_PAUSE);
             }
         };

@@ -28,8 +28,8 @@ pub(crate) fn format(data: &Path, identity: &Identity, map: &ClusterMap) -> Resu
     format_with_users(data, identity, map, None, None)
 }
 
-/// Formats a directory that is empty or does not exist, with the empty replicas that `map` gives the node, and the cluster's
-/// first access list unless the map knows a later one. Returns the directory's new random id.
+/// Formats a directory that is empty or does not exist, with the empty replicas that `map` gives the node, and the
+/// cluster's first access list unless the map knows a later one. Returns the directory's new random id.
 pub(super) fn format_with_users(
     data: &Path,
     identity: &Identity,
@@ -45,6 +45,7 @@ pub(super) fn format_with_users(
     // If two processes format it at the same time, one fails here.
     let lock = layout.lock();
     private::options().write(true).create_new(true).open(&lock).map_err(StorageError::io(&lock))?;
+
     let directory = DirectoryId(draw()?);
     let owner = Owner { cluster: identity.cluster, node: identity.node, directory };
     map_file::write(&layout, owner, map, false)?;
@@ -56,14 +57,17 @@ pub(super) fn format_with_users(
     for part in [layout.log(), layout.promises(), layout.snapshots()] {
         private::make_directory(&part).map_err(StorageError::io(&part))?;
     }
+
     let mut groups = Vec::new();
-    for duty in map.duties(identity.node, []) {
-        if let Duty::Enter { group, is_witness } = duty {
+    for action in map.duties(identity.node, []) {
+        if let Duty::Enter { group, is_witness } = action {
             let bound = binding.and_then(|binding| binding.replica(identity.cluster, group, is_witness));
             groups.push((group, bound.unwrap_or(Incarnation::new(draw()?, is_witness))));
         }
     }
     store::format(Files::new(layout.clone()), owner, &groups, FIRST_SEGMENT)?;
+
+    // The identity comes last: a directory that has one is completely formatted.
     Stored { owner, founding: identity.founding.clone() }.write(&layout, false)?;
     sync_entry(data)?;
     Ok(directory)

@@ -83,8 +83,8 @@ pub(super) struct Directory {
 }
 
 impl LogHandle {
-    /// Starts the scrubber, which reads the history within `every`, and runs until the log is closed. It passes the findings that
-    /// concern a replica to `sink`.
+    /// Starts the scrubber, which reads the history within `every`, and runs until the log is closed. It passes the
+    /// findings that concern a replica to `sink`.
     pub fn with_scrubber(self, every: Span, sink: Arc<dyn Fn(LogEvent) + Send + Sync>) -> LogHandle {
         let scrubber = ScrubHandle::start(self.clone(), every, sink);
         LogHandle { scrubber: Some(scrubber.unwrap_or_else(|error| cannot_start("scrub", &error))), ..self }
@@ -104,7 +104,9 @@ impl LogHandle {
 
     /// Makes the scrubber read everything once more, at full speed.
     pub fn hurry_scrubber(&self) {
-        self.scrubber.iter().for_each(ScrubHandle::hurry);
+        if let Some(scrubber) = &self.scrubber {
+            scrubber.hurry();
+        }
     }
 
     /// The damage of the files that belong to no single replica.
@@ -126,17 +128,17 @@ impl LogHandle {
         Ok(())
     }
 
-    /// Has a damaged file of the log repaired, unless that is known or the file is no longer needed.
+    /// Requests the repair of a damaged log file, unless the damage is known or the file is no longer needed.
     pub fn report(&self, file: DamagedFile) {
         // If the log is closed, its next start finds the damage.
         let _ = self.queue.send(Work::Report(file));
     }
 
-    /// Queues a [step of erasure](drachma_protocol::wal::store::Store::erase), which may cause `LogEvent::SnapshotDue`. Returns the age of
-    /// the log after the last completed one.
-    pub fn erase(&self, now: Date, period: Span, hurries: bool) -> Option<LogAge> {
+    /// Queues a [step of erasure](drachma_protocol::wal::store::Store::erase), which may cause `LogEvent::SnapshotDue`.
+    /// Returns the age of the log after the last completed one.
+    pub fn erase(&self, now: Date, period: Span, is_urgent: bool) -> Option<LogAge> {
         // If the log is closed, its next start continues.
-        let _ = self.queue.send(Work::Erase { now, period, hurries });
+        let _ = self.queue.send(Work::Erase { now, period, hurries: is_urgent });
         *self.shared.age()
     }
 
@@ -145,7 +147,7 @@ impl LogHandle {
         self.directory.own.access()
     }
 
-    /// Changes them, and blocks until that is durable. A disk error ends the process.
+    /// Changes the access list or the denials, and blocks until that is durable. A disk error ends the process.
     ///
     /// # Errors
     /// If the log is closed.
@@ -157,13 +159,14 @@ impl LogHandle {
         self.directory.volume.insist(|| self.directory.own.change_access(&mut once)).map_err(|error| fail(&error))
     }
 
-    /// Whether the node writes twins and a summary. [`save_map`](Self::save_map) may make it true, which it then stays.
+    /// Whether the node writes mirrors and a summary. [`save_map`](Self::save_map) may make it true, which it then
+    /// stays.
     pub fn has_new_files(&self) -> bool {
         self.directory.own.has_new_files()
     }
 
-    /// Repairs a `damaged` copy of `identity` or `map`: writes all of them again from memory, and blocks until that is durable. A disk
-    /// error ends the process.
+    /// Repairs a `damaged` copy of `identity` or `map`: writes all of them again from memory, and blocks until that is
+    /// durable. A disk error ends the process.
     ///
     /// # Errors
     /// If the log is closed.
@@ -175,8 +178,8 @@ impl LogHandle {
         Ok(())
     }
 
-    /// Creates an empty replica with a new incarnation (hazard G35), and blocks until that is durable. The log must not
-    /// have the group.
+    /// Creates an empty replica, and blocks until that is durable. The log must not have the group. The replica gets a
+    /// new incarnation, so that it cannot vote in the name of an earlier one whose promises it lacks.
     ///
     /// # Errors
     /// If the log is closed.
@@ -188,8 +191,8 @@ impl LogHandle {
         entered.recv().map_err(|_| Closed)
     }
 
-    /// Links the files of a stopped replica into `aside`, and blocks until that is durable. Returns their directory if it is to be
-    /// kept: the replica has entries, and its removal is not confirmed.
+    /// Links the files of a stopped replica into `aside`, and blocks until that is durable. Returns their directory if
+    /// it is to be kept: the replica has entries, and its removal is not confirmed.
     ///
     /// # Errors
     /// If the log is closed.
@@ -234,8 +237,8 @@ impl LogHandle {
         self.directory.volume.insist(|| quarantine::end(&self.directory.layout, group)).map_err(|error| fail(&error))
     }
 
-    /// Deletes a stopped replica with its snapshots, and blocks until that is durable. Afterwards the only events of the
-    /// group are [`TaskDone`](super::LogEvent::TaskDone), which tell a later replica nothing false.
+    /// Deletes a stopped replica with its snapshots, and blocks until that is durable. Afterwards the only events of
+    /// the group are [`TaskDone`](super::LogEvent::TaskDone), which are harmless to a later replica.
     ///
     /// # Errors
     /// If the log is closed.
@@ -261,7 +264,7 @@ impl LogHandle {
         self.directory.volume.space()
     }
 
-    /// Has the threads look for files that another program has deleted or changed, and repair them. Call it every
+    /// Asks the storage threads to find and repair files that another program has deleted or changed. Call it every
     /// second.
     pub fn inspect(&self) {
         // If the log is closed, its next start finds them.
@@ -316,7 +319,8 @@ impl LogHandle {
         self.snapshots.read(group, slot, offset);
     }
 
-    /// Compares the files of a snapshot in the background. `LogEvent::SnapshotDamaged` follows unless they are intact and equal.
+    /// Compares the files of a snapshot in the background. `LogEvent::SnapshotDamaged` follows unless they are intact
+    /// and equal.
     pub fn compare_snapshot(&self, group: GroupId, slot: Slot) {
         self.snapshots.compare(group, slot);
     }
@@ -326,7 +330,7 @@ impl LogHandle {
         self.history.run_task(group, task);
     }
 
-    /// Has the threads of the history return their free memory to the operating system, after the tasks that they have now.
+    /// Asks the history threads to return their free memory to the operating system, after their current tasks.
     pub(crate) fn give_back(&self) {
         self.history.give_back();
     }
@@ -356,7 +360,9 @@ impl LogHandle {
     /// threads. Afterwards all handles refuse requests. Must not be called from the sink, which runs on that thread.
     pub fn close(self) {
         self.directory.volume.stop_waiting();
-        self.scrubber.iter().for_each(ScrubHandle::close);
+        if let Some(scrubber) = &self.scrubber {
+            scrubber.close();
+        }
         self.snapshots.close();
         self.history.close();
         // If the thread has already ended, there is nothing left to write.

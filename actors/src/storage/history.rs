@@ -1,8 +1,8 @@
 //! History files, and the threads that write them.
 //!
-//! They extend memory: they are durable only once a snapshot links them, and after a restart only those remain. A file
-//! is opened for each page that is read, because there may be more files than a process can have open. A read that
-//! fails because of damage returns no bytes, so it makes a hole like a wrong checksum.
+//! History files are an extension of memory: they are durable only once a snapshot links them, and after a restart only
+//! those remain. A file is opened for each page that is read, because there may be more files than a process can have
+//! open. A read that fails because of damage returns no bytes, and is then treated like a checksum mismatch.
 
 use std::fs::{self, File};
 use std::io::{Error, ErrorKind};
@@ -41,7 +41,7 @@ pub(super) struct HistoryFiles {
     pub(super) group: GroupId,
     /// Whether loading a snapshot has failed for lack of space.
     pub(super) is_full: bool,
-    /// The space of the current task.
+    /// The disk space that the current task may use.
     allowance: Option<Allowance>,
 }
 
@@ -123,8 +123,8 @@ fn attempt(
 
 /// How long the files of merged runs may remain when no other task arrives.
 const IDLE: Duration = Duration::from_secs(1);
-/// While no history is flushed, or no entry decoded, freed memory is given back after every this many periods of [`IDLE`]. A busy node
-/// reuses it instead.
+/// An idle flush or decode thread releases its free memory after every this many periods of [`IDLE`]. A busy one reuses
+/// it instead.
 const GIVE_BACK_EVERY: u64 = 5;
 
 enum Work {
@@ -149,7 +149,7 @@ impl HistoryHandle {
         let _ = self.queues[task.priority() as usize].send(Work::Task(group, task));
     }
 
-    /// Has each thread [give back](memory::give_back) the memory of the tasks that it has received so far, when they are done.
+    /// Asks each thread to [release](memory::give_back) its free memory once its queued tasks are done.
     pub(super) fn give_back(&self) {
         for queue in &self.queues {
             let _ = queue.send(Work::GiveBack);
@@ -184,7 +184,7 @@ pub(super) fn start(
         let lock = lock.clone();
         let sink = sink.clone();
         let volume = volume.clone();
-        let gives_back = matches!(name, "history" | "decode");
+        let releases_memory = matches!(name, "history" | "decode");
         threads.push(std::thread::Builder::new().name(name.into()).spawn(move || {
             let _guard = AbortOnPanic;
             let _lock = lock;
@@ -192,7 +192,7 @@ pub(super) fn start(
             // happen on the replica's thread.
             let mut _last = None;
             let mut idle = 0u64;
-            // They do not hold up the later tasks, which may free the space that they need.
+            // Tasks that wait for disk space. They do not hold up later tasks, which may free that space.
             let mut waiting: Vec<(Postponed, Work)> = Vec::new();
             loop {
                 let due = waiting.iter().position(|(postponed, _)| postponed.is_due());
@@ -207,18 +207,19 @@ pub(super) fn start(
                     Err(RecvTimeoutError::Timeout) => {
                         _last = None;
                         idle += 1;
-                        if gives_back && idle.is_multiple_of(GIVE_BACK_EVERY) {
+                        if releases_memory && idle.is_multiple_of(GIVE_BACK_EVERY) {
                             memory::give_back();
                         }
                         continue;
                     }
                     Ok(Work::Stop) | Err(RecvTimeoutError::Disconnected) => return,
                 };
+
                 let mut device = HistoryFiles { group, ..files.clone() };
                 idle = 0;
                 if task.priority() == Priority::Decode {
-                    // Ending the process here would bypass the quarantine. The replica decodes the entry again, and meets the
-                    // same panic if it is real.
+                    // Ending the process here would bypass the quarantine. The replica decodes the entry again, and
+                    // meets the same panic if it is real.
                     if panics::survives(|| drop(task.carry_out(&mut device))) {
                         continue;
                     }

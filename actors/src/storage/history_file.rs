@@ -1,8 +1,8 @@
 //! One file of the history.
 //!
-//! It has a name of its own in `history/`. Until a snapshot links it, it usually stays open; afterwards it has a second
-//! name beside that snapshot. So if another program deletes or replaces its own name, the node can restore it alone.
-//! The checksums of the pages still decide whether the contents are right.
+//! Each file has its own name in `history/`. Until a snapshot links it, it usually stays open; afterwards it has a
+//! second hard link beside that snapshot. So if another program deletes or replaces it, the node can restore it without
+//! a peer. The page checksums still verify the contents.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -20,7 +20,7 @@ use super::stamp::{Stamp, warn_of_change};
 use super::{StorageError, private};
 use crate::factory;
 
-/// The most files that one inspection looks at, so that a long history does not keep an idle node busy.
+/// Maximum number of files per inspection, so that a long history does not keep an idle node busy.
 const INSPECTED_AT_ONCE: usize = 2048;
 
 /// Counts open files: each holds a clone, so it is no longer counted however it is closed.
@@ -53,7 +53,8 @@ fn watched() -> MutexGuard<'static, VecDeque<Weak<Names>>> {
     WATCHED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Restores the names of a directory's files. Returns the group and number of each that only a peer can restore.
+/// Restores history files that were deleted or replaced. Returns the group and number of each that only a peer can
+/// restore.
 pub(super) fn inspect(layout: &Layout) -> Vec<(GroupId, u64)> {
     let next: Vec<Weak<Names>> = {
         let mut watched = watched();
@@ -166,6 +167,8 @@ impl Names {
         let Some(stamp) = state.stamp.filter(|stamp| !stamp.is_at(&self.path)) else { return Ok(true) };
         let has_size = |found: Option<Stamp>| found.is_some_and(|found| found.size == stamp.size);
         self.layout.make_directory(&self.layout.history())?;
+
+        // Copy from the open descriptor if there is one; otherwise use the snapshot's hard link.
         if let Some((open, ..)) = state.unsynced.as_mut().filter(|(open, ..)| has_size(Stamp::of(open))) {
             files::remove_file(&self.path)?;
             let copy = |to: &mut File| open.rewind().and_then(|()| std::io::copy(open, to)).map(drop);
@@ -231,7 +234,7 @@ impl RowFile for Written {
             Err(error) if error.kind() == ErrorKind::NotFound && is_whole && state.stamp.is_some() => {
                 return Err(error);
             }
-            // The snapshot names it all the same, so that a lost file does not keep the log from being deleted.
+            // The snapshot lists the file anyway, so that a lost file does not prevent truncating the log.
             Err(error) if files::is_damage(&error) && !self.0.path.exists() => return Ok(written),
             made => made?,
         }

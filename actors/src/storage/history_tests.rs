@@ -203,7 +203,7 @@ fn a_snapshot_links_files_that_are_opened_again_and_linked_by_the_next_one() {
 fn a_snapshot_of_the_same_slot_frees_the_files_that_it_no_longer_links() {
     let directory = Directory::formatted();
     let (mut log, _old) = with_snapshot(&directory);
-    // The same rows in other files, as after a sweep.
+    // The same rows in other files, as after garbage collection.
     let mut rewritten = ledger();
     log.run_task(&mut rewritten);
     log.snapshot(G1, &mut rewritten);
@@ -234,7 +234,10 @@ fn damaged_missing_and_unreadable_files_become_holes_and_are_linked_as_they_are(
             let mut ledger = load(&directory).unwrap();
             let outcome = |number| readable(|| ledger.view().outcome(TxnId::from(&transfer(number))));
             assert_eq!([outcome(0), outcome(64)], [Err(Unreadable), Ok(Some(Outcome::Committed))], "case {case}");
-            assert_eq!(ledger.files().holes().into_iter().map(|(_, it)| it.rows).collect::<Vec<_>>(), vec![0..64; 1]);
+            assert_eq!(
+                ledger.files().holes().into_iter().map(|(_, hole)| hole.rows).collect::<Vec<_>>(),
+                vec![0..64; 1]
+            );
             log.snapshot(G1, &mut ledger);
         }
     }

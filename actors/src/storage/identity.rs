@@ -16,7 +16,11 @@ use super::{Identity, StorageError, map_file, twins};
 /// If the identity cannot be read, or is damaged.
 pub fn identity(data: &Path) -> Result<Option<Identity>, StorageError> {
     let stored = Stored::read(&Layout::new(data))?;
-    Ok(stored.map(|Stored { owner, founding, .. }| Identity { cluster: owner.cluster, node: owner.node, founding }))
+    Ok(stored.map(|Stored { owner, founding: bootstrap, .. }| Identity {
+        cluster: owner.cluster,
+        node: owner.node,
+        founding: bootstrap,
+    }))
 }
 
 /// Whether a directory is empty, except for `lost+found`.
@@ -61,26 +65,27 @@ fn other_format(content: &[u8]) -> Option<u16> {
 }
 
 impl Stored {
-    /// Reads the identity of a directory, if it has one, from the file or its twin. It never changes, so any intact copy will do.
+    /// Reads the identity of a directory, if it has one, from the file or its mirror. It never changes, so any intact
+    /// copy will do.
     pub(super) fn read(layout: &Layout) -> Result<Option<Stored>, StorageError> {
-        let [first, twin] = Stored::paths(layout).map(Stored::read_copy);
-        match (first, twin) {
-            (Ok(Some(first)), Ok(Some(twin))) if first != twin => {
-                // One was meant for another directory.
+        let [first, mirror] = Stored::paths(layout).map(Stored::read_copy);
+        match (first, mirror) {
+            (Ok(Some(first)), Ok(Some(mirror))) if first != mirror => {
+                // One copy belongs to another directory. The owner in the cluster map decides which.
                 let (cluster, node, _) = map_file::read(layout, None)?.contents;
-                match [&first, &twin].map(|it| (it.owner.cluster, it.owner.node) == (cluster, node)) {
+                match [&first, &mirror].map(|copy| (copy.owner.cluster, copy.owner.node) == (cluster, node)) {
                     [true, false] => Ok(Some(first)),
-                    [false, true] => Ok(Some(twin)),
+                    [false, true] => Ok(Some(mirror)),
                     _ => Err(StorageError::BadIdentity { path: layout.identity(), what: "differs from its twin" }),
                 }
             }
             (Ok(Some(stored)), _) | (_, Ok(Some(stored))) => Ok(Some(stored)),
-            (Ok(None), twin) => twin,
+            (Ok(None), mirror) => mirror,
             (first, _) => first,
         }
     }
 
-    /// The paths of the file and its twin.
+    /// The paths of the file and its mirror.
     pub(super) fn paths(layout: &Layout) -> [PathBuf; 2] {
         [layout.identity(), layout.twins().join("identity")]
     }
@@ -98,9 +103,9 @@ impl Stored {
         }
     }
 
-    /// Replaces the file durably, and its twin if it shall have one.
-    pub(super) fn write(&self, layout: &Layout, has_twin: bool) -> Result<(), StorageError> {
-        let mut paths = Stored::paths(layout).into_iter().take(1 + usize::from(has_twin));
+    /// Replaces the file durably, and its mirror if `has_mirror` is set.
+    pub(super) fn write(&self, layout: &Layout, has_mirror: bool) -> Result<(), StorageError> {
+        let mut paths = Stored::paths(layout).into_iter().take(1 + usize::from(has_mirror));
         paths.try_for_each(|path| twins::write_copy(layout, &path, self.encode().as_bytes()))
     }
 
@@ -132,14 +137,14 @@ impl Stored {
             return Err("damaged or edited: the checksum does not match");
         }
         let malformed = "malformed";
-        let (head, founding) = body.split_once("\nfounding\n").ok_or(malformed)?;
+        let (head, bootstrap) = body.split_once("\nfounding\n").ok_or(malformed)?;
         let mut lines = head.lines();
         let mut line =
             |name: &str| lines.next().and_then(|line| line.strip_prefix(name)?.strip_prefix(' ')).ok_or(malformed);
         let cluster: ClusterId = line("cluster")?.parse().map_err(|_| malformed)?;
         let node: NodeId = line("node")?.parse().map_err(|_| malformed)?;
         let directory: DirectoryId = line("directory")?.parse().map_err(|_| malformed)?;
-        Ok(Stored { owner: Owner { cluster, node, directory }, founding: founding.to_owned() })
+        Ok(Stored { owner: Owner { cluster, node, directory }, founding: bootstrap.to_owned() })
     }
 }
 

@@ -1,6 +1,6 @@
 //! A joining node's data directory.
 //!
-//! It is formatted before the cluster is asked, so that its id can identify a repeated request (hazard G43). Its map names
+//! It is formatted before the cluster is asked, so that its id can identify a repeated request. Its map names
 //! the node only after the cluster has agreed. Until then no node runs on it, and it may be deleted.
 
 use std::fs::File;
@@ -90,7 +90,7 @@ fn entries(layout: &Layout) -> Result<Vec<PathBuf>, StorageError> {
     identity::entries(&layout.data).map_err(StorageError::io(&layout.data))
 }
 
-/// Deletes the contents, in an order in which every state between is recognised as unused.
+/// Deletes the contents, in such an order that after a crash the directory is still recognised as unused.
 fn clear(layout: &Layout) -> Result<(), StorageError> {
     files::remove_file(&layout.identity())?;
     files::sync_directory(&layout.data)?;

@@ -1,7 +1,7 @@
-//! The cluster map file, which has a twin once the cluster has begun.
+//! The cluster map file, which gets a mirror once the cluster has started.
 //!
-//! A node deletes replicas because of its map, so only the twin can stand in for a missing or damaged file. The file's version also
-//! records that the directory has twins and a summary.
+//! A node deletes replicas because of its map, so only the mirror can stand in for a missing or damaged file. The
+//! file's version also records that the directory has mirrors and a summary.
 
 use std::path::Path;
 
@@ -18,10 +18,10 @@ use super::twins::TwinFile;
 /// The cluster and node to which the file belongs, and the map.
 pub(super) type Contents = (ClusterId, NodeId, ClusterMap);
 
-/// What a directory has.
+/// The cluster map as it was read from a directory.
 pub(super) struct Found {
     pub(super) contents: Contents,
-    /// Whether the map has had a twin.
+    /// Whether the map has had a mirror.
     pub(super) has_twin: bool,
     /// The copies as they were read.
     pub(super) copies: super::twins::Contents,
@@ -30,7 +30,7 @@ pub(super) struct Found {
 /// The cluster map of `node` in its data directory. The node may be running.
 ///
 /// # Errors
-/// If the file and its twin are missing, damaged, or belong to another node.
+/// If the file and its mirror are missing, damaged, or belong to another node.
 pub fn cluster_map(data: &Path, cluster: ClusterId, node: NodeId) -> Result<ClusterMap, StorageError> {
     Ok(read(&Layout::new(data), Some((cluster, node)))?.contents.2)
 }
@@ -50,10 +50,14 @@ pub(super) fn choose(layout: &Layout, copies: [Option<Vec<u8>>; 2], owner: Owner
     found(layout, file(layout).choose(copies, |bytes| check(bytes, Some((owner.cluster, owner.node))))?)
 }
 
-/// Replaces the file atomically and durably, and then its twin if it shall have one.
-pub(super) fn write(layout: &Layout, owner: Owner, map: &ClusterMap, has_twin: bool) -> Result<(), StorageError> {
+/// Replaces the file atomically and durably, and then its mirror if `has_mirror` is set.
+pub(super) fn write(layout: &Layout, owner: Owner, map: &ClusterMap, has_mirror: bool) -> Result<(), StorageError> {
     let contents = to_vec(&(owner.cluster, owner.node, map.clone()));
-    if has_twin { file(layout).write(&contents) } else { files::replace_file(&layout.map(), &MAP.encode(0, &contents)) }
+    if has_mirror {
+        file(layout).write(&contents)
+    } else {
+        files::replace_file(&layout.map(), &MAP.encode(0, &contents))
+    }
 }
 
 pub(super) fn file(layout: &Layout) -> TwinFile {

@@ -53,11 +53,11 @@ fn from_level_2_on_either_copy_of_the_map_and_the_identity_is_enough() {
     log.handle.save_map(&raised).unwrap();
     assert!(log.handle.has_new_files());
     let older = fs::read(directory.0.join("map")).unwrap();
-    // A twin that lacks the last replacement is damage only if no crash explains it.
+    // A mirror that lacks the last replacement is damage only if no crash explains it.
     fs::remove_file(directory.0.join("twins/map")).unwrap();
     let found = damaged_own_files(&directory.0, true, |path| fs::read(path).ok()).unwrap();
     assert!(damaged().is_empty() && found == [directory.0.join("twins/map")]);
-    // A map without the level does not end the twins.
+    // A map without the format version does not switch the mirrors off.
     for _ in 0..2 {
         log.handle.save_map(&map(&[1, 2, 3])).unwrap();
     }

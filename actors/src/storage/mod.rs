@@ -2,9 +2,9 @@
 //!
 //! | in the data directory | contents |
 //! |---|---|
-//! | `identity` | the directory's owner, and what never changes in its cluster; written last when it is formatted, and never again |
+//! | `identity` | the directory's owner and its cluster's immutable settings; the last file that formatting writes |
 //! | `map` | the node's [cluster map](drachma_protocol::placement::cluster), replaced before the node acts on a change |
-//! | `access` | the cluster's [access list](drachma_protocol::placement::access), if it has one, and the node's direct revocations |
+//! | `access` | the cluster's [access list](drachma_protocol::placement::access) and the node's own revocations |
 //! | `twins/` | second copies of `identity`, `map`, `access` and the snapshots |
 //! | `cluster.toml` | only on a node that joined without a configuration: the one that it took from its cluster |
 //! | `bootstrap` | only until the directory is complete: the cluster to which `drachma cluster init` has bound it |
@@ -22,9 +22,17 @@
 //! | `quarantine/g1`, ... | the slot of an entry that has panicked, and how often |
 //! | `collected` | only after `drachma backup recover` has read the directory: no node starts from it |
 //!
-//! [`Vacant::format`] creates a directory, [`open()`] checks and recovers it, and [`LogFiles::start`] starts the only thread
-//! that writes the log, and others for snapshots and history. [`drachma_protocol::wal::store`] decides what is written
-//! and synced when; this module has the files, threads and queues.
+//! [`Vacant::format`] creates a directory, [`open()`] checks and recovers it, and [`LogFiles::start`] starts the only
+//! thread that writes the log, and others for snapshots and history. [`drachma_protocol::wal::store`] decides what is
+//! written and synced when; this module has the files, threads and queues.
+//!
+//! # Invariants
+//!
+//! - Records are reported as persisted only when they are as durable as the fsync policy demands, and in order within
+//!   each group.
+//! - Segments, snapshots and metadata files get their final names only when they are complete and synced.
+//! - Only the process that holds the lock changes the directory.
+//! - Damage is repaired, and a full disk is waited out. Any other failure to write the log ends the process.
 
 mod access_file;
 mod aside;
@@ -108,7 +116,7 @@ pub struct Identity {
     pub cluster: ClusterId,
     /// The node.
     pub node: NodeId,
-    /// What was decided when the cluster was founded, as the command line writes it.
+    /// The settings that were fixed at bootstrap, as the command line writes them.
     pub founding: String,
 }
 
@@ -118,7 +126,8 @@ pub struct Opened {
     pub directory: DirectoryId,
     /// The node's cluster map.
     pub map: ClusterMap,
-    /// Each group's recovered state, which is synced again before this returns (hazard S29).
+    /// Each group's recovered state. It has been synced again, because the previous process may have left it only in
+    /// the page cache, and the replica is about to act on it.
     pub groups: BTreeMap<GroupId, Recovered>,
     /// The log, ready to start.
     pub log: LogFiles,
@@ -129,7 +138,7 @@ pub struct Opened {
 pub struct SnapshotState {
     /// The last complete one: the number of entries applied in it; 0 if there is none.
     pub slot: Slot,
-    /// Its size in bytes, with that of its twin.
+    /// Its size in bytes, with that of its mirror.
     pub bytes: u64,
     /// How long writing it took; zero if that was before the node started.
     pub took: Duration,
@@ -153,7 +162,8 @@ pub struct LogAge {
 pub enum LogEvent {
     /// Everything of this group up to the token is as durable as configured.
     Persisted(GroupId, PersistToken),
-    /// The result of a fetch: the position of the first entry, and at least one entry unless none is stored there, or a hole.
+    /// The result of a fetch: the position of the first entry, and at least one entry unless none is stored there, or a
+    /// hole.
     Fetched(GroupId, Slot, Vec<Bytes>),
     /// A snapshot is durable.
     Snapshotted {
@@ -170,7 +180,7 @@ pub enum LogEvent {
     SnapshotDamaged(GroupId, Slot),
     /// The history file with this number is damaged or missing.
     HistoryDamaged(GroupId, u64),
-    /// The snapshot of this group was not written, because some of its rows could not be read, the disk had no room,
+    /// The snapshot of this group was not written, because some of its rows could not be read, the disk was full,
     /// or its files were deleted meanwhile.
     SnapshotAbandoned(GroupId),
     /// The log is damaged where the group needs it.

@@ -55,22 +55,28 @@ fn try_open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
     let stored = identify(&layout, cluster, node)?;
     let lock = files::lock(&layout)?;
     super::refuse_collected(data)?;
-    let (own, repaired) = OwnFiles::open(&layout, stored.clone())?;
+
+    let (metadata, repaired) = OwnFiles::open(&layout, stored.clone())?;
     for path in repaired {
         damage.note_found(&path);
         damage.note_repaired(&path);
     }
-    let map = own.map();
+    let map = metadata.map();
     check_boot(&layout)?;
+
     // Directories of earlier builds do not have it.
     private::make_directory(&layout.snapshots()).map_err(StorageError::io(&layout.snapshots()))?;
-    // The summary stands in for whatever these have lost.
-    for path in [layout.log(), layout.promises()].iter().filter(|_| own.has_new_files()) {
+    // If these directories were deleted, the summary covers for their contents.
+    for path in [layout.log(), layout.promises()].iter().filter(|_| metadata.has_new_files()) {
         private::make_directory(path).map_err(StorageError::io(path))?;
     }
+
+    // Delete the temporary files of the previous process.
     files::remove_file(&layout.unfinished())?;
     HistoryFiles::new(layout.clone()).clear()?;
     aside::delete_confirmed(&layout)?;
+
+    // Recover the log. Only damaged segments stay listed: recovery has already repaired the other files.
     let segment_bytes = u32::try_from(config.segment_bytes).unwrap_or(MAX_SEGMENT).clamp(LEAST_SEGMENT, MAX_SEGMENT);
     let opened = Store::open(Files::new(layout.clone()), stored.owner, segment_bytes, config.known_level);
     let (mut store, found) = opened.map_err(|error| refusal(&layout, error))?;
@@ -82,10 +88,11 @@ fn try_open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
             damage.note_repaired(&path);
         }
     }
-    if own.has_new_files() {
+    if metadata.has_new_files() {
         store.raise_format()?;
     }
     note_boot(&layout, config.fsync)?;
+
     // A crash may have interrupted the deletion of a replica.
     for group in map.groups.iter().map(|fact| fact.group) {
         layout.remove_unfinished_snapshot(group)?;
@@ -94,6 +101,7 @@ fn try_open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
         }
     }
     layout.remove_orphans(None)?;
+
     let groups = store.groups().iter().map(|(group, state)| (*group, state.recovered())).collect::<BTreeMap<_, _>>();
     let snapshots = snapshots_of(&layout, &store)?;
     let log = LogFiles {
@@ -102,7 +110,7 @@ fn try_open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
         store,
         snapshot_every: config.snapshot_every_bytes,
         owner: stored.owner,
-        own: Arc::new(own),
+        own: Arc::new(metadata),
         placement: map.placement_group().map(|fact| fact.group),
         snapshots,
         lock: Arc::new(lock),
@@ -119,7 +127,7 @@ fn snapshots_of(layout: &Layout, store: &Store<Files>) -> Result<BTreeMap<GroupI
     Ok(states)
 }
 
-/// Converts the reason why the log cannot be used, adding the file.
+/// Converts an error of the log store, adding the path of the file.
 pub(super) fn refusal(layout: &Layout, error: StoreError<StorageError>) -> StorageError {
     match error {
         StoreError::Device(error) => error,
@@ -139,8 +147,11 @@ pub(super) fn refusal(layout: &Layout, error: StoreError<StorageError>) -> Stora
 
 /// The damaged files of a log, each with what is wrong with it.
 pub(super) fn damaged_files(layout: &Layout, found: &Found) -> BTreeMap<PathBuf, String> {
-    let segments =
-        found.damage.iter().rev().map(|it| (layout.segment(it.segment), format!("offset {}: {}", it.offset, it.flaw)));
+    let segments = found
+        .damage
+        .iter()
+        .rev()
+        .map(|damage| (layout.segment(damage.segment), format!("offset {}: {}", damage.offset, damage.flaw)));
     let promises = found.torn_promises.iter().map(|group| (layout.promise(*group), "damaged or missing".to_owned()));
     let summary = found.is_summary_damaged.then(|| (layout.summary(), "damaged or missing".to_owned()));
     let log =
@@ -158,7 +169,7 @@ fn tell(layout: &Layout, found: &Found) {
     }
 }
 
-/// Checks to whom the directory belongs.
+/// Reads the identity, and checks that the directory belongs to this node of this cluster.
 fn identify(layout: &Layout, cluster: ClusterId, node: NodeId) -> Result<Stored, StorageError> {
     let path = layout.data.clone();
     let empty = match identity::is_empty(&path) {
@@ -185,7 +196,7 @@ fn boot_id() -> Result<String, StorageError> {
 }
 
 /// Checks that the machine was not restarted, because unsynced writes survive a crash of the process, but not of the
-/// machine (hazard S31).
+/// machine.
 pub(super) fn check_boot(layout: &Layout) -> Result<(), StorageError> {
     let path = layout.boot();
     match fs::read_to_string(&path) {
@@ -204,7 +215,7 @@ fn note_boot(layout: &Layout, fsync: Fsync) -> Result<(), StorageError> {
     }
 }
 
-/// Removes that record, because everything is synced.
+/// Removes the record of the boot. All writes must be synced.
 pub(super) fn forget_boot(layout: &Layout) -> Result<(), StorageError> {
     files::remove_file(&layout.boot())?;
     files::sync_directory(&layout.data)

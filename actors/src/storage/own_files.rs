@@ -1,4 +1,5 @@
-//! Keeps the files that only this node has, `identity`, `map` and `access`, and knows whether the directory has twins and a summary.
+//! The node's metadata files: `identity`, `map` and `access`. No peer has a copy of them, so each has a mirror on the
+//! same disk.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,8 +14,8 @@ use super::identity::Stored;
 use super::stamp::Stamps;
 use super::{StorageError, map_file, twins};
 
-/// The copies of `identity`, `map` and `access` in a directory that are damaged or missing. `read` returns a file's bytes, if it can. Changes
-/// nothing. `is_running`: the caller is the directory's node.
+/// The copies of `identity`, `map` and `access` in a directory that are damaged or missing. `read` returns a file's
+/// bytes, if it can. Changes nothing. `is_running`: the caller is the directory's node.
 ///
 /// # Errors
 /// If the directory has no intact identity, or a file of an unknown version.
@@ -24,25 +25,25 @@ pub fn damaged_own_files(
     mut read: impl FnMut(&Path) -> Option<Vec<u8>>,
 ) -> Result<Vec<PathBuf>, StorageError> {
     let layout = Layout::new(data);
-    let _writing = twins::writing();
+    let _write_guard = twins::writing();
     let identity = Stored::read(&layout)?.ok_or_else(|| StorageError::Stranger { path: data.to_owned() })?;
     let maps = map_file::file(&layout).paths();
-    let (has_twin, has_list, mut damaged) =
-        match map_file::choose(&layout, maps.each_ref().map(|it| read(it)), identity.owner) {
+    let (has_mirror, has_list, mut damaged) =
+        match map_file::choose(&layout, maps.each_ref().map(|path| read(path)), identity.owner) {
             Ok(found) => (
                 found.has_twin,
                 found.contents.2.access.is_some(),
                 found.copies.damaged(is_running).into_iter().collect::<Vec<_>>(),
             ),
             Err(StorageError::BadMap { .. }) => {
-                let has_twin = maps[1].exists();
-                (has_twin, false, maps.into_iter().take(1 + usize::from(has_twin)).collect())
+                let has_mirror = maps[1].exists();
+                (has_mirror, false, maps.into_iter().take(1 + usize::from(has_mirror)).collect())
             }
             Err(error) => return Err(error),
         };
     let copies = Stored::paths(&layout).into_iter();
     let bytes = Some(identity.encode().into_bytes());
-    damaged.extend(copies.take(1 + usize::from(has_twin)).filter(|path| read(path) != bytes));
+    damaged.extend(copies.take(1 + usize::from(has_mirror)).filter(|path| read(path) != bytes));
     damaged.extend(AccessFile::new(&layout, identity.owner.cluster).damaged(has_list, is_running, read)?);
     Ok(damaged)
 }
@@ -65,34 +66,34 @@ impl OwnFiles {
     pub(super) fn open(layout: &Layout, identity: Stored) -> Result<(OwnFiles, Vec<PathBuf>), StorageError> {
         let owner = identity.owner;
         let node = identity.owner.node;
-        let map_file::Found { contents: (.., map), has_twin, copies } = map_file::repair(layout, owner)?;
+        let map_file::Found { contents: (.., map), has_twin: has_mirror, copies } = map_file::repair(layout, owner)?;
         if map.node(node).is_none() {
             return Err(StorageError::NotJoined { path: layout.data.clone(), node });
         }
         let mut repaired: Vec<_> = copies.damaged(false).into_iter().collect();
         // A copy may have been renamed into place, but not synced, and the node is about to act on it.
         files::sync_directory(&layout.data)?;
-        if has_twin {
+        if has_mirror {
             files::sync_directory(&layout.twins())?;
             repaired.extend(identity.repair(layout)?);
         }
         let (access, bad) = AccessFile::new(layout, owner.cluster).open(map.access.is_some())?;
         repaired.extend(bad);
         let layout = layout.clone();
-        let has_new_files = AtomicBool::new(has_twin);
-        let own = OwnFiles {
+        let has_mirrors = AtomicBool::new(has_mirror);
+        let metadata = OwnFiles {
             layout,
             identity,
             map: Mutex::new(map.clone()),
             access: Mutex::new(access),
-            has_new_files,
+            has_new_files: has_mirrors,
             stamps: Mutex::default(),
         };
-        own.stamps().record(["identity", "map", "access"].into_iter().flat_map(|name| own.copies(name)));
-        if !has_twin && needs_new_files(&map) {
-            own.save_map(&map)?;
+        metadata.stamps().record(["identity", "map", "access"].into_iter().flat_map(|name| metadata.copies(name)));
+        if !has_mirror && needs_new_files(&map) {
+            metadata.save_map(&map)?;
         }
-        Ok((own, repaired))
+        Ok((metadata, repaired))
     }
 
     fn stamps(&self) -> MutexGuard<'_, Stamps> {
@@ -111,7 +112,7 @@ impl OwnFiles {
         written
     }
 
-    /// A copy that another program has deleted or changed. Does not wait for a write, so the log may ask.
+    /// A copy that another program has deleted or changed. Never waits for a write, so the log thread may call it.
     pub(super) fn changed_copy(&self) -> Option<PathBuf> {
         self.stamps.try_lock().ok()?.first_changed().map(Path::to_owned)
     }
@@ -121,22 +122,22 @@ impl OwnFiles {
         self.map.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether the node writes twins and a summary. Once true, it stays so, also after a restart.
+    /// Whether the node writes mirrors and a summary. Once true, it stays so, also after a restart.
     pub(super) fn has_new_files(&self) -> bool {
         self.has_new_files.load(Ordering::Acquire)
     }
 
-    /// Replaces the map durably. That may begin twins and a summary.
+    /// Replaces the map durably. The new map may switch on the mirrors and the summary.
     pub(super) fn save_map(&self, map: &ClusterMap) -> Result<(), StorageError> {
         let mut last = self.map.lock().unwrap_or_else(PoisonError::into_inner);
         let owner = self.identity.owner;
-        let begins = !self.has_new_files() && needs_new_files(map);
-        if begins {
-            // First, so that its absence is damage whenever the map has a twin.
+        let starts_mirroring = !self.has_new_files() && needs_new_files(map);
+        if starts_mirroring {
+            // Mirror the identity first: once the map has a mirror, a missing mirror of the identity counts as damage.
             self.write("identity", || self.identity.repair(&self.layout).map(drop))?;
         }
-        self.write("map", || map_file::write(&self.layout, owner, map, begins || self.has_new_files()))?;
-        self.has_new_files.fetch_or(begins, Ordering::Release);
+        self.write("map", || map_file::write(&self.layout, owner, map, starts_mirroring || self.has_new_files()))?;
+        self.has_new_files.fetch_or(starts_mirroring, Ordering::Release);
         last.clone_from(map);
         Ok(())
     }
@@ -146,7 +147,7 @@ impl OwnFiles {
         self.access.lock().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_default()
     }
 
-    /// Changes them durably.
+    /// Changes the access list or the denials durably.
     pub(super) fn change_access(&self, change: impl FnOnce(&mut StoredAccess)) -> Result<(), StorageError> {
         let mut access = self.access.lock().unwrap_or_else(PoisonError::into_inner);
         let stored = access.get_or_insert_default();

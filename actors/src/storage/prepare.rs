@@ -19,7 +19,7 @@ type Made = Result<(File, u32), StorageError>;
 
 /// Creates segments filled with zeros while the log is being written.
 pub(super) struct Preparer {
-    /// Sends the next segment's number, its usual size and its least size. Dropped to end the thread.
+    /// Sends the next segment's number, usual size and minimum size. Dropped to end the thread.
     ask: Option<Sender<(u32, u32, u32)>>,
     made: Receiver<Made>,
     /// Whether a segment is being created.
@@ -32,18 +32,18 @@ pub(super) struct Preparer {
 impl Preparer {
     /// Starts the thread.
     pub(super) fn start(layout: Layout, volume: Arc<Volume>) -> std::io::Result<Preparer> {
-        let (ask, asked) = bounded::<(u32, u32, u32)>(1);
-        let (tell, made) = bounded::<Made>(1);
+        let (requests, request_receiver) = bounded::<(u32, u32, u32)>(1);
+        let (result_sender, results) = bounded::<Made>(1);
         let thread = std::thread::Builder::new().name("log-prepare".into()).spawn(move || {
-            for (number, usual, least) in asked {
-                let size = volume.segment_size(usual).max(least);
+            for (number, usual, min_size) in request_receiver {
+                let size = volume.segment_size(usual).max(min_size);
                 let result = files::make_segment(&layout, number, size).map(|file| (file, size));
-                if tell.send(result.inspect_err(|error| volume.note(error))).is_err() {
+                if result_sender.send(result.inspect_err(|error| volume.note(error))).is_err() {
                     return;
                 }
             }
         })?;
-        Ok(Preparer { ask: Some(ask), made, busy: false, spare: None, thread: Some(thread) })
+        Ok(Preparer { ask: Some(requests), made: results, busy: false, spare: None, thread: Some(thread) })
     }
 
     /// Starts creating segment `number`, unless it exists or is being created.
@@ -53,38 +53,39 @@ impl Preparer {
         }
     }
 
-    /// Returns segment `number`, of at least `least` bytes. Waits for it if necessary.
-    pub(super) fn take(&mut self, number: u32, path: &Path, size: u32, least: u32) -> Made {
+    /// Returns segment `number`, of at least `min_size` bytes. Waits for it if necessary.
+    pub(super) fn take(&mut self, number: u32, path: &Path, size: u32, min_size: u32) -> Made {
         loop {
             if let Some((file, size)) =
-                self.spare.take_if(|(file, size)| *size >= least && is_intact(file, path, *size))
+                self.spare.take_if(|(file, size)| *size >= min_size && is_intact(file, path, *size))
             {
                 return Ok((file, size));
             }
-            // It is missing, damaged or too small for the record, so create one with the same name. The log waits for it, so it is
-            // small: a new node has no spare when its first large record arrives.
+            // It is missing, damaged or too small for the record, so create one with the same name. The log waits for
+            // it, so it is small: a new node has no spare when its first large record arrives.
             self.spare = None;
             let was_prepared = self.busy;
             if !was_prepared {
-                self.send(number, size.min(HURRIED), least);
+                self.send(number, size.min(HURRIED), min_size);
             }
             self.busy = false;
             match self.made.recv().expect("the thread returns the requested segment") {
-                // There may be room by now.
+                // Space may have been freed since that attempt.
                 Err(error) if was_prepared && error.is_disk_full() => {}
                 made => self.spare = Some(made?),
             }
         }
     }
 
-    fn send(&mut self, number: u32, size: u32, least: u32) {
-        let ask = self.ask.as_ref().expect("the channel is open until the preparer is dropped");
-        ask.send((number, size, least)).expect("the thread lives until the channel is closed");
+    fn send(&mut self, number: u32, size: u32, min_size: u32) {
+        let requests = self.ask.as_ref().expect("the channel is open until the preparer is dropped");
+        requests.send((number, size, min_size)).expect("the thread lives until the channel is closed");
         self.busy = true;
     }
 }
 
-/// Whether a prepared segment still has its name and its size. Writes to a deleted file succeed, and vanish with the process.
+/// Whether a prepared segment still has its name and its size. Writes to a deleted file succeed, and vanish with the
+/// process.
 fn is_intact(file: &File, path: &Path, size: u32) -> bool {
     Stamp::of(file).is_none_or(|stamp| stamp.size == u64::from(size) && stamp.is_at(path))
 }

@@ -1,4 +1,5 @@
-//! Reads the log in a data directory, or of a replica that was moved aside, without a node and without changing anything.
+//! Reads the log in a data directory, or of a replica that was moved aside, without a node and without changing
+//! anything.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use super::files::Layout;
 use super::identity::Stored;
 use super::{StorageError, aside, open};
 
-/// A log that is only read.
+/// A read-only view of a log.
 pub struct LogReader {
     layout: Layout,
     log: ReadOnly<Files>,
@@ -23,11 +24,11 @@ impl LogReader {
     /// Reads and checks the whole log. It takes no lock; if a node writes meanwhile, its log may look damaged.
     ///
     /// # Errors
-    /// If the directory is not a node's, or its log is above `known_level`, or damaged before it had a summary.
-    pub fn open(data: &Path, known_level: u8) -> Result<LogReader, StorageError> {
+    /// If the directory is not a node's, or its log is above `known_version`, or damaged before it had a summary.
+    pub fn open(data: &Path, known_version: u8) -> Result<LogReader, StorageError> {
         let layout = Layout::new(data);
         let stored = Stored::read(&layout)?.ok_or_else(|| StorageError::NoDataDirectory { path: data.to_owned() })?;
-        let log = ReadOnly::open(Files::new(layout.clone()), stored.owner, aside::end(&layout), known_level);
+        let log = ReadOnly::open(Files::new(layout.clone()), stored.owner, aside::end(&layout), known_version);
         Ok(LogReader { log: log.map_err(|error| open::refusal(&layout, error))?, layout })
     }
 

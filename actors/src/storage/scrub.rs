@@ -1,4 +1,5 @@
-//! Runs the [scrubber](drachma_protocol::scrub) on the files of a data directory: on a thread of a node, or for `drachma node disk check`.
+//! Runs the [scrubber](drachma_protocol::scrub) on the files of a data directory: on a thread of a node, or for
+//! `drachma node disk check`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,12 +22,12 @@ use super::files::{self, Layout};
 use super::{LogEvent, LogHandle, StorageError, damaged_own_files, direct, private};
 use crate::clock::{Clock, duration};
 
-/// The shortest time between two log lines about the same file, or about failures that are no damage.
+/// Minimum time between two log lines about the same file, or about failures other than damage.
 const WARN_EVERY: Span = Span::from_millis(600_000);
-/// The most damaged files that the scrubber logs in that time.
+/// Maximum number of damaged files that the scrubber logs in that time.
 const LOGGED_LIMIT: usize = 100;
 
-/// The files of a data directory.
+/// The scrubber's access to the files of a data directory.
 pub(super) struct ScrubFiles<F> {
     pub(super) layout: Layout,
     /// Returns the inventory of the log.
@@ -57,8 +58,8 @@ impl<F: FnMut() -> Option<Inventory>> ScrubFiles<F> {
         let checked = scrubber.status(now).log.bytes;
         let finding = scrubber.step(now, self);
         let is_of_snapshot = matches!(finding, Some(Finding { file: DataFile::Snapshot(..), .. }));
-        // The pass over the history reads snapshots, too, to list their files. A check that is under way must keep its earlier time,
-        // or damage that it has seen before a repair would be blamed on the new file.
+        // The pass over the history reads snapshots, too, to list their files. A check that is under way must keep its
+        // earlier time, or damage that it has seen before a repair would be blamed on the new file.
         if !is_of_snapshot && scrubber.status(now).log.bytes == checked {
             self.begun = begun;
         }
@@ -182,7 +183,7 @@ impl ScrubHandle {
         let _ = self.orders.send(Order::Hurry);
     }
 
-    /// The ages keep growing while the thread hangs in a read.
+    /// The scrubber's status. The ages of its passes keep growing even while the thread hangs in a read.
     pub(super) fn status(&self) -> ScrubStatus {
         let (mut status, at) = *lock(&self.status);
         for pass in [&mut status.log, &mut status.history] {
@@ -237,7 +238,7 @@ fn report(finding: &Finding, begun: &BTreeMap<GroupId, Instant>, log: &LogHandle
             log.snapshots.report(group, slot, begun.get(&group).copied().unwrap_or_else(Instant::now))
         }
         DataFile::Promise(_) | DataFile::Summary | DataFile::Segment(_) => {
-            for file in finding.of_log() {
+            if let Some(file) = finding.of_log() {
                 log.report(file);
             }
         }

@@ -46,7 +46,7 @@ impl<'a> Hooked<'a> {
         let mut found = Vec::new();
         while scrubber.deadline().0 < from.0 + length {
             let finding = scrubber.step(scrubber.deadline(), self);
-            found.extend(finding.map(|it| (path(&self.files.layout, it.file), it.flaw)));
+            found.extend(finding.map(|damage| (path(&self.files.layout, damage.file), damage.flaw)));
         }
         (found, scrubber)
     }

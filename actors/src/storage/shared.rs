@@ -14,7 +14,8 @@ use drachma_protocol::wal::store::DamagedFile;
 
 use super::LogAge;
 
-/// Maximum number of bytes that are queued or being written.
+/// Maximum number of bytes that are queued or being written. Each append takes credit for its size until it is
+/// persisted.
 pub(super) const CREDIT: usize = 16 << 20;
 
 /// A request to the log thread.
@@ -23,7 +24,8 @@ pub(super) enum Work {
     Fetch(Fetch),
     /// Create an empty replica; the channel gets its state when that is durable.
     Enter(GroupId, Incarnation, Sender<Recovered>),
-    /// Link the files of a replica, whose removal is confirmed or not; the channel gets their directory if it is to be kept.
+    /// Link the files of a replica, whose removal is confirmed or not; the channel gets their directory if it is to be
+    /// kept.
     MoveAside(GroupId, bool, Sender<Option<PathBuf>>),
     /// Delete a replica; the channel gets a value when that is durable.
     Leave(GroupId, Sender<()>),
@@ -33,7 +35,7 @@ pub(super) enum Work {
     Inspect,
     /// Repair a file.
     Report(DamagedFile),
-    /// Check whether the node writes twins and a summary now.
+    /// Check whether the node writes mirrors and a summary now.
     MapSaved,
     /// Take a step of erasure, and note the age of the log.
     Erase {
@@ -109,7 +111,7 @@ pub(super) struct Counters {
     pub(super) records: AtomicU64,
     pub(super) bytes: AtomicU64,
     pub(super) segments: AtomicU64,
-    /// The current number; all other counters only grow.
+    /// The number of segments in use. All other counters only grow.
     pub(super) segments_used: AtomicU64,
     pub(super) segment_micros: AtomicU64,
     pub(super) fetches: AtomicU64,
@@ -165,7 +167,8 @@ impl Shared {
 
     /// Returns credit.
     pub(super) fn give(&self, cost: usize) {
-        self.outstanding.fetch_sub(cost, Ordering::Relaxed);
+        let outstanding = self.outstanding.fetch_sub(cost, Ordering::Relaxed);
+        assert!(outstanding >= cost, "more credit is returned than was taken");
         count(&self.batches, 1);
     }
 }

@@ -1,10 +1,9 @@
-//! Snapshot files, one per snapshot, and its [twin](drachma_protocol::ledger::snapshot::twins).
+//! Snapshot files. Each snapshot has one file and its [mirror](drachma_protocol::ledger::snapshot::twins).
 //!
-//! A snapshot has another name until it is complete and durable. Opening the directory removes incomplete ones left by
-//! a crash.
+//! A snapshot has a temporary name until it is complete and durable. Opening the directory removes incomplete ones left
+//! by a crash.
 //!
-//! The directory beside it contains the files of the history that it links: additional names of files that the node
-//! already has.
+//! The directory beside it contains hard links to the history files that it refers to, so history is never copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -41,7 +40,8 @@ struct Watched {
     slot: Slot,
     sides: Stamps,
     links: Stamps,
-    /// The folder of the links when they were last compared. There may be thousands, and none goes without changing it.
+    /// The stamp of the links' folder when they were last compared. Deleting a link changes it, which saves checking
+    /// thousands of links each time.
     folder: Option<Stamp>,
 }
 
@@ -63,7 +63,7 @@ impl SnapshotFiles {
         }
     }
 
-    /// Begins to watch a snapshot that the start has found.
+    /// Begins to watch a snapshot that was found at startup.
     pub(super) fn watch(&mut self, group: GroupId, slot: Slot) {
         let mut sides = Stamps::default();
         sides.record(Side::BOTH.map(|side| self.layout.snapshot_side(group, slot, side)));
@@ -91,8 +91,8 @@ impl SnapshotFiles {
         });
     }
 
-    /// Deletes the files that only deleted snapshots link: there may be thousands, which would delay the log. `writing` is an
-    /// unfinished snapshot. Returns whether the log has yet to delete a snapshot.
+    /// Deletes the files that only deleted snapshots link: there may be thousands, which would delay the log. `writing`
+    /// is an unfinished snapshot. Returns whether the log has yet to delete a snapshot.
     pub(super) fn tidy(&self, writing: Option<(GroupId, Slot)>) -> Result<bool, StorageError> {
         let whole = self.layout.whole_snapshots()?;
         self.layout.remove_orphans(writing)?;
@@ -174,6 +174,8 @@ impl SnapshotDevice for SnapshotFiles {
         let Unfinished { files: written, linked, links } =
             self.unfinished.remove(&group).expect("a snapshot is begun before it is finished");
         let directory = self.layout.linked(group, slot);
+
+        // Make the links and both copies durable before either copy gets its final name.
         if !linked.is_empty() {
             files::sync_directory(&directory)?;
         }
@@ -183,6 +185,7 @@ impl SnapshotDevice for SnapshotFiles {
         if let Some(path) = links.first_changed() {
             return Err(StorageError::io(path)(std::io::ErrorKind::NotFound.into()));
         }
+
         let mut sides = Stamps::default();
         for (side, file, _) in written {
             let to = self.layout.snapshot_side(group, slot, side);
@@ -193,9 +196,12 @@ impl SnapshotDevice for SnapshotFiles {
         self.reading.retain(|(of, _), _| *of != group);
         self.layout.sync_snapshots()?;
         self.watched.insert(group, Watched { slot, sides, links, folder: None });
-        // It may have replaced one of the same slot, from before a sweep or a repair.
+
+        // It may have replaced a snapshot of the same slot, from before a garbage collection or a repair.
+        // Delete the links that only that one needed.
         let is_replaced = |path: &PathBuf| {
-            path.extension().is_some_and(|it| it == "rows" || it == "damaged") && !linked.contains(path)
+            path.extension().is_some_and(|extension| extension == "rows" || extension == "damaged")
+                && !linked.contains(path)
         };
         files::entries(&directory)?.into_iter().filter(is_replaced).try_for_each(|path| files::remove_file(&path))
     }
@@ -227,12 +233,12 @@ impl SnapshotDevice for SnapshotFiles {
 /// Loads a snapshot of a data directory. `tables` has the seed of the hash tables, and their number of parts.
 ///
 /// # Errors
-/// If it is damaged (with file and offset), belongs to another cluster, is above `known_level`, or cannot be read.
+/// If it is damaged (with file and offset), belongs to another cluster, is above `known_version`, or cannot be read.
 pub(crate) fn load(
     data: &Path,
     name: SnapshotName,
     tables: (u64, &Genesis, usize),
-    known_level: u8,
+    known_version: u8,
 ) -> Result<Ledger, StorageError> {
     let layout = Layout::new(data);
     let path = layout.snapshot(name.group, name.slot);
@@ -240,7 +246,7 @@ pub(crate) fn load(
     let linked = layout.linked(name.group, name.slot);
     let mut history = HistoryFiles::new(layout.clone());
     history.group = group;
-    let load = || match file::load(&mut SnapshotFiles::new(layout.clone()), &mut history, name, tables, known_level) {
+    let load = || match file::load(&mut SnapshotFiles::new(layout.clone()), &mut history, name, tables, known_version) {
         Err(LoadError::Device(error)) => {
             history.is_full = error.is_disk_full();
             Err(error)

@@ -294,8 +294,8 @@ impl Directory {
         let layout = Layout::new(&self.0);
         let size = file::write(&mut SnapshotFiles::new(layout.clone()), CLUSTER, G1, begun(time).snapshot()).unwrap();
         let paths = Side::BOTH.map(|side| layout.snapshot_side(G1, Slot(1), side));
-        let [first, twin] = paths.each_ref().map(|path| fs::read(path).unwrap());
-        assert!(first == twin && size == Some(2 * first.len() as u64));
+        let [first, mirror] = paths.each_ref().map(|path| fs::read(path).unwrap());
+        assert!(first == mirror && size == Some(2 * first.len() as u64));
         (paths, first)
     }
 

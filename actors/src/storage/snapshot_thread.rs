@@ -81,8 +81,8 @@ impl SnapshotHandle {
         self.send(Work::Compare(group, slot));
     }
 
-    /// Sends `LogEvent::SnapshotDamaged`, unless the snapshot was replaced after the reader began at `since`. The new one may have the
-    /// same slot, so the replica would take the report for a second damage, and the disk for a failing one.
+    /// Sends `LogEvent::SnapshotDamaged`, unless the snapshot was replaced after the reader began at `since`. The new
+    /// one may have the same slot, so the replica would count the damage twice, and conclude that the disk is failing.
     pub(super) fn report(&self, group: GroupId, slot: Slot, since: Instant) {
         self.send(Work::Report(group, slot, since));
     }
@@ -212,11 +212,12 @@ struct SnapshotThread {
     finished: BTreeMap<GroupId, Instant>,
     tidy_at: Option<Instant>,
     volume: Arc<Volume>,
-    /// The space of the current snapshot.
+    /// The disk space that the current snapshot may use.
     allowance: Allowance,
     /// The groups whose last snapshot has failed.
     postponed: BTreeMap<GroupId, Postponed>,
-    /// The replicas that learn of that at the next inspection. The delay paces them, because they try again at once.
+    /// The groups whose snapshot was abandoned. Their replicas retry at once, so they are only notified at the next
+    /// inspection.
     given_up: Vec<GroupId>,
 }
 
@@ -264,7 +265,9 @@ impl SnapshotThread {
                     self.comparing.push_back(Checker::new(SnapshotName { cluster: self.cluster, group, slot }));
                 }
                 Work::Report(group, slot, since) => {
-                    self.files.damaged.extend((self.finished.get(&group) < Some(&since)).then_some((group, slot)));
+                    if self.finished.get(&group) < Some(&since) {
+                        self.files.damaged.insert((group, slot));
+                    }
                 }
                 Work::Leave(group, done) => {
                     self.leave(group)?;
@@ -311,7 +314,7 @@ impl SnapshotThread {
         Ok(())
     }
 
-    /// Compares the next chunk of a snapshot and its twin.
+    /// Compares the next chunk of a snapshot and its mirror.
     fn compare(&mut self) -> Result<(), StorageError> {
         let Some(checker) = self.comparing.front_mut() else { return Ok(()) };
         let SnapshotName { group, slot, .. } = checker.name();
@@ -323,7 +326,7 @@ impl SnapshotThread {
         Ok(())
     }
 
-    /// Continues the snapshots, and gives up one that has no room, or whose files were deleted.
+    /// Continues the current snapshot, or begins the next. Abandons it if the disk is full, or its files were deleted.
     fn write(&mut self) -> Result<(), StorageError> {
         let current = self.current.as_ref().map(|current| (current.group, current.slot));
         let next = || self.waiting.front().map(|(group, snapshot)| (*group, snapshot.slot()));
@@ -399,7 +402,7 @@ impl SnapshotThread {
         Ok(())
     }
 
-    /// Tells the volume the size of the snapshots, on which its reserve depends.
+    /// Reports the total size of the snapshots to the volume, whose reserve depends on it.
     fn count_bytes(&self) {
         let states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
         self.volume.set_snapshot_bytes(states.values().map(|state| state.bytes).sum());

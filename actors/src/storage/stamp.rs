@@ -1,4 +1,4 @@
-//! Tells whether a path still leads to the file that the node has written. Writes to an open file succeed even after
+//! Detects whether a path still leads to the file that the node has written. Writes to an open file succeed even after
 //! another program has deleted or replaced it, so only such a comparison reveals that.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ pub(super) struct Stamp {
 }
 
 impl Stamp {
-    /// The stamp of an open file, if the system tells it.
+    /// The stamp of an open file, unless `statx` fails.
     pub(super) fn of(file: &File) -> Option<Stamp> {
         Stamp::read(file, Path::new(""), true).ok()
     }

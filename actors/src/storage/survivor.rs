@@ -19,10 +19,9 @@ use super::history::HistoryFiles;
 use super::{Identity, LogReader, StorageError, open};
 use crate::{factory, panics};
 
-const MARK: &str =
-    "`drachma backup recover` has collected this directory, so no node starts from it. See docs/guides/recover.md\n";
+const MARK: &str = "`drachma backup recover` has collected this directory, so no node starts from it. See docs/operations/recover.md\n";
 
-/// Checks that no recovery has collected a directory. Its node would acknowledge what the new cluster lacks (hazard B17).
+/// Checks that no recovery has collected a directory. Its node would acknowledge what the new cluster lacks.
 ///
 /// # Errors
 /// If one has.
@@ -39,7 +38,7 @@ pub struct Survivor {
     pub identity: Identity,
     /// Its cluster map.
     pub map: ClusterMap,
-    /// The settings with which its cluster was founded.
+    /// The settings with which its cluster was bootstrapped.
     pub founded: Settings,
     /// Its replicas of data groups.
     pub replicas: Vec<ReplicaLog>,
@@ -52,28 +51,37 @@ impl Survivor {
     /// Locks a directory, and checks its log.
     ///
     /// # Errors
-    /// If it is not a data directory or is in use, has no intact identity or map, or is above `known_level`; if its log is
-    /// damaged and has no summary yet.
-    pub fn open(data: &Path, known_level: u8) -> Result<Survivor, StorageError> {
+    /// If it is not a data directory or is in use, has no intact identity or map, or is above `known_version`; if its
+    /// log is damaged and has no summary yet.
+    pub fn open(data: &Path, known_version: u8) -> Result<Survivor, StorageError> {
         let layout = Layout::new(data);
         let path = data.to_owned();
         let identity = super::identity(data)?.ok_or_else(|| StorageError::Stranger { path: path.clone() })?;
         let lock = files::lock(&layout)?;
         let map = super::cluster_map(data, identity.cluster, identity.node)?;
-        let founded = Settings::adopted(&identity.founding, "the founding")
+        let bootstrap_settings = Settings::adopted(&identity.founding, "the founding")
             .map_err(|_| StorageError::BadIdentity { path: layout.identity(), what: "its founding is invalid" })?;
         let has_lost_writes = match open::check_boot(&layout) {
             Err(StorageError::LostWrites { .. }) => true,
             checked => checked.map(|()| false)?,
         };
-        let log = LogReader::open(data, known_level)?;
+        let log = LogReader::open(data, known_version)?;
         let replica = |group: GroupId| {
             let mut replica = ReplicaLog::new(group, identity.node, &log.groups().get(&group)?.recovered());
             replica.maybe_truncated |= has_lost_writes;
             Some(replica)
         };
         let replicas = map.data_groups().filter_map(|fact| replica(fact.group)).collect();
-        Ok(Survivor { path, identity, map, founded, replicas, log, known_level, _lock: lock })
+        Ok(Survivor {
+            path,
+            identity,
+            map,
+            founded: bootstrap_settings,
+            replicas,
+            log,
+            known_level: known_version,
+            _lock: lock,
+        })
     }
 
     /// The state of its cluster before the first change.
@@ -93,7 +101,8 @@ impl Survivor {
         marks
     }
 
-    /// Marks the directory durably, so that no node starts from it. Then deletes the temporary files of earlier processes.
+    /// Marks the directory durably, so that no node starts from it. Then deletes the temporary files of earlier
+    /// processes.
     ///
     /// # Errors
     /// If the directory cannot be written.
@@ -103,26 +112,31 @@ impl Survivor {
         HistoryFiles::new(layout).clear()
     }
 
-    /// Applies the whole log of a replica to its snapshot, or all of it before the first step that panics (hazard B18) or meets a
-    /// hole. `reached` gets the part that is done, from 0 to 1.
+    /// Applies a replica's log to its snapshot, up to the first step that panics or meets a hole. `on_progress` gets
+    /// the completed fraction, from 0 to 1.
     ///
-    /// Damaged indexes are rebuilt in temporary files of the directory. If these cannot be written, the process ends: the state is
-    /// still good, and must not be left out of the recovery.
+    /// Damaged indexes are rebuilt in temporary files of the directory. If these cannot be written, the process ends:
+    /// the state is still good, and must not be left out of the recovery.
     ///
     /// # Errors
     /// If the snapshot or the log cannot be read.
-    pub fn replay(&mut self, replica: &ReplicaLog, mut reached: impl FnMut(f64)) -> Result<Collector, StorageError> {
+    pub fn replay(
+        &mut self,
+        replica: &ReplicaLog,
+        mut on_progress: impl FnMut(f64),
+    ) -> Result<Collector, StorageError> {
         let &ReplicaLog { group, chosen, length, .. } = replica;
         let log = Layout::new(&self.path).log();
         let start = self.log.groups().get(&group).map_or(Slot(0), |log| log.start());
         let mut stop = None;
         let mut is_at_hole = false;
         let mut device = HistoryFiles::new(Layout::new(&self.path));
-        // A panic or a lost row leaves the state half changed, so the replay begins again, and then stops before that step.
+        // A panic or a lost row leaves the state half changed, so the replay begins again, and then stops before that
+        // step.
         'replay: loop {
             let mut collector = Collector::new(self.load(group, start)?, chosen, stop);
             while let Some(slot) = collector.wants().filter(|slot| *slot < length) {
-                reached(slot.0.saturating_sub(start.0) as f64 / length.0.saturating_sub(start.0).max(1) as f64);
+                on_progress(slot.0.saturating_sub(start.0) as f64 / length.0.saturating_sub(start.0).max(1) as f64);
                 let entries = self.log.entries(group, (slot, length))?;
                 is_at_hole |= entries.is_empty();
                 if entries.is_empty() {

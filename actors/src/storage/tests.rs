@@ -311,7 +311,7 @@ fn truncated_and_missing_segments_are_refused() {
     assert!(matches!(directory.refusal(), StorageError::Damaged { what: Flaw::Missing, .. }));
 }
 
-/// A damaged end of the log looks like an interrupted write, so it may have had acknowledged entries (hazard S28).
+/// A damaged end of the log looks like an interrupted write, so it may have had acknowledged entries.
 #[test]
 fn a_torn_tail_stays_possibly_truncated_over_restarts_until_a_synchronisation() {
     let directory = Directory::formatted();
@@ -340,7 +340,7 @@ fn a_torn_tail_stays_possibly_truncated_over_restarts_until_a_synchronisation() 
     );
 }
 
-/// Hazard S27: a promise that the log has lost is still known, including one made by a synchronisation.
+/// A promise that the log has lost is still known, including one made by a synchronisation.
 #[test]
 fn a_promise_survives_the_truncated_tail_that_had_it() {
     let directory = Directory::formatted();
@@ -358,7 +358,7 @@ fn a_promise_survives_the_truncated_tail_that_had_it() {
     assert_eq!((opened.groups[&G2].promise, opened.groups[&G2].maybe_truncated), (ballot(8), true));
 }
 
-/// A damaged disk must not forget a promise (hazard S27).
+/// A damaged disk must not forget a promise.
 #[test]
 fn a_replica_that_may_have_lost_both_copies_of_a_promise_is_refused() {
     let directory = Directory::formatted();
@@ -510,7 +510,7 @@ fn debug_names(text: &str) -> String {
     text.replace("g1", "GroupId(1)").replace("g2", "GroupId(2)")
 }
 
-/// Without syncs, a power failure could change what was chosen (hazard S31).
+/// Without syncs, a power failure could change what was chosen.
 #[test]
 fn under_a_relaxed_policy_a_restarted_machine_counts_as_a_wiped_disk() {
     let never = StorageConfig { fsync: Fsync::Never, ..CONFIG };

@@ -1,4 +1,15 @@
 //! The log thread: collects, writes and syncs records, and reports when they are durable.
+//!
+//! It uses group commit (DeWitt et al., 1984): one write and one sync cover the records that all groups have queued
+//! meanwhile.
+//!
+//! # Invariants
+//!
+//! - A group's records are written in the order in which they were appended, so one token confirms all earlier ones.
+//! - A token is reported only when its records and the second copy of its promises are as durable as configured, and a
+//!   restart would find them. Replicas send their votes on that report.
+//! - A fetch sees all records that its group appended before it.
+//! - After a replica is deleted, none of its requests completes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -32,7 +43,7 @@ const BATCH: usize = 1 << 20;
 const SUMMARY_EVERY: Duration = Duration::from_secs(1);
 
 impl LogFiles {
-    /// Starts the log thread, and those for snapshots and history. They call `sink` for every event; it must not block.
+    /// Starts the log thread, and those for snapshots and history. They call `sink` forevery event; it must not block.
     /// After a disk error they log it and end the process.
     pub fn start(mut self, sink: Arc<dyn Fn(LogEvent) + Send + Sync>) -> LogHandle {
         let (queue, work) = unbounded();
@@ -41,6 +52,7 @@ impl LogFiles {
         self.store.device_mut().shared = shared.clone();
         *shared.placement() = self.placement;
         shared.counters.segments_used.store(self.store.segments().into(), Ordering::Relaxed);
+
         let volume = self.occupy().unwrap_or_else(|error| fail(&error));
         let files = SnapshotFiles::new(self.layout.clone());
         let found = std::mem::take(&mut self.snapshots);
@@ -49,6 +61,7 @@ impl LogFiles {
         let snapshots = snapshots.unwrap_or_else(|error| cannot_start("snapshot", &error));
         let history = history::start(&HistoryFiles::new(self.layout.clone()), &volume, &self.lock, &sink);
         let history = history.unwrap_or_else(|error| cannot_start("history", &error));
+
         let layout = self.layout.clone();
         let lock = Arc::downgrade(&self.lock);
         let directory = Arc::new(Directory {
@@ -78,7 +91,7 @@ impl LogFiles {
 
     /// Begins to watch the directory and its disk.
     fn occupy(&mut self) -> Result<Arc<Volume>, StorageError> {
-        // Snapshots may be configured to be so rare that no disk has room for the log between two.
+        // Capped, because snapshots may be configured to be so rare that no disk can hold the log between two.
         let log_reserve = 2 * u64::from(self.store.segment_bytes()) + self.snapshot_every.min(1 << 28);
         let volume = Arc::new(Volume::new(self.layout.clone(), log_reserve));
         volume.occupy(self.owner, self.lock.clone())?;
@@ -105,7 +118,7 @@ struct LogThread {
     shared: Arc<Shared>,
     sizes: Sizes,
     volume: Arc<Volume>,
-    /// The files without a twin that only a start reads, with their last contents.
+    /// The unmirrored files that are only read at startup, with their last contents.
     start_files: Vec<(PathBuf, Vec<u8>)>,
     sink: Arc<dyn Fn(LogEvent) + Send + Sync>,
     /// Queued requests by group; no queue is empty.
@@ -223,15 +236,15 @@ impl LogThread {
         Ok(Some(path))
     }
 
-    /// Repairs what another program has deleted or changed. Afterwards a start finds every vote. Chosen entries that
-    /// were lost are holes until the groups have taken their snapshots.
+    /// Repairs the files that another program has deleted or changed. Afterwards a restart finds every vote. Chosen
+    /// entries that were lost are holes until the groups have taken their snapshots.
     fn inspect(&mut self) -> Result<(), StorageError> {
         self.volume.insist(|| restore_missing(&mut self.start_files))?;
-        let LogFiles { store, own, damage, .. } = &mut self.files;
-        if let Some(path) = own.changed_copy() {
+        let LogFiles { store, own: metadata, damage, .. } = &mut self.files;
+        if let Some(path) = metadata.changed_copy() {
             warn_of_change(&path);
             damage.note_found(&path);
-            self.volume.insist(|| own.rewrite())?;
+            self.volume.insist(|| metadata.rewrite())?;
             damage.note_repaired(&path);
         }
         let current = store.position().segment;
@@ -272,8 +285,8 @@ impl LogThread {
         }
     }
 
-    fn take(&mut self, work: Work) -> Result<(), StorageError> {
-        match work {
+    fn take(&mut self, request: Work) -> Result<(), StorageError> {
+        match request {
             Work::Append(append) => self.queued.entry(append.group).or_default().push_back(append),
             Work::Fetch(mut fetch) => {
                 let queue = self.queued.get(&fetch.group);
@@ -298,7 +311,7 @@ impl LogThread {
             Work::Report(file) => _ = self.report(file)?,
             Work::MapSaved if self.files.own.has_new_files() => self.files.store.raise_format()?,
             Work::MapSaved => {}
-            Work::Erase { now, period, hurries } => self.erase(now, period, hurries)?,
+            Work::Erase { now, period, hurries: is_urgent } => self.erase(now, period, is_urgent)?,
             Work::Close => self.ending = self.ending.or(Some(Ending::InOrder)),
             #[cfg(test)]
             Work::Crash => self.ending = Some(Ending::Abrupt),
@@ -306,9 +319,9 @@ impl LogThread {
         Ok(())
     }
 
-    fn erase(&mut self, now: Date, period: Span, hurries: bool) -> Result<(), StorageError> {
+    fn erase(&mut self, now: Date, period: Span, is_urgent: bool) -> Result<(), StorageError> {
         let LogFiles { store, layout, .. } = &mut self.files;
-        for group in store.erase(now, period, hurries)? {
+        for group in store.erase(now, period, is_urgent)? {
             (self.sink)(LogEvent::SnapshotDue(group));
         }
         self.shared.counters.segments_used.store(store.segments().into(), Ordering::Relaxed);
@@ -350,10 +363,8 @@ impl LogThread {
     fn commit(&mut self) -> Result<(), StorageError> {
         let mut tokens: BTreeMap<GroupId, PersistToken> = BTreeMap::new();
         let mut cost = 0;
-        let mut batch = 0;
         let segment = self.files.store.position().segment;
-        while let Some(append) = self.next(batch) {
-            batch += append.cost;
+        while let Some(append) = self.next(cost) {
             cost += append.cost;
             count(&self.shared.counters.records, append.records.len() as u64);
             for record in &append.records {
@@ -362,22 +373,28 @@ impl LogThread {
             let last = tokens.insert(append.group, append.token);
             assert!(last < Some(append.token), "the tokens of a group are ascending");
         }
+
         self.write()?;
         if self.files.fsync == Fsync::Always {
             self.sync()?;
         }
+        // Promises are stored a second time, so that a damaged log tail cannot make a replica forget one.
         self.files.store.keep_promises(self.files.fsync == Fsync::Always)?;
+        // Writes to a deleted segment succeed, but vanish with the process. Nothing is confirmed until that is
+        // repaired.
         while !self.files.store.device().has_current_segment() {
             self.inspect()?;
         }
+
         self.files.store.prepare();
-        let begun = self.files.store.position().segment - segment;
-        count(&self.shared.counters.segments, u64::from(begun));
+        let new_segments = self.files.store.position().segment - segment;
+        count(&self.shared.counters.segments, u64::from(new_segments));
         self.shared.counters.segments_used.store(self.files.store.segments().into(), Ordering::Relaxed);
         self.shared.give(cost);
         for (group, token) in tokens {
             (self.sink)(LogEvent::Persisted(group, token));
         }
+
         self.unmeasured += cost;
         if self.unmeasured >= BATCH {
             self.unmeasured = 0;
@@ -435,7 +452,7 @@ impl LogThread {
         }
     }
 
-    /// The first request for entries for which all earlier appends are written.
+    /// Takes the first fetch whose group has no earlier append left in the queue.
     fn ready_fetch(&mut self) -> Option<Fetch> {
         let next = |group: &GroupId| self.queued.get(group).and_then(VecDeque::front).map(|append| append.token);
         let ready = |fetch: &Fetch| next(&fetch.group).is_none_or(|next| Some(next) > fetch.after);
@@ -456,10 +473,11 @@ impl LogThread {
     fn close(mut self) -> Result<(), StorageError> {
         let store = &mut self.files.store;
         store.close()?;
-        for summary in store.take_summary() {
+        if let Some(summary) = store.take_summary() {
             store.device_mut().summarise(summary);
         }
         store.device_mut().await_summary();
+        // Everything is synced now, so a reboot can no longer lose writes.
         open::forget_boot(&self.files.layout)
     }
 }

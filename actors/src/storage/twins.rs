@@ -1,4 +1,5 @@
-//! Reads and writes small files that are stored twice: as `NAME`, and as `twins/NAME`. [`drachma_protocol::twin`] has the format.
+//! Reads and writes small files that are stored twice: as `NAME`, and as `twins/NAME`. [`drachma_protocol::twin`] has
+//! the format.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use drachma_protocol::twin::{Flaw, Format, Newest};
 use super::StorageError;
 use super::files::{self, Layout};
 
-/// Excludes a repair or a check while a file is replaced. The repair would bring the old contents back.
+/// Locks out repairs and checks while a file is replaced. A repair would bring the old contents back.
 pub(super) fn writing() -> MutexGuard<'static, ()> {
     static WRITING: Mutex<()> = Mutex::new(());
     WRITING.lock().unwrap_or_else(PoisonError::into_inner)
@@ -31,7 +32,7 @@ pub(super) fn write_copy(layout: &Layout, path: &Path, bytes: &[u8]) -> Result<(
     files::replace_file(path, bytes)
 }
 
-/// A small file in a data directory, and its twin.
+/// A small file in a data directory, and its mirror.
 #[derive(Clone, Debug)]
 pub struct TwinFile {
     layout: Layout,
@@ -44,7 +45,7 @@ pub struct TwinFile {
 pub struct Contents {
     /// The contents.
     pub bytes: Vec<u8>,
-    /// Their counter; 0 for a file that has never had a twin.
+    /// Their counter; 0 for a file that has never had a mirror.
     pub counter: u64,
     /// The copy that is damaged, missing or older, if there is one.
     pub bad: Option<PathBuf>,
@@ -53,7 +54,8 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// The bad copy, if it is a sign of damage. In a node that `is_running` no crash explains it, because each start repairs it.
+    /// The bad copy, if it is a sign of damage. In a running node a crash cannot explain it, because startup repairs
+    /// such copies.
     pub fn damaged(&self, is_running: bool) -> Option<PathBuf> {
         self.bad.clone().filter(|_| is_running || !self.is_interrupted)
     }
@@ -65,12 +67,13 @@ impl TwinFile {
         TwinFile { layout: Layout::new(data), name, format }
     }
 
-    /// The paths of the file and its twin.
+    /// The paths of the file and its mirror.
     pub fn paths(&self) -> [PathBuf; 2] {
         [self.layout.data.join(self.name), self.layout.twins().join(self.name)]
     }
 
-    /// Reads the newest intact copy; the inner error says why there is none. `check` rejects contents that do not belong here.
+    /// Reads the newest intact copy; the inner error says why there is none. `check` rejects contents that do not
+    /// belong here.
     ///
     /// # Errors
     /// If a copy has an unknown version, or reading fails for another reason than damage.
@@ -78,8 +81,8 @@ impl TwinFile {
         &self,
         check: impl Fn(&[u8]) -> Result<(), &'static str>,
     ) -> Result<Result<Contents, &'static str>, StorageError> {
-        let [first, twin] = self.paths();
-        self.choose([read_copy(&first)?, read_copy(&twin)?], check)
+        let [first, mirror] = self.paths();
+        self.choose([read_copy(&first)?, read_copy(&mirror)?], check)
     }
 
     /// As [`read`](Self::read), for copies that the caller has read.
@@ -107,7 +110,7 @@ impl TwinFile {
     /// # Errors
     /// If an operation fails.
     pub fn write(&self, contents: &[u8]) -> Result<(), StorageError> {
-        let _writing = writing();
+        let _write_guard = writing();
         let last = self.read(|_| Ok(()))?.map_or(0, |last| last.counter);
         let bytes = self.format.encode(last.saturating_add(1), contents);
         self.paths().iter().try_for_each(|path| write_copy(&self.layout, path, &bytes))
@@ -121,7 +124,7 @@ impl TwinFile {
         &self,
         check: impl Fn(&[u8]) -> Result<(), &'static str>,
     ) -> Result<Result<Contents, &'static str>, StorageError> {
-        let _writing = writing();
+        let _write_guard = writing();
         let read = self.read(check)?;
         if let Ok(Contents { bytes, counter, bad: Some(path), .. }) = &read {
             write_copy(&self.layout, path, &self.format.encode(*counter, bytes))?;

@@ -1,7 +1,7 @@
 //! A data directory on which no node has run yet.
 //!
-//! The file `bootstrap` is written before all others, and deleted after the last one is durable. So a crash at any point
-//! leaves a directory that is either complete or still vacant. The file has the disk's binding, if there is one.
+//! The file `bootstrap` is written before all others, and deleted after the last one is durable. So a crash at any
+//! point leaves a directory that is either complete or still vacant. The file has the disk's binding, if there is one.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -105,7 +105,8 @@ impl Vacant {
         files::replace_file(&self.data.join(BOOTSTRAP), &[&checksum(&body).to_be_bytes()[..], &body].concat())
     }
 
-    /// Formats the directory. A founder has the cluster's first `users`, and a node without a configuration has `settings`.
+    /// Formats the directory. A founder has the cluster's first `users`, and a node without a configuration has
+    /// `settings`.
     ///
     /// # Errors
     /// If an operation fails.
@@ -116,12 +117,12 @@ impl Vacant {
         users: Option<String>,
         settings: Option<&str>,
     ) -> Result<(), StorageError> {
-        let mark = self.data.join(BOOTSTRAP);
-        if !mark.exists() {
+        let marker = self.data.join(BOOTSTRAP);
+        if !marker.exists() {
             self.write(None)?;
         }
         for path in identity::entries(&self.data).map_err(StorageError::io(&self.data))? {
-            if path != mark {
+            if path != marker {
                 if path.is_dir() { files::remove_directory(&path) } else { files::remove_file(&path) }?;
             }
         }
@@ -129,7 +130,7 @@ impl Vacant {
         if let Some(settings) = settings {
             files::replace_file(&settings_file(&self.data), settings.as_bytes())?;
         }
-        files::remove_file(&mark)?;
+        files::remove_file(&marker)?;
         files::sync_directory(&self.data)
     }
 }

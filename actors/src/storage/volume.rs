@@ -1,9 +1,9 @@
 //! The disk under a data directory: its free space, and whether the directory is still in its place.
 //!
-//! A lack of space for a new file never ends the process. A write that the node cannot do without
-//! [takes space from the ballast](Volume::insist), and then waits. Background work has an [`Allowance`], and starts
-//! over when there is more room. Only operations that start over are repeated, never a failed sync alone, whose next
-//! attempt could report success without having written the data.
+//! A lack of space for a new file never ends the process. An essential write [takes space from the
+//! ballast](Volume::insist), and then waits. Background work has a [`Allowance`], and starts over when there is more
+//! space. Only whole operations are repeated, never a failed sync alone, whose next attempt could report success
+//! without having written the data.
 
 use std::fs::{self, File, Metadata};
 use std::io::{Error, ErrorKind};
@@ -23,9 +23,10 @@ use super::identity::Stored;
 use super::stamp::{Stamp, warn_of_change};
 use super::{StorageError, private};
 
-/// The size of the ballast: an empty file that keeps some space from other programs.
+/// The size of the ballast: a file without contents that reserves disk space for emergencies.
 const BALLAST: u64 = 4 << 20;
-/// The first part of it that a write gets. It is small, because a program that fills the disk takes what is left over.
+/// The first part of the ballast that is freed for a write. It is small, because a program that fills the disk takes
+/// the excess.
 const BALLAST_STEP: u64 = 128 << 10;
 /// The size of a segment on a disk without space, unless a record needs more.
 const SMALLEST_SEGMENT: u64 = 256 << 10;
@@ -35,7 +36,7 @@ const FEWEST_INODES: u64 = 64;
 const REFUSAL_LASTS: Duration = Duration::from_secs(3);
 /// The shortest pause before a write that has found no space is repeated.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
-/// Background work is repeated after this time even without more room, because it may have become smaller.
+/// Background work is repeated after this time even without more space, because it may have become smaller.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// How often a write is repeated while another program keeps deleting its files.
 const DELETIONS: u32 = 100;
@@ -70,7 +71,7 @@ impl Volume {
             layout,
             log_reserve,
             snapshot_bytes: AtomicU64::new(0),
-            // A file system that does not tell its size must not prevent all writes.
+            // A file system that does not report its size must not prevent all writes.
             free: AtomicU64::new(u64::MAX),
             total: AtomicU64::new(u64::MAX),
             refused_at: Mutex::default(),
@@ -79,7 +80,7 @@ impl Volume {
         }
     }
 
-    /// Measures the disk, which may block. Returns its size, unless the file system does not tell.
+    /// Measures the disk, which may block. Returns its size, if the file system reports one.
     pub(super) fn measure(&self) -> Option<u64> {
         let system = statvfs(&self.layout.data).ok().filter(|system| system.f_blocks > 0)?;
         let has_inodes = system.f_files == 0 || system.f_favail >= FEWEST_INODES;
@@ -118,7 +119,8 @@ impl Volume {
         }
     }
 
-    /// Repeats a write until it finds space, and its files are not deleted under it.
+    /// Performs an essential write. On a full disk it shrinks the ballast, and then waits for space. It also retries if
+    /// another program deletes the files meanwhile. `write` must start over on each call.
     pub(super) fn insist<T>(&self, mut write: impl FnMut() -> Result<T, StorageError>) -> Result<T, StorageError> {
         let mut step = BALLAST_STEP;
         let mut deletions = 0;
@@ -156,7 +158,7 @@ impl Volume {
         private::options().write(true).open(&path).and_then(shed).is_ok()
     }
 
-    /// Gives the ballast its full size, if there is room for that. The node also works without one.
+    /// Restores the ballast to its full size, if there is space. The node also works without one.
     pub(super) fn fill_ballast(&self) {
         let path = self.layout.ballast();
         let is_whole = fs::metadata(&path).is_ok_and(|ballast| ballast.len() >= BALLAST);
@@ -191,17 +193,17 @@ impl Volume {
 
     /// Creates the directory, its lock and the folder of the log again, if they were deleted or replaced.
     fn keep_place(&self) -> Result<(), StorageError> {
-        let mut place = locked(&self.place);
-        let Some(place) = place.as_mut() else { return Ok(()) };
+        let mut current = locked(&self.place);
+        let Some(current) = current.as_mut() else { return Ok(()) };
         let data = &self.layout.data;
-        let held = place.directory.metadata().map_err(StorageError::io(data))?;
+        let held = current.directory.metadata().map_err(StorageError::io(data))?;
         if !fs::metadata(data).is_ok_and(|found| found.dev() == held.dev() && found.ino() == held.ino()) {
-            place.directory = self.take_over(&held, place.owner)?;
+            current.directory = self.take_over(&held, current.owner)?;
         }
         let path = self.layout.lock();
-        if Stamp::of(&place.lock).is_some_and(|stamp| !stamp.without_time().is_at(&path)) {
+        if Stamp::of(&current.lock).is_some_and(|stamp| !stamp.without_time().is_at(&path)) {
             warn_of_change(&path);
-            place.lock = Arc::new(files::lock(&self.layout)?);
+            current.lock = Arc::new(files::lock(&self.layout)?);
             if self.layout.collected().exists() {
                 return Err(StorageError::Collected { path: self.layout.collected() });
             }
@@ -209,14 +211,14 @@ impl Volume {
         self.layout.make_directory(&self.layout.log())
     }
 
-    /// Takes the place of the `held` directory, if that was deleted, or replaced by a copy of itself. In every other
-    /// case, a repair would write to the wrong disk, destroy another node's data, or keep the moved one from
-    /// going back. Stopping on a copy would be worse than repairing it, because a supervisor would start the node on it.
+    /// Reopens the data directory if the `held` one was deleted, or replaced by a copy of itself. In every other case,
+    /// a repair would write to the wrong disk, destroy another node's data, or prevent a moved directory from being put
+    /// back. Stopping on a copy would be worse than repairing it, because a supervisor would restart the node on it.
     fn take_over(&self, held: &Metadata, owner: Owner) -> Result<File, StorageError> {
         let data = &self.layout.data;
         let parent = data.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
-        let place = fs::metadata(data).or_else(|_| fs::metadata(parent));
-        let is_same_disk = place.is_ok_and(|place| place.dev() == held.dev());
+        let current = fs::metadata(data).or_else(|_| fs::metadata(parent));
+        let is_same_disk = current.is_ok_and(|current| current.dev() == held.dev());
         let is_own = Stored::read(&self.layout)?.map_or(held.nlink() == 0, |stored| stored.owner == owner);
         if !is_same_disk || !is_own {
             return Err(StorageError::Displaced { path: data.clone() });
@@ -268,14 +270,15 @@ impl Allowance {
     }
 }
 
-/// Background work that has found no room, or whose files were deleted under it.
+/// Background work that has run out of space, or whose files were deleted meanwhile.
 pub(super) struct Postponed {
     attempt: Allowance,
     since: Instant,
 }
 
 impl Postponed {
-    /// Whether another attempt is worth its writes, because it would get clearly further.
+    /// Whether to try again: there is a quarter more space than the last attempt asked for, or the longest pause has
+    /// passed.
     pub(super) fn is_due(&self) -> bool {
         let paused = self.since.elapsed();
         paused >= LONGEST_PAUSE || paused >= SHORTEST_PAUSE && self.attempt.room() > self.attempt.asked / 4 * 5

@@ -56,21 +56,21 @@ pub(crate) struct Waiting {
 /// State shared by the connections of clients.
 #[derive(Clone)]
 pub(crate) struct Shared {
-    /// The bounds.
+    /// The node's limits.
     pub(crate) limits: NodeLimits,
-    /// The node's counts.
+    /// The node's counters.
     pub(crate) counters: Arc<Counters>,
     /// See [`ServerState::requests`](super::ServerState).
     pub(crate) requests: Rc<Budget>,
     /// See [`ServerState::answers`](super::ServerState).
     pub(crate) answers: Rc<Budget>,
-    /// What the client's owner has in use.
+    /// The resource usage of the client's owner.
     pub(crate) usage: Rc<Usage>,
     /// See [`ServerState::faults`](super::ServerState).
     pub(crate) faults: Option<Arc<Faults>>,
 }
 
-/// The most that the sums of a code take in a trial balance, on average over all codes.
+/// An upper bound for the average size of one code's totals in a trial balance, in bytes.
 const CODE_BYTES: usize = 50;
 
 /// The memory that a request needs until it is answered, in addition to its size: ids that are larger when decoded, and
@@ -141,9 +141,9 @@ pub(crate) enum Admission {
 
 impl Client {
     /// A client without requests.
-    pub(crate) fn new(place: Rc<Place>, shared: Shared) -> Client {
+    pub(crate) fn new(slot: Rc<Place>, shared: Shared) -> Client {
         Client {
-            place,
+            place: slot,
             shared,
             waiting: RefCell::default(),
             bytes: Cell::new(0),
@@ -162,12 +162,12 @@ impl Client {
         self.place.grant.borrow().clone()
     }
 
-    /// What the client's owner has in use.
+    /// The resource usage of the client's owner.
     pub(crate) fn usage(&self) -> &Rc<Usage> {
         &self.shared.usage
     }
 
-    /// Records activity, which lets the client keep its place.
+    /// Records activity, which protects the connection from eviction.
     pub(crate) fn note(&self, now: Time) {
         self.place.note(now, self.waits());
     }
@@ -182,11 +182,11 @@ impl Client {
         if self.waiting.borrow().contains_key(&correlation) {
             return Admission::Repeated;
         }
-        let room = room(&request.call);
-        let bytes = bytes + room;
-        // Large responses are created one after the other: several requests of one read must not create more than the
-        // client has room for.
-        let too_many = room > 0 && self.is_at_limit();
+
+        let reserved = room(&request.call);
+        let bytes = bytes + reserved;
+        // A single read may contain many requests with large responses, so their limit is checked here, too.
+        let too_many = reserved > 0 && self.is_at_limit();
         let owned = &self.usage().request_bytes;
         let is_over = || !self.shared.requests.admits(&self.place.grant.borrow(), Some(owned.get()), bytes);
         if too_many || is_over() {
@@ -197,6 +197,7 @@ impl Client {
                 return Admission::Overloaded;
             }
         }
+
         let kind = RequestKind::of(&request.call);
         let count = match &request.call {
             Call::Command(command) | Call::Write(WriteCall { command, .. }) => command.count,
@@ -220,7 +221,11 @@ impl Client {
     /// The unanswered requests for a group.
     pub(crate) fn waiting_for(&self, group: GroupId) -> Vec<Origin> {
         let waiting = self.waiting.borrow();
-        waiting.iter().filter(|(_, it)| it.group == group).map(|(correlation, _)| self.origin(*correlation)).collect()
+        waiting
+            .iter()
+            .filter(|(_, request)| request.group == group)
+            .map(|(correlation, _)| self.origin(*correlation))
+            .collect()
     }
 
     /// Whether so much is unanswered that the connection is not read. One without requests is always read, so that an
@@ -253,7 +258,7 @@ impl Client {
         Some(waiting)
     }
 
-    // The request that gets this response. It waits on if late results will follow.
+    // The request that gets this response. It stays pending if late results will follow.
     fn answered(&self, correlation: u64, response: &Response) -> Option<Waiting> {
         let mut requests = self.waiting.borrow_mut();
         let waiting = requests.get_mut(&correlation)?;
@@ -264,10 +269,12 @@ impl Client {
         if waiting.late == 0 { requests.remove(&correlation) } else { Some(*waiting) }
     }
 
-    /// Corrupts a response, as requested by a test.
+    /// Sends a response under fault injection, which may drop it or trigger a failpoint.
     fn say_badly(&self, faults: &Faults, correlation: u64, response: &Response) {
         let trap = faults.trap_at(FailpointStep::Answer);
-        trap.filter(|trap| trap.before).into_iter().for_each(spring);
+        if let Some(trap) = trap.filter(|trap| trap.before) {
+            spring(trap);
+        }
         if !faults.lose_answers() {
             self.say(correlation, response);
         }
@@ -338,6 +345,7 @@ impl Client {
         if before > limits.answer_bytes_per_client {
             return self.cut_off();
         }
+
         let version = self.place.outbox.version();
         let encode = |out: &mut Vec<u8>| frame::encode(out, version, Kind::Response, correlation, response);
         // An entry of the log may be a little larger than the request in it.
@@ -353,6 +361,8 @@ impl Client {
                 .outbox
                 .append(LIMIT_CLIENT, |out| frame::encode(out, version, Kind::Response, correlation, &refused));
         }
+
+        // Beyond a small reserve, unread responses must fit the owner's share of the node's budget.
         let owned = &self.usage().answer_bytes;
         if before + added > limits.answer_bytes_reserved
             && !self.shared.answers.admits(&self.place.grant.borrow(), Some(owned.get()), added)
@@ -386,13 +396,14 @@ impl Client {
     }
 
     /// Moves the unanswered requests of an ended connection to a client without a socket; `None` if there are none. The
-    /// roles still hold them, so they must count until they are answered. Otherwise reconnecting would reset all budgets.
+    /// roles still hold them, so they must count until they are answered. Otherwise reconnecting would reset all
+    /// budgets.
     pub(crate) fn orphan(&self) -> Option<Client> {
         if !self.waits() {
             return None;
         }
-        let place = Place::new(self.connection(), self.place.address, Client::outbox(), Time(0));
-        let orphan = Client::new(Rc::new(place), self.shared.clone());
+        let slot = Place::new(self.connection(), self.place.address, Client::outbox(), Time(0));
+        let orphan = Client::new(Rc::new(slot), self.shared.clone());
         orphan.waiting.swap(&self.waiting);
         orphan.waiting.borrow_mut().shrink_to_fit();
         orphan.bytes.swap(&self.bytes);
@@ -440,8 +451,8 @@ mod tests {
 
     // Without a socket nothing is ever written, as for a client that never reads.
     fn client(shared: &Shared) -> Client {
-        let place = Place::new(1, std::net::Ipv4Addr::LOCALHOST.into(), Client::outbox(), Time(0));
-        Client::new(Rc::new(place), shared.clone())
+        let slot = Place::new(1, std::net::Ipv4Addr::LOCALHOST.into(), Client::outbox(), Time(0));
+        Client::new(Rc::new(slot), shared.clone())
     }
 
     fn ask(client: &Client, correlation: u64, bytes: usize, now: u64) -> Admission {
@@ -478,12 +489,12 @@ mod tests {
             let of = ListOf::Code(1);
             Operation::List(List { of, newest: true, since: None, until: None, from: None, limit })
         };
-        let room = |lists: Vec<Operation>| {
+        let reserved = |lists: Vec<Operation>| {
             room(&Call::Query(QueryCall { operations: lists, epoch: Epoch(1), deadline: Span(1), confirmed: true }))
         };
-        assert_eq!(room(vec![list(10)]), 10 * size_of::<Posted>());
-        assert_eq!(room(vec![list(u32::MAX)]), LIST_LIMIT as usize * size_of::<Posted>());
-        assert_eq!(room(vec![list(u32::MAX); 100]), REPLIES_LIMIT);
+        assert_eq!(reserved(vec![list(10)]), 10 * size_of::<Posted>());
+        assert_eq!(reserved(vec![list(u32::MAX)]), LIST_LIMIT as usize * size_of::<Posted>());
+        assert_eq!(reserved(vec![list(u32::MAX); 100]), REPLIES_LIMIT);
     }
 
     #[test]
@@ -635,9 +646,9 @@ mod tests {
             ask(client, 1, 1, 0);
         }
         assert!(crowd.iter().all(Client::is_full) && !client(&shared).is_full());
-        let room = shared.usage.room.notified();
+        let resumed = shared.usage.room.notified();
         crowd[9].answer(1, &sized(1));
-        assert!(!crowd[0].is_full() && futures_util::FutureExt::now_or_never(room).is_some());
+        assert!(!crowd[0].is_full() && futures_util::FutureExt::now_or_never(resumed).is_some());
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! An inbound connection: first Hello, then a peer's messages or a client's requests.
 //!
-//! There is one task per connection. It reads when there is data and room for it, decodes all complete frames of one
-//! read, and passes them on together. It writes what the socket did not accept at once. It enforces three deadlines:
-//! for Hello, for the rest of a frame, and for unread responses. Invalid input ends the connection with a typed error.
+//! There is one task per connection. It reads when there is data and capacity for it, decodes all complete frames of
+//! one read, and passes them on together. It writes what the socket did not accept at once. It enforces three
+//! deadlines: for Hello, for the rest of a frame, and for unread responses. Invalid input ends the connection with a
+//! typed error.
 
 use std::io;
 use std::net::SocketAddr;
@@ -95,7 +96,7 @@ pub(crate) async fn serve(
     stream: TcpStream,
     records: Option<Box<Records>>,
     from: SocketAddr,
-    place: &Rc<Place>,
+    slot: &Rc<Place>,
     server: Rc<ServerState>,
 ) {
     let node = server.identity.node;
@@ -103,9 +104,9 @@ pub(crate) async fn serve(
         tracing::debug!(%node, %from, %error, "cannot set a socket option");
     }
     let (mut socket, write) = stream.into_split();
-    place.outbox.attach(write, records);
+    slot.outbox.attach(write, records);
     let stopping = server.tasks.stopping.clone();
-    let mut connection = Connection::new(server, place.clone());
+    let mut connection = Connection::new(server, slot.clone());
     let end = tokio::select! {
         biased;
         end = connection.run_or_tunnel(&mut socket) => end,
@@ -117,12 +118,26 @@ pub(crate) async fn serve(
 }
 
 impl Connection {
-    fn new(server: Rc<ServerState>, place: Rc<Place>) -> Connection {
+    fn new(server: Rc<ServerState>, slot: Rc<Place>) -> Connection {
         let since = server.clock.now();
         let _open = server.tasks.running.token();
-        let talk =
-            ClientSession { server, place, side: Side::Unknown, messages: Vec::new(), requests: Vec::new(), frames: 0 };
-        Connection { talk, assembler: Assembler::default(), charged: 0, since, partial: None, stuck: None, _open }
+        let session = ClientSession {
+            server,
+            place: slot,
+            side: Side::Unknown,
+            messages: Vec::new(),
+            requests: Vec::new(),
+            frames: 0,
+        };
+        Connection {
+            talk: session,
+            assembler: Assembler::default(),
+            charged: 0,
+            since,
+            partial: None,
+            stuck: None,
+            _open,
+        }
     }
 
     async fn run_or_tunnel(&mut self, socket: &mut OwnedReadHalf) -> End {
@@ -147,21 +162,21 @@ impl Connection {
             if let Some(end) = self.ended() {
                 return end;
             }
-            let reads = self.reads();
-            let paused = self.talk.usage().filter(|_| !reads).cloned();
-            let deadline = self.deadline(reads).map(|at| server.clock.instant(at).into());
+            let should_read = self.reads();
+            let paused = self.talk.usage().filter(|_| !should_read).cloned();
+            let deadline = self.deadline(should_read).map(|at| server.clock.instant(at).into());
             let read = std::future::poll_fn(|cx| {
                 server.scratch.poll_read(cx, socket, |bytes| (bytes.len(), self.receive(bytes)))
             });
-            let woken = tokio::select! {
+            let wakeup = tokio::select! {
                 biased;
                 () = outbox.changed() => Woken::Changed,
                 () = outbox.writable(), if outbox.is_stuck() => Woken::Writable,
-                result = read, if reads => Woken::Read(result),
+                result = read, if should_read => Woken::Read(result),
                 () = room(paused) => Woken::Changed,
                 () = until(deadline) => Woken::Late,
             };
-            match woken {
+            match wakeup {
                 Woken::Changed => {}
                 Woken::Writable => self.talk.flush(),
                 Woken::Read(Err(_) | Ok((0, _))) => return End::Gone,
@@ -224,14 +239,14 @@ impl Connection {
         let frames = self.talk.frames;
         let result = self.assembler.feed(bytes, &mut self.talk);
         self.talk.pass_on();
-        let goes_on = self.talk.frames > frames;
-        if goes_on && matches!(self.talk.side, Side::Peer(_)) {
+        let has_new_frames = self.talk.frames > frames;
+        if has_new_frames && matches!(self.talk.side, Side::Peer(_)) {
             self.talk.place.note(self.talk.server.clock.now(), false);
         }
         let held = self.assembler.held() + sealed;
         if held == 0 {
             self.partial = None;
-        } else if self.partial.is_none() || goes_on {
+        } else if self.partial.is_none() || has_new_frames {
             self.partial = Some(self.talk.server.clock.now());
         }
         result.and_then(|()| self.charge(held))
@@ -245,18 +260,18 @@ impl Connection {
         let own = self.talk.usage().map(|usage| {
             let other_frames = usage.partial_bytes.get() - before;
             usage.partial_bytes.set(other_frames + held);
-            // Up to twice this frame is counted, so that the owner's large frames leave room for its small ones.
+            // Up to twice this frame is counted, so that the owner's large frames leave space for its small ones.
             other_frames + held.min(other_frames)
         });
-        let has_room = budget.admits(&self.talk.place.grant.borrow(), own, held);
+        let has_space = budget.admits(&self.talk.place.grant.borrow(), own, held);
         budget.take(held);
-        if !has_room {
+        if !has_space {
             return Err(End::Word(goodbye(Refusal::Overloaded, "too many bytes of unfinished frames on this node")));
         }
         Ok(())
     }
 
-    fn deadline(&mut self, reads: bool) -> Option<Time> {
+    fn deadline(&mut self, should_read: bool) -> Option<Time> {
         let limits = self.talk.server.limits;
         let now = self.talk.server.clock.now();
         let outbox = &self.talk.place.outbox;
@@ -264,14 +279,14 @@ impl Connection {
             Some((since, progress)) if progress == outbox.progress() => (since, progress),
             _ => (now, outbox.progress()),
         });
-        if !reads {
+        if !should_read {
             self.partial = self.partial.map(|_| now); // The frame could not be completed while reading was paused.
         }
         let hello = matches!(self.talk.side, Side::Unknown).then(|| self.since + limits.hello);
         let frame = self.partial.map(|since| since + self.rest_of_frame());
         let unread = self.stuck.map(|(since, _)| since + limits.unread);
-        let sweep = (!reads).then(|| now + SWEEP);
-        [hello, frame, unread, sweep].into_iter().flatten().min()
+        let expiry = (!should_read).then(|| now + SWEEP);
+        [hello, frame, unread, expiry].into_iter().flatten().min()
     }
 
     fn rest_of_frame(&self) -> Span {
@@ -307,16 +322,16 @@ impl Connection {
 
     // Sends the final message, and gives it time to arrive: closing a connection with unread input resets it.
     async fn close(mut self, socket: &mut OwnedReadHalf, end: End) {
-        let word = match end {
+        let reason = match end {
             End::Gone | End::Silent | End::Tunnel(_) => return,
-            End::Word(word) => word,
+            End::Word(reason) => reason,
             End::Frame(error) => self.talk.refuse(error),
         };
         // Free its budget at once, because the final message only needs the socket.
         self.assembler = Assembler::default();
         let outbox = self.talk.place.outbox.clone();
         drop(self);
-        outbox.append(LIMIT_HELLO, |out| frame::encode(out, frame::NEWEST, Kind::Goodbye, 0, &word));
+        outbox.append(LIMIT_HELLO, |out| frame::encode(out, frame::NEWEST, Kind::Goodbye, 0, &reason));
         let linger = async {
             outbox.flush();
             while outbox.is_stuck() && !outbox.has_failed() {
@@ -324,11 +339,11 @@ impl Connection {
                 outbox.flush();
             }
             outbox.detach();
-            let mut thrown = 0;
+            let mut discarded = 0;
             let mut sink = [0; 4096];
-            while thrown < LINGER_BYTES {
+            while discarded < LINGER_BYTES {
                 match tokio::io::AsyncReadExt::read(socket, &mut sink).await {
-                    Ok(count) if count > 0 => thrown += count,
+                    Ok(count) if count > 0 => discarded += count,
                     _ => break,
                 }
             }
@@ -400,17 +415,18 @@ impl ClientSession {
     fn on_hello(&mut self, frame: Frame<'_>) -> Result<(), End> {
         let server = self.server.clone();
         let hello: Hello = from_slice(frame.body).map_err(FrameError::Body)?;
-        let (admitted, welcome) = admission::judge(&server, &self.place, &hello).map_err(|word| {
+        let (admitted, welcome) = admission::judge(&server, &self.place, &hello).map_err(|reason| {
             server.counters.hello_refused.bump();
             if hello.caller == Caller::Peer && server.security.is_none() {
-                tracing::info!(node = %server.identity.node, ?hello, why = word.text, "rejected a connection");
+                tracing::info!(node = %server.identity.node, ?hello, why = reason.text, "rejected a connection");
             }
-            End::Word(word)
+            End::Word(reason)
         })?;
         if let (Admitted::Peer(node), Some(process)) = (admitted, hello.process) {
             admission::judge_process(&server, node, process).map_err(End::Word)?;
         }
         server.places.admit(&self.place, admitted, server.clock.now()).map_err(End::Word)?;
+
         self.place.outbox.agree(welcome.version);
         self.place
             .outbox

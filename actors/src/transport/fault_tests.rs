@@ -100,7 +100,9 @@ fn frames_are_lost_doubled_held_and_late_as_was_asked_and_pass_again_after_that(
     let next = || got.recv_timeout(Duration::from_secs(20)).expect("the message arrives");
     assert_eq!([next(), next()], [3, 3], "the first two were lost, the third came twice");
     fail(LinkFaults { held: true, ..LinkFaults::default() });
-    (4..8).for_each(&mut send);
+    for number in 4..8 {
+        send(number);
+    }
     fail(LinkFaults { delay: Span(1_000), ..LinkFaults::default() });
     send(8);
     let mut burst = [next(), next(), next(), next(), next()];

@@ -104,8 +104,8 @@ impl FaultInjector {
         let corrupted = hits(link.corrupted);
         let broken = hits(link.broken);
         if corrupted {
-            let place = rng.below(frame.len() as u64) as usize;
-            frame[place] ^= 1 << rng.below(8);
+            let index = rng.below(frame.len() as u64) as usize;
+            frame[index] ^= 1 << rng.below(8);
         }
         if broken {
             frame.truncate(rng.below(frame.len() as u64) as usize);

@@ -40,20 +40,20 @@ pub(crate) struct Handshakes {
 impl Handshakes {
     /// Accepts connections until it is dropped.
     pub(crate) async fn accept(self, listener: TcpListener) {
-        let lobby = Lobby::new(self.limits.before_hello);
+        let queue = Lobby::new(self.limits.before_hello);
         let this = Rc::new(self);
         let start = |stream, from: SocketAddr| {
-            actix_rt::spawn(this.clone().attend(stream, from, lobby.enter(from.ip())));
+            actix_rt::spawn(this.clone().attend(stream, from, queue.enter(from.ip())));
         };
         listener::accept_each(listener, &this.counters, start).await;
     }
 
-    async fn attend(self: Rc<Self>, stream: TcpStream, from: SocketAddr, mut seat: Seat) {
-        let displaced = seat.displaced.clone();
+    async fn attend(self: Rc<Self>, stream: TcpStream, from: SocketAddr, mut permit: Seat) {
+        let displaced = permit.displaced.clone();
         tokio::select! {
             biased;
             () = displaced.cancelled() => self.counters.others_gave_way.bump(),
-            ended = timeout(duration(self.limits.hello), self.pass_on(stream, from, &mut seat)) => match ended {
+            ended = timeout(duration(self.limits.hello), self.pass_on(stream, from, &mut permit)) => match ended {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::debug!(%from, %error, "connection closed during the handshake"),
                 Err(_) => self.counters.handshakes_timed_out.bump(),
@@ -61,13 +61,13 @@ impl Handshakes {
         }
     }
 
-    async fn pass_on(&self, mut stream: TcpStream, from: SocketAddr, seat: &mut Seat) -> io::Result<()> {
+    async fn pass_on(&self, mut stream: TcpStream, from: SocketAddr, permit: &mut Seat) -> io::Result<()> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
             return Ok(()); // A load balancer's health check.
         }
         let tls = match first {
-            [FIRST_BYTE] => self.shake_hands(&mut stream, seat).await.map(Some),
+            [FIRST_BYTE] => self.shake_hands(&mut stream, permit).await.map(Some),
             _ if self.security.allows_plain => Ok(None),
             // The first letter of a method. As the length of a frame, it would exceed every limit.
             [b'A'..=b'Z'] => Err(refuse_http(&mut stream, self.cluster).await),
@@ -85,17 +85,18 @@ impl Handshakes {
         Ok(())
     }
 
-    async fn shake_hands(&self, stream: &mut TcpStream, seat: &mut Seat) -> io::Result<(Box<Records>, Proof)> {
+    async fn shake_hands(&self, stream: &mut TcpStream, permit: &mut Seat) -> io::Result<(Box<Records>, Proof)> {
         stream.set_nodelay(true)?;
         let incoming = Incoming::read(stream).await?;
-        seat.turn(incoming.purpose()).await;
+        permit.turn(incoming.purpose()).await;
         let (stream, proof) = incoming.accept(&self.security.credentials()).await?;
         self.counters.handshakes.bump();
         Ok((Box::new(Records::new(stream.into_inner().1)), proof))
     }
 }
 
-/// Tells an HTTP client that it has the wrong port. After `wrong_cluster`, clients try their other endpoints and then stop at once.
+/// Tells an HTTP client that it has the wrong port. After `wrong_cluster`, clients try their other endpoints and then
+/// stop at once.
 async fn refuse_http(stream: &mut TcpStream, cluster: ClusterId) -> io::Error {
     let problem = concat!(
         r#"{"type":"/problems/wrong_cluster","title":"Wrong port","status":421,"code":"wrong_cluster","#,

@@ -4,11 +4,11 @@
 //! down or full are dropped and counted. The protocols resend them, and nothing here ever blocks. A link reports when
 //! it goes up and down, because a broken connection is the first sign that the peer's process has died.
 //!
-//! A thread stays connected to the peers that its [`LinkObserver`] names. It connects to any other node of the cluster map when it
-//! has a frame for it, which waits for the first attempt, and closes that link once it is up and idle.
+//! A thread stays connected to the peers that its [`LinkObserver`] names. It connects to any other node of the cluster
+//! map when it has a frame for it, which waits for the first attempt, and closes that link once it is up and idle.
 //!
 //! A peer that was down while this node joined refuses it. Then this node introduces
-//! itself, by sending its map on a client's connection (hazard G33): all nodes that the peer knows may be gone.
+//! itself, by sending its map on a client's connection: all nodes that the peer knows may be gone.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +50,7 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 /// Timeout for connecting and for the handshake.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// After a connection that lived this long, the next attempt follows without a pause.
+/// After a connection that lasted this long, the backoff starts over.
 const GOOD: Duration = Duration::from_secs(1);
 /// Time in milliseconds after which unacknowledged bytes break the connection. By itself, the operating system would
 /// retry for a quarter of an hour, and after a partition of a minute wait for another minute.
@@ -113,8 +113,8 @@ pub(crate) struct Bells(Arc<Mutex<BTreeMap<NodeId, watch::Sender<()>>>>);
 impl Bells {
     /// Wakes up the links to a node.
     pub(crate) fn ring(&self, node: NodeId) {
-        if let Some(bell) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node) {
-            bell.send_replace(());
+        if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node) {
+            sender.send_replace(());
         }
     }
 
@@ -124,20 +124,18 @@ impl Bells {
 }
 
 impl Links {
-    /// Links without peers, until they are started. `budget` is the maximum number of bytes that wait for each, per group.
-    pub(crate) fn new(budget: usize, bells: Bells, counters: Arc<Counters>) -> Links {
-        let (peers, early, demand, dirty, is_flush_due) = Default::default();
-        let group_budget = budget;
-        let groups = Cell::new(1);
+    /// Links without peers, until they are started. `budget` is the maximum number of bytes that wait for each, per
+    /// group.
+    pub(crate) fn new(budget: usize, reconnect: Bells, counters: Arc<Counters>) -> Links {
         Links {
-            group_budget,
-            groups,
-            peers,
-            early,
-            demand,
-            bells,
-            dirty,
-            is_flush_due,
+            group_budget: budget,
+            groups: Cell::new(1),
+            peers: RefCell::default(),
+            early: RefCell::default(),
+            demand: Notify::new(),
+            bells: reconnect,
+            dirty: RefCell::default(),
+            is_flush_due: Cell::new(false),
             counters,
             injector: None,
             security: None,
@@ -155,7 +153,8 @@ impl Links {
         Links { security, ..self }
     }
 
-    /// Sets the number of data groups that use these links. Each has a window of entries to send, so each adds to the budget.
+    /// Sets the number of data groups that use these links. Each has a window of entries to send, so each adds to the
+    /// budget.
     pub(crate) fn share(&self, groups: usize) {
         self.groups.set(groups.max(1));
     }
@@ -182,7 +181,9 @@ impl Links {
             None => self.append(peer, from, to, message),
             Some(injector) => {
                 let trap = FailpointStep::of(message).and_then(|step| injector.faults.trap_at(step));
-                trap.filter(|trap| trap.before).into_iter().for_each(spring);
+                if let Some(trap) = trap.filter(|trap| trap.before) {
+                    spring(trap);
+                }
                 if !injector.takes(to.node, &peer.outbox, |out| peer::encode(out, version, from, to, message)) {
                     self.append(peer, from, to, message);
                 }
@@ -217,8 +218,8 @@ impl Links {
         }
     }
 
-    /// Flushes after a handler run. If several groups share the links, the others that are ready run first, so that a peer gets
-    /// their messages with one write, and syncs their entries together.
+    /// Flushes after a handler run. If several groups share the links, the others that are ready run first, so that a
+    /// peer gets their messages with one write, and syncs their entries together.
     pub(crate) fn flush_soon(self: &Rc<Self>) {
         if self.groups.get() == 1 {
             self.flush();
@@ -233,7 +234,8 @@ impl Links {
         }
     }
 
-    /// Sends a frame to these nodes at once, unless their links are down or full. `encode` appends it for a connection's version.
+    /// Sends a frame to these nodes at once, unless their links are down or full. `encode` appends it for a
+    /// connection's version.
     pub(crate) fn send_encoded(&self, nodes: &[NodeId], encode: impl Fn(&mut Vec<u8>, u8)) {
         for node in nodes {
             match self.peers.borrow().get(node).filter(|peer| peer.outbox.is_attached()) {
@@ -256,7 +258,8 @@ impl Links {
         }
     }
 
-    /// Keeps a frame for a node without a link, and has one opened. Returns false if the link is down instead, or too much waits.
+    /// Queues a frame for a node without a link, and requests one. Returns false if the link is down instead, or the
+    /// queue is full.
     fn keep_early(&self, node: NodeId, encode: impl Fn(&mut Vec<u8>, u8)) -> bool {
         let mut early = self.early.borrow_mut();
         if !self.peers.borrow().contains_key(&node) {
@@ -276,7 +279,8 @@ impl Links {
     /// Sends the frames that have waited for an attempt to connect, or drops them if it has failed.
     fn release_early(&self, node: NodeId) {
         let Some(Early { frames, .. }) = self.early.borrow_mut().remove(&node) else { return };
-        let of = |version: u8| frames.iter().filter(move |(it, _)| *it == version).map(|(_, frame)| frame);
+        let of =
+            |version: u8| frames.iter().filter(move |(encoded_for, _)| *encoded_for == version).map(|(_, frame)| frame);
         match self.peers.borrow().get(&node).filter(|peer| peer.outbox.is_attached()) {
             Some(peer) => {
                 for frame in of(peer.outbox.version()) {
@@ -297,7 +301,8 @@ impl Links {
         self.peers.borrow().iter().filter_map(|(node, peer)| Some((*node, peer.up.get()?))).collect()
     }
 
-    /// Opens and closes links until the node or this thread stops. One that is not kept is closed after one to two times `idle`.
+    /// Opens and closes links until the node or this thread stops. An on-demand link is closed after one to two times
+    /// `idle`.
     pub(crate) fn start(
         self: &Rc<Self>,
         identity: &Identity,
@@ -311,29 +316,33 @@ impl Links {
         let mut rng = Rng::new(seed);
         let spawner = tasks.clone();
         tasks.spawn(async move {
-            let mut searches = tokio::time::interval_at(tokio::time::Instant::now() + idle, idle);
-            searches.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut idle_checks = tokio::time::interval_at(tokio::time::Instant::now() + idle, idle);
+            idle_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 let mut addresses = view.addresses();
-                let kept = observer.kept(&view.map(), identity.node);
+                let permanent = observer.kept(&view.map(), identity.node);
                 addresses.remove(&identity.node);
                 let closed = links.close_others(&addresses, &*observer);
+
+                // Drop the frames for nodes that are not in the map.
                 let wanted: Vec<NodeId> = links.early.borrow().keys().copied().collect();
                 for node in wanted.iter().filter(|node| !addresses.contains_key(node)) {
                     links.release_early(*node);
                 }
+
                 addresses.retain(|node, _| !links.peers.borrow().contains_key(node));
                 for (node, address) in addresses {
-                    // The observer takes a closed link for down, until it hears otherwise.
-                    let is_watched = kept.contains(&node) || closed.contains(&node);
+                    // The observer considers a closed link down, so it must be notified when the new one is up.
+                    let is_watched = permanent.contains(&node) || closed.contains(&node);
                     if is_watched || wanted.contains(&node) {
                         links.open((node, address, is_watched), (&identity, &observer), rng.fork(), &spawner);
                     }
                 }
+
                 tokio::select! {
                     () = view.changed() => {}
                     () = links.demand.notified() => {}
-                    _ = searches.tick() => links.close_idle(&kept),
+                    _ = idle_checks.tick() => links.close_idle(&permanent),
                 }
             }
         });
@@ -404,7 +413,7 @@ impl Links {
 
 struct Link {
     links: Rc<Links>,
-    // Whether the observer hears of its first success.
+    // Whether the observer is notified when it first connects.
     is_watched: bool,
     identity: Rc<Identity>,
     node: NodeId,
@@ -448,10 +457,10 @@ impl LinkError {
     fn refusal(&self) -> Option<String> {
         match self {
             LinkError::Io(error) | LinkError::Read(ReadError::Io(error)) => drachma_tls::explain(error),
-            LinkError::Read(ReadError::Goodbye(word))
-                if matches!(word.refusal, Refusal::Stranger | Refusal::Removed) =>
+            LinkError::Read(ReadError::Goodbye(reason))
+                if matches!(reason.refusal, Refusal::Stranger | Refusal::Removed) =>
             {
-                Some(word.text.clone())
+                Some(reason.text.clone())
             }
             LinkError::Certificate(why) => Some(why.clone()),
             _ => None,
@@ -474,13 +483,14 @@ impl Link {
             if begun.elapsed() >= GOOD {
                 pause = SHORTEST_PAUSE;
             }
-            // Between half of it and all of it, so that nodes that lost each other at the same time do not reconnect at
-            // the same time.
+
+            // Exponential backoff with jitter, so that nodes that lost each other together do not reconnect
+            // together.
             let half = u64::try_from(pause.as_micros() / 2).unwrap_or(u64::MAX);
             let wait = Duration::from_micros(half + self.rng.below(half + 1));
-            let rung = tokio::time::timeout(wait, self.called.changed()).await.is_ok();
-            pause = if rung { SHORTEST_PAUSE } else { (pause * 2).min(LONGEST_PAUSE) };
-            if rung {
+            let peer_has_called = tokio::time::timeout(wait, self.called.changed()).await.is_ok();
+            pause = if peer_has_called { SHORTEST_PAUSE } else { (pause * 2).min(LONGEST_PAUSE) };
+            if peer_has_called {
                 // The peer may disconnect again at once, so always pause at least this long.
                 tokio::time::sleep(SHORTEST_PAUSE / 4).await;
             }
@@ -488,10 +498,10 @@ impl Link {
     }
 
     async fn on_goodbye(&self, error: &LinkError) {
-        let LinkError::Read(ReadError::Goodbye(word)) = error else { return };
+        let LinkError::Read(ReadError::Goodbye(reason)) = error else { return };
         let map = self.identity.view.map();
         let has_joined = map.node(self.identity.node).is_some_and(|own| own.joined_with.is_some());
-        match word.refusal {
+        match reason.refusal {
             Refusal::Removed => self.observer.on_removed(self.node),
             Refusal::Stranger if has_joined && self.observer.introduces() => {
                 let result = tokio::time::timeout(PATIENCE, Box::pin(self.introduce(&map))).await;
@@ -551,7 +561,7 @@ impl Link {
         }
         if let Some(security) = &self.security {
             match self.connect_tls(security).await {
-                // The peer has not changed over yet.
+                // The peer has not switched to TLS yet.
                 Err(LinkError::Io(error)) if security.allows_plain && drachma_tls::is_plain(&error) => {}
                 connected => return connected,
             }

@@ -105,25 +105,25 @@ pub(crate) async fn next_connection(listener: &TcpListener, counters: &Counters)
 fn admit(stream: TcpStream, from: SocketAddr, tls: Option<(Box<Records>, Proof)>, server: &Rc<ServerState>) {
     let (records, proof) = tls.unzip();
     let now = server.clock.now();
-    let place = Rc::new(Place::new(server.next_connection(), from.ip(), Client::outbox(), now).with_proof(proof));
-    server.places.arrive(place.clone(), now);
-    let open = Open::new(server.clone(), place.clone());
+    let slot = Rc::new(Place::new(server.next_connection(), from.ip(), Client::outbox(), now).with_proof(proof));
+    server.places.arrive(slot.clone(), now);
+    let guard = Open::new(server.clone(), slot.clone());
     let task = actix_rt::spawn(async move {
-        connection::serve(stream, records, from, &open.place, open.server.clone()).await;
+        connection::serve(stream, records, from, &guard.place, guard.server.clone()).await;
     });
-    place.served_by(task.abort_handle());
+    slot.served_by(task.abort_handle());
 }
 
-/// Frees the place of a connection when it ends.
+/// Frees the slot of a connection when it ends.
 struct Open {
     server: Rc<ServerState>,
     place: Rc<Place>,
 }
 
 impl Open {
-    fn new(server: Rc<ServerState>, place: Rc<Place>) -> Open {
+    fn new(server: Rc<ServerState>, slot: Rc<Place>) -> Open {
         server.counters.connections_open.bump();
-        Open { server, place }
+        Open { server, place: slot }
     }
 }
 

@@ -78,12 +78,12 @@ pub(crate) struct Lobby {
 }
 
 impl Lobby {
-    /// A lobby for at most `limit` callers.
+    /// A queue for at most `limit` callers.
     pub(crate) fn new(limit: usize) -> Lobby {
         Lobby { limit, lanes: Rc::default() }
     }
 
-    /// Adds a caller, and displaces another one if the lobby is full.
+    /// Adds a caller, and displaces another one if the queue is full.
     pub(crate) fn enter(&self, address: IpAddr) -> Seat {
         let mut lanes = self.lanes.borrow_mut();
         if lanes.callers.values().sum::<usize>() >= self.limit
@@ -100,25 +100,27 @@ impl Lobby {
     }
 }
 
-/// A caller's place in the lobby, until this is dropped.
+/// A caller's position in the queue, until this is dropped.
 pub(crate) struct Seat {
     lanes: Rc<RefCell<Lanes>>,
     key: (IpAddr, Stage),
     number: u64,
-    /// Cancelled when the caller must make room for another.
+    /// Cancelled when the caller is displaced by another.
     pub(crate) displaced: CancellationToken,
 }
 
 impl Seat {
-    /// Waits until the caller's handshake may begin. Only one for each purpose does between two polls of the network,
-    /// so that accepting keeps up: in the operating system's queue, nodes would wait behind everybody.
+    /// Waits until the caller's handshake may begin. Only one per purpose begins between two polls of the network, so
+    /// that accepting keeps up: in the operating system's backlog, nodes would wait behind all clients.
     pub(crate) async fn turn(&mut self, purpose: Purpose) {
         let Some(turn) = self.advance(Stage::Waiting(purpose)) else { return };
-        let of_all = self.lanes.borrow_mut().turns.entry(purpose).or_default().clone();
-        let _turns = (turn.lock().await, of_all.lock().await);
+        let purpose_turn = self.lanes.borrow_mut().turns.entry(purpose).or_default().clone();
+        let lane_guard = turn.lock().await;
+        let _purpose_guard = purpose_turn.lock().await;
         // Leave the lane first: as its oldest caller, this one would be displaced by the next arrival.
         self.advance(Stage::Answered(purpose));
         tokio::task::yield_now().await;
+        drop(lane_guard);
     }
 
     // Returns the lock of the new lane; `None` if the caller was displaced.
@@ -142,13 +144,13 @@ mod tests {
 
     #[tokio::test]
     async fn the_caller_whose_turn_has_come_survives_a_flood() {
-        let lobby = Lobby::new(8);
+        let queue = Lobby::new(8);
         let address = [10, 0, 0, 1].into();
-        let mut first = lobby.enter(address);
+        let mut first = queue.enter(address);
         let mut flood = Vec::new();
         let arrive = async {
             for index in 0..100 {
-                flood.push(lobby.enter(address));
+                flood.push(queue.enter(address));
                 flood[index].advance(Stage::Waiting(Purpose::Client));
             }
         };
@@ -158,23 +160,23 @@ mod tests {
 
     #[test]
     fn a_flood_displaces_only_callers_of_its_own_address_and_stage() {
-        let lobby = Lobby::new(8);
+        let queue = Lobby::new(8);
         let enter = |host: u8, stage| {
-            let mut seat = lobby.enter([10, 0, 0, host].into());
-            seat.advance(stage);
-            seat
+            let mut permit = queue.enter([10, 0, 0, host].into());
+            permit.advance(stage);
+            permit
         };
         let crowded = Stage::Waiting(Purpose::Client);
         let others =
             [enter(2, crowded), enter(1, Stage::Waiting(Purpose::Peer)), enter(1, Stage::Answered(Purpose::Client))];
         let flood: Vec<Seat> = (0..100).map(|_| enter(1, crowded)).collect();
-        assert!(others.iter().all(|seat| !seat.displaced.is_cancelled()));
-        assert_eq!(flood.iter().position(|seat| !seat.displaced.is_cancelled()), Some(95));
+        assert!(others.iter().all(|permit| !permit.displaced.is_cancelled()));
+        assert_eq!(flood.iter().position(|permit| !permit.displaced.is_cancelled()), Some(95));
         let spread: Vec<Seat> = (10..110).map(|host| enter(host, crowded)).collect();
-        assert!(others[1..].iter().all(|seat| !seat.displaced.is_cancelled()), "also from many addresses");
+        assert!(others[1..].iter().all(|permit| !permit.displaced.is_cancelled()), "also from many addresses");
         drop((others, flood, spread));
         assert!(
-            lobby.lanes.borrow().lanes.is_empty() && lobby.lanes.borrow().callers.values().all(|count| *count == 0)
+            queue.lanes.borrow().lanes.is_empty() && queue.lanes.borrow().callers.values().all(|count| *count == 0)
         );
     }
 }

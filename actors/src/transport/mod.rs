@@ -2,13 +2,14 @@
 //! peers ([`link`]). It handles frames, Hello, limits and budgets, and knows no roles: decoded frames go to the
 //! [`InboundHandler`].
 //!
-//! All resources are limited by [`NodeLimits`]. [`places`] decides which connections stay when there is no room for
-//! all. Incoming data is limited by not reading clients with too many unanswered requests, refusing requests when the
+//! All resources are limited by [`NodeLimits`]. [`places`] decides which connection to evict at the limit.
+//! Incoming data is limited by not reading clients with too many unanswered requests, refusing requests when the
 //! node has too many, and dropping peers' messages for a full mailbox. Outgoing data is limited by dropping frames for
 //! a peer whose link is full, and disconnecting clients that do not read. All of this is counted.
 //!
 //! With TLS, a connection first passes the [`handshake`] thread, and [`admission`] compares its Hello with its
-//! certificate. Places and budgets are shared by [`owner`]. [`twins`] keeps out two processes that run as one node.
+//! certificate. Connection slots and budgets are divided by [`owner`]. [`twins`] keeps out two processes that run as
+//! one node.
 //!
 //! A client's connection may become a [`tunnel`] to another node.
 //!
@@ -121,7 +122,7 @@ impl Budget {
 
     /// Whether an owner that holds `own` may take `more`. Peers have no owner.
     pub(crate) fn admits(&self, by: &Grant, own: Option<usize>, more: usize) -> bool {
-        // With little memory, the largest request exceeds any share, and must not be refused for ever.
+        // With little memory, the largest request exceeds any share, and must not be refused forever.
         let own = own.filter(|_| self.used.get() > 0);
         let pool = Pool { limit: self.limit, used: self.used.get(), own };
         // Without a user, the owner is an address, which has a share, too.

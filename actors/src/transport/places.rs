@@ -1,11 +1,11 @@
 //! Chooses which connection to evict at the connection limit.
 //!
-//! There are three kinds of places: a few for connections without a Hello, some for each other node of the cluster, and
-//! those for clients. A connection never takes a place of another kind. So clients cannot keep out nodes, and silent
+//! There are three kinds of slots: a few for connections without a Hello, some for each other node of the cluster, and
+//! those for clients. A connection never takes a slot of another kind. So clients cannot keep out nodes, and silent
 //! connections can keep out neither.
 //!
-//! When all places of a kind are taken, a new connection replaces the one that has been quiet for longest. A client is
-//! only replaced if it is idle. If none is, the [`Owner`] with the most places loses one to an owner that has at least
+//! When all slots of a kind are taken, a new connection replaces the one that has been quiet for longest. A client is
+//! only replaced if it is idle. If none is, the [`Owner`] with the most slots loses one to an owner that has at least
 //! two fewer. Otherwise the new client is refused.
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -31,10 +31,10 @@ use crate::counters::Counters;
 use crate::view::{self, View};
 
 /// Time after which a request without a response is abandoned, so that it does not occupy its memory, and its
-/// connection the place, forever. Longer than any client waits.
+/// connection the slot, forever. Longer than any client waits.
 pub(crate) const GIVEN_UP: Span = Span::from_millis(600_000);
 
-/// The place of one connection.
+/// The slot of one connection.
 pub(crate) struct Place {
     /// The number of the connection.
     pub(crate) connection: u64,
@@ -48,7 +48,7 @@ pub(crate) struct Place {
     pub(crate) token: Cell<Option<TokenHash>>,
     /// The caller's current rights, from its Hello on. Their user never changes after that.
     pub(crate) grant: RefCell<Grant>,
-    /// Whether the connection carries another node's bytes, between which no frame of this one may come.
+    /// Whether the connection is a tunnel. This node must then not insert frames of its own.
     pub(crate) is_tunnel: Cell<bool>,
     task: OnceCell<AbortHandle>,
     // The type of the connection; `None` before its Hello.
@@ -56,12 +56,12 @@ pub(crate) struct Place {
     // The time of the last activity, and whether a request is unanswered.
     active: Cell<Time>,
     waits: Cell<bool>,
-    // The time under which its row contains it.
+    // Its key in the list that is sorted by last use.
     filed: Cell<Time>,
 }
 
 impl Place {
-    /// A place for a new connection from `address`, without a Hello.
+    /// A slot for a new connection from `address`, without a Hello.
     pub(crate) fn new(connection: u64, address: IpAddr, outbox: Outbox, now: Time) -> Place {
         Place {
             connection,
@@ -79,12 +79,13 @@ impl Place {
         }
     }
 
-    /// The same place for a caller with this certificate.
+    /// The same slot for a caller with this certificate.
     pub(crate) fn with_proof(self, proof: Option<Proof>) -> Place {
         Place { proof, ..self }
     }
 
-    /// The caller for the audit log: its certificate, with the user and id of its token as name and serial number, if it has one.
+    /// The caller for the audit log: its certificate, with the user and id of its token as name and serial number, if
+    /// it has one.
     pub(crate) fn audited(&self) -> Option<Proof> {
         let mut proof = self.proof.clone()?;
         if let Some((token, user)) = self.token.get().zip(self.grant.borrow().user()) {
@@ -120,14 +121,19 @@ impl Place {
     /// Closes the connection at once, without waiting until its final message is read, because the new connection needs
     /// the file descriptor.
     fn give_way(&self, why: &str) {
-        tracing::debug!(connection = self.connection, address = %self.address, why, "closing a connection to make room");
+        tracing::debug!(
+            connection = self.connection,
+            address = %self.address,
+            why,
+            "closing a connection to make room"
+        );
         self.dismiss(&goodbye(Refusal::Overloaded, why));
     }
 
     /// Sends a final message, and reads nothing more from the connection.
-    pub(crate) fn dismiss(&self, word: &Goodbye) {
+    pub(crate) fn dismiss(&self, reason: &Goodbye) {
         if !self.is_tunnel.get() {
-            self.outbox.append(LIMIT_HELLO, |out| frame::encode(out, frame::NEWEST, Kind::Goodbye, 0, word));
+            self.outbox.append(LIMIT_HELLO, |out| frame::encode(out, frame::NEWEST, Kind::Goodbye, 0, reason));
             self.outbox.flush();
         }
         if let Some(task) = self.task.get() {
@@ -136,22 +142,23 @@ impl Place {
     }
 }
 
-/// Places, sorted by the last use of their connections. Only updated when a place is needed, so that requests do not
+/// Slots, sorted by the last use of their connections. Only updated when a slot is needed, so that requests do not
 /// pay for it.
 #[derive(Default)]
 struct Row(BTreeMap<(Time, u64), Rc<Place>>);
 
 impl Row {
-    fn insert(&mut self, place: Rc<Place>, used: Time) {
-        place.filed.set(used);
-        self.0.insert((used, place.connection), place);
+    fn insert(&mut self, slot: Rc<Place>, used: Time) {
+        slot.filed.set(used);
+        self.0.insert((used, slot.connection), slot);
     }
 
-    fn remove(&mut self, place: &Place) -> bool {
-        self.0.remove(&(place.filed.get(), place.connection)).is_some()
+    fn remove(&mut self, slot: &Place) -> bool {
+        self.0.remove(&(slot.filed.get(), slot.connection)).is_some()
     }
 
-    /// The connection that has been quiet for longest, if it has been since `latest`.
+    /// The connection that has been idle for longest, if its last use was no later than `latest`. Outdated keys are
+    /// corrected on the way.
     fn quietest(&mut self, latest: Time, now: Time) -> Option<Rc<Place>> {
         loop {
             let first = self.0.first_entry().filter(|first| first.key().0 <= latest)?;
@@ -159,13 +166,13 @@ impl Row {
             if used == first.key().0 {
                 return Some(first.get().clone());
             }
-            let place = first.remove();
-            self.insert(place, used);
+            let slot = first.remove();
+            self.insert(slot, used);
         }
     }
 }
 
-/// All places of a node.
+/// All slots of a node.
 pub(crate) struct Places {
     limits: NodeLimits,
     // Determines the maximum for each other node.
@@ -184,13 +191,13 @@ struct Taken {
 }
 
 impl Places {
-    /// All places are free.
+    /// All slots are free.
     pub(crate) fn new(limits: NodeLimits, view: View, counters: Arc<Counters>) -> Places {
         Places { limits, view, counters, taken: RefCell::default() }
     }
 
     /// Adds a new connection. If too many have not sent a Hello, it replaces the oldest of them.
-    pub(crate) fn arrive(&self, place: Rc<Place>, now: Time) {
+    pub(crate) fn arrive(&self, slot: Rc<Place>, now: Time) {
         let mut taken = self.taken.borrow_mut();
         if taken.before_hello.0.len() >= self.limits.before_hello
             && let Some(oldest) = taken.before_hello.quietest(now, now)
@@ -199,20 +206,20 @@ impl Places {
             oldest.give_way("timed out waiting for Hello, while other connections are waiting");
             self.counters.others_gave_way.bump();
         }
-        taken.before_hello.insert(place, now);
+        taken.before_hello.insert(slot, now);
     }
 
-    /// Gives a connection with a valid Hello its permanent place.
+    /// Gives a connection with a valid Hello its permanent slot.
     ///
     /// # Errors
     /// The Goodbye, if there is none.
-    pub(crate) fn admit(&self, place: &Rc<Place>, side: Admitted, now: Time) -> Result<(), Goodbye> {
+    pub(crate) fn admit(&self, slot: &Rc<Place>, side: Admitted, now: Time) -> Result<(), Goodbye> {
         let mut taken = self.taken.borrow_mut();
         match side {
             Admitted::Peer(node) => {
-                let row = taken.peers.entry(node).or_default();
-                if row.0.len() >= view::places_of(&self.view.map(), node)
-                    && let Some(old) = row.quietest(now, now)
+                let list = taken.peers.entry(node).or_default();
+                if list.0.len() >= view::places_of(&self.view.map(), node)
+                    && let Some(old) = list.quietest(now, now)
                 {
                     taken.remove(&old);
                     old.give_way("replaced by a newer connection of the same node");
@@ -222,84 +229,84 @@ impl Places {
             Admitted::Client if taken.clients.0.len() < self.limits.clients => {}
             Admitted::Client => {
                 let idle = taken.clients.quietest(now - self.limits.idle, now);
-                let Some(leaver) = idle.or_else(|| taken.of_a_crowd(&place.owner())) else {
+                let Some(victim) = idle.or_else(|| taken.of_a_crowd(&slot.owner())) else {
                     self.counters.connections_refused.bump();
                     return Err(goodbye(Refusal::Overloaded, "too many clients, none of them idle"));
                 };
-                taken.remove(&leaver);
-                leaver.give_way("disconnected while idle, to make room for another client: reconnect when needed");
+                taken.remove(&victim);
+                victim.give_way("disconnected while idle, to make room for another client: reconnect when needed");
                 self.counters.clients_gave_way.bump();
             }
         }
-        taken.remove(place);
-        place.side.set(Some(side));
-        place.note(now, false);
-        taken.insert(place.clone(), side, now);
+        taken.remove(slot);
+        slot.side.set(Some(side));
+        slot.note(now, false);
+        taken.insert(slot.clone(), side, now);
         Ok(())
     }
 
     /// Closes all connections of a node. Returns whether it had any.
-    pub(crate) fn dismiss_peer(&self, node: NodeId, word: &Goodbye) -> bool {
-        let row = self.taken.borrow_mut().peers.remove(&node).unwrap_or_default();
-        for place in row.0.values() {
-            place.dismiss(word);
+    pub(crate) fn dismiss_peer(&self, node: NodeId, reason: &Goodbye) -> bool {
+        let list = self.taken.borrow_mut().peers.remove(&node).unwrap_or_default();
+        for slot in list.0.values() {
+            slot.dismiss(reason);
         }
-        !row.0.is_empty()
+        !list.0.is_empty()
     }
 
     /// What the owner of an admitted client has in use.
-    pub(crate) fn usage(&self, place: &Place) -> Rc<Usage> {
-        self.taken.borrow().owners.get(&place.owner()).map(|(_, usage)| usage.clone()).unwrap_or_default()
+    pub(crate) fn usage(&self, slot: &Place) -> Rc<Usage> {
+        self.taken.borrow().owners.get(&slot.owner()).map(|(_, usage)| usage.clone()).unwrap_or_default()
     }
 
     /// All connections whose Hello was accepted.
     pub(crate) fn admitted(&self) -> Vec<(Rc<Place>, Admitted)> {
         let taken = self.taken.borrow();
-        let places = taken.peers.values().chain([&taken.clients]).flat_map(|row| row.0.values());
-        places.filter_map(|place| Some((place.clone(), place.side.get()?))).collect()
+        let slots = taken.peers.values().chain([&taken.clients]).flat_map(|row| row.0.values());
+        slots.filter_map(|slot| Some((slot.clone(), slot.side.get()?))).collect()
     }
 
     /// Removes a connection that has ended.
-    pub(crate) fn leave(&self, place: &Place) {
-        self.taken.borrow_mut().remove(place);
+    pub(crate) fn leave(&self, slot: &Place) {
+        self.taken.borrow_mut().remove(slot);
     }
 }
 
 impl Taken {
-    fn insert(&mut self, place: Rc<Place>, side: Admitted, now: Time) {
+    fn insert(&mut self, slot: Rc<Place>, side: Admitted, now: Time) {
         match side {
-            Admitted::Peer(node) => self.peers.entry(node).or_default().insert(place, now),
+            Admitted::Peer(node) => self.peers.entry(node).or_default().insert(slot, now),
             Admitted::Client => {
-                self.owners.entry(place.owner()).or_default().0 += 1;
-                self.clients.insert(place, now);
+                self.owners.entry(slot.owner()).or_default().0 += 1;
+                self.clients.insert(slot, now);
             }
         }
     }
 
-    /// Frees a place, unless its connection was replaced before.
-    fn remove(&mut self, place: &Place) {
-        match place.side.get() {
-            None => drop(self.before_hello.remove(place)),
-            Some(Admitted::Peer(node)) => drop(self.peers.get_mut(&node).map(|row| row.remove(place))),
+    /// Frees a slot, unless its connection was replaced before.
+    fn remove(&mut self, slot: &Place) {
+        match slot.side.get() {
+            None => drop(self.before_hello.remove(slot)),
+            Some(Admitted::Peer(node)) => drop(self.peers.get_mut(&node).map(|row| row.remove(slot))),
             Some(Admitted::Client) => {
-                if self.clients.remove(place)
-                    && let Some((count, _)) = self.owners.get_mut(&place.owner())
+                if self.clients.remove(slot)
+                    && let Some((count, _)) = self.owners.get_mut(&slot.owner())
                 {
                     *count -= 1;
                     // A user's requests may outlive its connections. Unlike addresses, users are few.
-                    if *count == 0 && matches!(place.owner(), Owner::Address(_)) {
-                        self.owners.remove(&place.owner());
+                    if *count == 0 && matches!(slot.owner(), Owner::Address(_)) {
+                        self.owners.remove(&slot.owner());
                     }
                 }
             }
         }
     }
 
-    /// The quietest client of the owner that gives way to `newcomer`.
+    /// The least recently used connection of the owner that must give up a slot to `newcomer`, if any must.
     fn of_a_crowd(&self, newcomer: &Owner) -> Option<Rc<Place>> {
         let own = self.owners.get(newcomer).map_or(0, |(count, _)| *count);
-        let crowd = gives_way(self.owners.iter().map(|(owner, (count, _))| (owner, *count)), own)?;
-        self.clients.0.values().find(|place| place.owner() == *crowd).cloned()
+        let largest = gives_way(self.owners.iter().map(|(owner, (count, _))| (owner, *count)), own)?;
+        self.clients.0.values().find(|slot| slot.owner() == *largest).cloned()
     }
 }
 
@@ -314,24 +321,24 @@ mod tests {
         Places::new(limits, View::new(Default::default(), &[]).0, Arc::default())
     }
 
-    fn arrive(places: &Places, connection: u64, address: [u8; 4], now: u64) -> Rc<Place> {
-        let place = Rc::new(Place::new(connection, address.into(), Outbox::new(0), Time(now)));
-        places.arrive(place.clone(), Time(now));
-        place
+    fn arrive(slots: &Places, connection: u64, address: [u8; 4], now: u64) -> Rc<Place> {
+        let slot = Rc::new(Place::new(connection, address.into(), Outbox::new(0), Time(now)));
+        slots.arrive(slot.clone(), Time(now));
+        slot
     }
 
     /// Connects at a time that is also the connection's number. Returns whether it was accepted.
-    fn enter(places: &Places, side: Admitted, address: [u8; 4], now: u64) -> Option<Rc<Place>> {
-        let place = arrive(places, now, address, now);
-        let admitted = places.admit(&place, side, Time(now)).is_ok();
+    fn enter(slots: &Places, side: Admitted, address: [u8; 4], now: u64) -> Option<Rc<Place>> {
+        let slot = arrive(slots, now, address, now);
+        let admitted = slots.admit(&slot, side, Time(now)).is_ok();
         if !admitted {
-            places.leave(&place);
+            slots.leave(&slot);
         }
-        admitted.then_some(place)
+        admitted.then_some(slot)
     }
 
-    fn clients(places: &Places) -> Vec<u64> {
-        let mut clients: Vec<u64> = places.taken.borrow().clients.0.values().map(|place| place.connection).collect();
+    fn clients(slots: &Places) -> Vec<u64> {
+        let mut clients: Vec<u64> = slots.taken.borrow().clients.0.values().map(|slot| slot.connection).collect();
         clients.sort_unstable();
         clients
     }
@@ -341,78 +348,78 @@ mod tests {
 
     #[test]
     fn the_quietest_client_gives_way_if_it_is_idle() {
-        let places = places(3);
-        let [first, second, third] = [1, 2, 3].map(|now| enter(&places, Admitted::Client, HERE, now).unwrap());
-        assert!(enter(&places, Admitted::Client, HERE, 4).is_none(), "none is idle yet");
+        let slots = places(3);
+        let [first, second, third] = [1, 2, 3].map(|now| enter(&slots, Admitted::Client, HERE, now).unwrap());
+        assert!(enter(&slots, Admitted::Client, HERE, 4).is_none(), "none is idle yet");
         first.note(Time(SECOND), true);
         second.note(Time(SECOND + 1), false);
         third.note(Time(SECOND + 2), false);
-        assert!(enter(&places, Admitted::Client, HERE, 2 * SECOND).is_none(), "slightly too early");
-        assert!(enter(&places, Admitted::Client, HERE, 2 * SECOND + 1).is_some());
-        assert_eq!(clients(&places), [1, 3, 2 * SECOND + 1], "the first one has an unanswered request");
-        places.leave(&second);
-        assert_eq!(clients(&places).len(), 3, "a replaced connection is removed only once");
+        assert!(enter(&slots, Admitted::Client, HERE, 2 * SECOND).is_none(), "slightly too early");
+        assert!(enter(&slots, Admitted::Client, HERE, 2 * SECOND + 1).is_some());
+        assert_eq!(clients(&slots), [1, 3, 2 * SECOND + 1], "the first one has an unanswered request");
+        slots.leave(&second);
+        assert_eq!(clients(&slots).len(), 3, "a replaced connection is removed only once");
         // The response to the first one's request was lost.
         let late = SECOND + GIVEN_UP.0;
         third.note(Time(late), false);
-        assert!(enter(&places, Admitted::Client, HERE, late).is_some());
-        assert!(enter(&places, Admitted::Client, HERE, late + 1).is_some());
-        assert_eq!(clients(&places), [3, late, late + 1]);
+        assert!(enter(&slots, Admitted::Client, HERE, late).is_some());
+        assert!(enter(&slots, Admitted::Client, HERE, late + 1).is_some());
+        assert_eq!(clients(&slots), [3, late, late + 1]);
     }
 
     #[test]
     fn the_owner_with_the_most_places_gives_way_to_others_only() {
-        let places = places(4);
-        enter(&places, Admitted::Client, THERE, 1).unwrap();
+        let slots = places(4);
+        enter(&slots, Admitted::Client, THERE, 1).unwrap();
         for now in 2..5 {
-            drop(enter(&places, Admitted::Client, HERE, now).unwrap());
+            drop(enter(&slots, Admitted::Client, HERE, now).unwrap());
         }
-        assert!(enter(&places, Admitted::Client, HERE, 5).is_none());
-        assert!(enter(&places, Admitted::Client, THERE, 6).is_some());
-        assert_eq!(clients(&places), [1, 3, 4, 6]);
-        assert!(enter(&places, Admitted::Client, THERE, 7).is_none(), "half of the places is allowed");
-        assert!(enter(&places, Admitted::Client, [10, 0, 0, 3], 8).is_some(), "two owners cannot keep out a third");
+        assert!(enter(&slots, Admitted::Client, HERE, 5).is_none());
+        assert!(enter(&slots, Admitted::Client, THERE, 6).is_some());
+        assert_eq!(clients(&slots), [1, 3, 4, 6]);
+        assert!(enter(&slots, Admitted::Client, THERE, 7).is_none(), "half of the slots is allowed");
+        assert!(enter(&slots, Admitted::Client, [10, 0, 0, 3], 8).is_some(), "two owners cannot keep out a third");
     }
 
     #[test]
     fn a_user_is_one_owner_from_any_address() {
-        let places = places(4);
+        let slots = places(4);
         let enter = |user: &str, host: u8, now| {
-            let place = arrive(&places, now, [10, 0, 0, host], now);
-            place.grant.replace(Grant::new(user.parse().unwrap(), &[], None, None).unwrap());
-            places.admit(&place, Admitted::Client, Time(now)).ok().map(|()| places.usage(&place))
+            let slot = arrive(&slots, now, [10, 0, 0, host], now);
+            slot.grant.replace(Grant::new(user.parse().unwrap(), &[], None, None).unwrap());
+            slots.admit(&slot, Admitted::Client, Time(now)).ok().map(|()| slots.usage(&slot))
         };
         let crowd = [1, 2, 3, 4].map(|host| enter("greedy", host, host.into()).unwrap());
         assert!(Rc::ptr_eq(&crowd[0], &crowd[3]) && enter("greedy", 5, 5).is_none());
         assert!(!Rc::ptr_eq(&crowd[0], &enter("other", 1, 6).unwrap()));
-        assert_eq!(clients(&places), [2, 3, 4, 6]);
+        assert_eq!(clients(&slots), [2, 3, 4, 6]);
     }
 
     #[test]
     fn a_node_has_places_of_its_own_and_keeps_the_connections_that_it_uses() {
-        let places = places(1);
+        let slots = places(1);
         let peer = Admitted::Peer(NodeId(2));
-        let used = enter(&places, peer, HERE, 1).unwrap();
-        enter(&places, Admitted::Peer(NodeId(3)), HERE, 2).unwrap();
+        let used = enter(&slots, peer, HERE, 1).unwrap();
+        enter(&slots, Admitted::Peer(NodeId(3)), HERE, 2).unwrap();
         for now in 3..10 {
             used.note(Time(now), false);
-            enter(&places, peer, HERE, now).unwrap();
+            enter(&slots, peer, HERE, now).unwrap();
         }
         let of = |node| {
-            let taken = places.taken.borrow();
-            taken.peers[&NodeId(node)].0.values().map(|place| place.connection).collect::<Vec<u64>>()
+            let taken = slots.taken.borrow();
+            taken.peers[&NodeId(node)].0.values().map(|slot| slot.connection).collect::<Vec<u64>>()
         };
         assert_eq!((of(2), of(3)), (vec![1, 9], vec![2]));
     }
 
     #[test]
     fn the_oldest_connection_before_hello_gives_way() {
-        let places = places(1);
-        let first = arrive(&places, 1, HERE, 1);
+        let slots = places(1);
+        let first = arrive(&slots, 1, HERE, 1);
         for now in 2..5 {
-            drop(arrive(&places, now, THERE, now));
+            drop(arrive(&slots, now, THERE, now));
         }
-        let waiting: Vec<u64> = places.taken.borrow().before_hello.0.values().map(|place| place.connection).collect();
+        let waiting: Vec<u64> = slots.taken.borrow().before_hello.0.values().map(|slot| slot.connection).collect();
         assert_eq!(waiting, [3, 4]);
         assert!(first.outbox.waiting() > 0, "the refusal has a reason");
     }

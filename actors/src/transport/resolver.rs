@@ -1,7 +1,8 @@
 //! Resolves a peer's host name, with one lookup at a time.
 //!
-//! A lookup cannot be cancelled, and may take longer than an attempt to connect: 5 s if the first name server is down. So it
-//! outlives the attempt, and the next one waits for the same lookup. Otherwise no attempt would ever get an address.
+//! A lookup cannot be cancelled, and may take longer than an attempt to connect: 5 s if the first name server is down.
+//! So it outlives the attempt, and the next one waits for the same lookup. Otherwise no attempt would ever get an
+//! address.
 
 use std::cell::RefCell;
 use std::io;
@@ -17,8 +18,8 @@ type Addresses = io::Result<Vec<SocketAddr>>;
 pub(super) struct Resolver(RefCell<Option<JoinHandle<Addresses>>>);
 
 impl Resolver {
-    /// The addresses of `HOST:PORT`, which must be the same in every call. Each result is returned once, so a peer that has
-    /// moved is found. Safe to cancel.
+    /// The addresses of `HOST:PORT`, which must be the same in every call. Each result is returned once, so a peer that
+    /// has moved is found. Safe to cancel.
     pub(super) async fn resolve(&self, address: &str) -> Addresses {
         if let Ok(numeric) = address.parse() {
             return Ok(vec![numeric]);

@@ -1,7 +1,7 @@
 //! Finds peers that are not at the addresses in the cluster map, as after all nodes have moved at once.
 //!
-//! While a link is down, the node sends its map to whichever node responds at one of its seeds. That node learns this node's
-//! address, opens its link, and sends its own map in turn. So one right address on either side is enough.
+//! While a link is down, the node sends its map to whichever node responds at one of its seeds. That node learns this
+//! node's address, opens its link, and sends its own map in turn. So one right address on either side is enough.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -36,8 +36,8 @@ const ADDRESSES: usize = 16;
 
 type Called = Result<(), Box<dyn Error>>;
 
-/// The seeds of a node that starts with `map`: those that it was given, and configured addresses that differ from the map's.
-/// A node that has moved also tries all addresses in the map, because nodes may have exchanged them.
+/// The seeds of a node that starts with `map`: those that it was given, and configured addresses that differ from the
+/// map's. A node that has moved also tries all addresses in the map, because nodes may have exchanged them.
 pub(crate) fn of(config: &NodeConfig, map: &ClusterMap) -> BTreeSet<String> {
     let differs = |(node, address): &&(NodeId, String)| {
         map.node(*node).is_none_or(|fact| fact.version > 0 && fact.address != *address)
@@ -88,8 +88,8 @@ impl Seeker {
         let called = self.call(address, Caller::Peer).await;
         let has_joined = self.identity.view.map().node(self.identity.node).is_some_and(|own| own.joined_with.is_some());
         match called.as_ref().err().and_then(|error| error.downcast_ref()) {
-            // The other node was down while this one joined (hazard G33).
-            Some(ReadError::Goodbye(word)) if word.refusal == Refusal::Stranger && has_joined => {
+            // The other node was down while this one joined.
+            Some(ReadError::Goodbye(reason)) if reason.refusal == Refusal::Stranger && has_joined => {
                 self.call(address, Caller::Operator).await
             }
             _ => called,

@@ -54,8 +54,8 @@ fn command_frame(total: usize) -> Vec<u8> {
         frame::encode(&mut out, frame::NEWEST, Kind::Request, 5, &request);
         out
     };
-    let around = frame(100 * KIB).len() - 100 * KIB;
-    let out = frame(total - around);
+    let cluster = frame(100 * KIB).len() - 100 * KIB;
+    let out = frame(total - cluster);
     assert_eq!(out.len(), total);
     out
 }
@@ -71,8 +71,8 @@ fn accept_frame(total: usize) -> Vec<u8> {
         peer::encode(&mut out, frame::NEWEST, address(2, RoleKind::Leader), address(1, RoleKind::Replica), &message);
         out
     };
-    let around = frame(100 * KIB).len() - 100 * KIB;
-    let out = frame(total - around);
+    let cluster = frame(100 * KIB).len() - 100 * KIB;
+    let out = frame(total - cluster);
     assert_eq!(out.len(), total);
     out
 }

@@ -1,9 +1,9 @@
 //! Tunnels: relays bytes between a client and a node that it cannot reach directly.
 //!
-//! Inside, the client opens an ordinary connection. So TLS and the user's identity hold from end to end, and this node can
-//! neither read nor forge a request. A tunnel only leads to a node of the cluster map. It stays a client's connection here: it
-//! has a place, and is closed when its user loses access. Each direction reads only after its last chunk is written, which
-//! bounds the memory.
+//! Inside, the client opens an ordinary connection. So TLS and the user's identity hold from end to end, and this node
+//! can neither read nor forge a request. A tunnel only leads to a node of the cluster map. It stays a client's
+//! connection here: it has a slot, and is closed when its user loses access. Each direction reads only after its last
+//! chunk is written, which bounds the memory.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -39,17 +39,17 @@ struct Tunnel<'a> {
 /// The Goodbye, if the tunnel is refused.
 pub(super) async fn serve(
     server: &ServerState,
-    place: &Place,
+    slot: &Place,
     client: impl AsyncRead + Unpin,
     node: NodeId,
 ) -> Result<(), Goodbye> {
     let open = async {
-        let tunnel = Tunnel::admit(server, place)?;
+        let tunnel = Tunnel::admit(server, slot)?;
         Ok((tunnel, connect(server, node).await?))
     };
     let (tunnel, mut target) = open.await.inspect_err(|_| server.counters.tunnels_refused.bump())?;
-    place.outbox.append(LIMIT_HELLO, |out| frame::encode(out, place.outbox.version(), Kind::Tunnel, 0, &node));
-    place.is_tunnel.set(true);
+    slot.outbox.append(LIMIT_HELLO, |out| frame::encode(out, slot.outbox.version(), Kind::Tunnel, 0, &node));
+    slot.is_tunnel.set(true);
     let (from_target, to_target) = target.split();
     tokio::select! {
         _ = tunnel.outward(client, to_target) => {}
@@ -68,26 +68,28 @@ async fn connect(server: &ServerState, node: NodeId) -> Result<TcpStream, Goodby
     }
     let connected =
         timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(|_| unreachable("timed out"))?;
-    connected.and_then(|stream| super::prepare(&stream).map(|()| stream)).map_err(|it| unreachable(&it.to_string()))
+    connected
+        .and_then(|stream| super::prepare(&stream).map(|()| stream))
+        .map_err(|error| unreachable(&error.to_string()))
 }
 
 impl<'a> Tunnel<'a> {
-    fn admit(server: &'a ServerState, place: &'a Place) -> Result<Tunnel<'a>, Goodbye> {
-        if server.security.is_some() && place.proof.is_none() {
+    fn admit(server: &'a ServerState, slot: &'a Place) -> Result<Tunnel<'a>, Goodbye> {
+        if server.security.is_some() && slot.proof.is_none() {
             return Err(goodbye(Refusal::Stranger, "a tunnel needs a certificate: name your identity file"));
         }
         // A joining node chooses its own address, and could so reach any port that this machine reaches.
-        if server.security.as_ref().zip(place.proof.as_ref()).is_some_and(|(tls, proof)| tls.node_of(proof).is_some()) {
+        if server.security.as_ref().zip(slot.proof.as_ref()).is_some_and(|(tls, proof)| tls.node_of(proof).is_some()) {
             return Err(goodbye(Refusal::Unreachable, "tunnels are only for users, not for nodes"));
         }
-        let usage = server.places.usage(place);
-        if !server.tunnels.admits(&place.grant.borrow(), Some(usage.tunnels.get()), 1) {
+        let usage = server.places.usage(slot);
+        if !server.tunnels.admits(&slot.grant.borrow(), Some(usage.tunnels.get()), 1) {
             return Err(goodbye(Refusal::Overloaded, "too many tunnels through this node"));
         }
         server.tunnels.take(1);
         usage.tunnels.update(|count| count + 1);
         server.counters.tunnels_open.bump();
-        Ok(Tunnel { server, place, usage })
+        Ok(Tunnel { server, place: slot, usage })
     }
 
     /// From the client to the other node.

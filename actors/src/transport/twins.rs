@@ -1,9 +1,9 @@
-//! Detects two processes that run as one node, such as a copy of a data directory beside its original (hazard G43). Both would
+//! Detects two processes that run as one node, such as a copy of a data directory beside its original. Both would
 //! vote as the same replicas, each without knowing what the other has promised.
 //!
-//! Every process names itself in its Hello, and a node listens only to the one that called last. After a restart, the old process
-//! stays away. If two come back after being replaced, both are alive, and both are refused until one of them has stopped calling.
-//! No clock has to be right for this.
+//! Every process names itself in its Hello, and a node listens only to the one that called last. After a restart, the
+//! old process stays away. If two come back after being replaced, both are alive, and both are refused until one of
+//! them has stopped calling. No clock has to be right for this.
 
 use std::collections::BTreeMap;
 

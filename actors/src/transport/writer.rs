@@ -96,13 +96,13 @@ impl Outbox {
         self.state.borrow().waiting()
     }
 
-    /// Appends what `fill` writes, unless it exceeds `most` bytes; returns its size.
-    pub(crate) fn append(&self, most: usize, fill: impl FnOnce(&mut Vec<u8>)) -> usize {
+    /// Appends what `fill` writes, unless it exceeds `limit` bytes; returns its size.
+    pub(crate) fn append(&self, limit: usize, fill: impl FnOnce(&mut Vec<u8>)) -> usize {
         let mut state = self.state.borrow_mut();
         let start = state.pending.len();
         fill(&mut state.pending);
         let added = state.pending.len() - start;
-        if added > most {
+        if added > limit {
             state.pending.truncate(start);
         }
         added

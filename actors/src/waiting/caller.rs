@@ -33,8 +33,8 @@ pub enum CallError {
 impl From<ReadError> for CallError {
     fn from(error: ReadError) -> CallError {
         let refusal = match &error {
-            ReadError::Goodbye(word) if matches!(word.refusal, Refusal::Stranger | Refusal::Version) => {
-                Some(word.text.clone())
+            ReadError::Goodbye(reason) if matches!(reason.refusal, Refusal::Stranger | Refusal::Version) => {
+                Some(reason.text.clone())
             }
             ReadError::Io(cause) => drachma_tls::explain(cause),
             _ => None,

@@ -1,7 +1,9 @@
-//! The network of a node without data, and of `drachma cluster init`, which is the only caller that such a node talks to.
+//! The network of a node without data, and of `drachma cluster init`, which is the only caller that such a node talks
+//! to.
 //!
 //! A waiting node responds to the Hello of `init` with its state, takes at most one order, and closes the connection. A
-//! member of a cluster responds with its usual Welcome. [`drachma_protocol::bootstrap`] has the decisions of both sides.
+//! member of a cluster responds with its usual Welcome. [`drachma_protocol::bootstrap`] has the decisions of both
+//! sides.
 
 mod caller;
 mod server;

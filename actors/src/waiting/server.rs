@@ -52,8 +52,8 @@ pub enum Call {
     Order(Box<Order>, oneshot::Sender<()>),
 }
 
-/// Listens until it is dropped. Passes the requests of `init` to `calls`, and tells clients and probes the `reason` why the
-/// node waits.
+/// Listens until it is dropped. Passes the requests of `init` to `calls`, and tells clients and probes the `reason` why
+/// the node waits.
 ///
 /// # Errors
 /// If an address or the node's certificate is unusable.
@@ -81,9 +81,9 @@ pub async fn serve(config: &NodeConfig, reason: String, calls: mpsc::Sender<Call
         tasks.spawn_local(probes.run(bind("metrics", address, http::BACKLOG)?()?));
     }
     let server = Rc::new(Server { security, reason, calls, inits: Semaphore::new(INITS) });
-    let lobby = Lobby::new(CONNECTIONS);
+    let queue = Lobby::new(CONNECTIONS);
     let start = |stream, from: SocketAddr| {
-        spawn_local(server.clone().attend(stream, from.ip(), lobby.enter(from.ip())));
+        spawn_local(server.clone().attend(stream, from.ip(), queue.enter(from.ip())));
     };
     tasks.run_until(listener::accept_each(socket, &counters, start)).await;
     Ok(())
@@ -97,10 +97,10 @@ struct Server {
 }
 
 impl Server {
-    async fn attend(self: Rc<Self>, mut stream: TcpStream, from: IpAddr, mut seat: Seat) {
-        let displaced = seat.displaced.clone();
+    async fn attend(self: Rc<Self>, mut stream: TcpStream, from: IpAddr, mut permit: Seat) {
+        let displaced = permit.displaced.clone();
         let served = async {
-            if let Err(error) = Box::pin(self.shake_hands(&mut stream, from, &mut seat)).await {
+            if let Err(error) = Box::pin(self.shake_hands(&mut stream, from, &mut permit)).await {
                 tracing::debug!(%from, %error, "connection closed");
             }
             drachma_tls::linger(stream).await;
@@ -108,14 +108,14 @@ impl Server {
         displaced.run_until_cancelled(timeout(TIMEOUT, served)).await;
     }
 
-    async fn shake_hands(&self, stream: &mut TcpStream, from: IpAddr, seat: &mut Seat) -> Result<(), ReadError> {
+    async fn shake_hands(&self, stream: &mut TcpStream, from: IpAddr, permit: &mut Seat) -> Result<(), ReadError> {
         stream.set_nodelay(true)?;
         let mut first = [0];
         stream.peek(&mut first).await?;
         match &self.security {
             Some(security) if first == [FIRST_BYTE] => {
                 let incoming = Incoming::read(stream).await?;
-                seat.turn(incoming.purpose()).await;
+                permit.turn(incoming.purpose()).await;
                 let (stream, proof) = incoming.accept(&security.credentials()).await?;
                 self.converse(stream, from, Some(&proof)).await
             }
@@ -134,13 +134,14 @@ impl Server {
     ) -> Result<(), ReadError> {
         let mut frames = FramedRead::new(stream, FrameCodec::new(LIMIT_HELLO));
         let first = frames.next().await.ok_or(ReadError::Closed)?;
-        let judged = match first.and_then(|frame| frame.expect(Kind::Hello)?.value()) {
+        let authorized = match first.and_then(|frame| frame.expect(Kind::Hello)?.value()) {
             Ok(hello) => self.judge(&hello, from, proof),
             Err(_) => Err(goodbye(Refusal::Malformed, "expected Hello")),
         };
-        if let Err(word) = judged {
-            return Ok(send(frames.get_mut(), Kind::Goodbye, &word).await?);
+        if let Err(reason) = authorized {
+            return Ok(send(frames.get_mut(), Kind::Goodbye, &reason).await?);
         }
+
         let _turn = self.inits.acquire().await;
         let (reply, state) = oneshot::channel();
         self.calls.send(Call::Ask(reply)).await.map_err(|_| ReadError::Closed)?;
