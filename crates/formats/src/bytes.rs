@@ -10,7 +10,7 @@ pub fn to_hex(bytes: &[u8]) -> String {
 /// Reads hexadecimal digits, two for each byte.
 ///
 /// # Errors
-/// The allowed values.
+/// If the text is not an even number of hexadecimal digits.
 pub fn from_hex(text: &str) -> Result<Vec<u8>, String> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
     let pair = |pair: &[u8]| match pair {
@@ -24,7 +24,7 @@ pub fn from_hex(text: &str) -> Result<Vec<u8>, String> {
 /// The key with these bytes.
 ///
 /// # Errors
-/// The allowed values.
+/// If it is empty or too long.
 pub fn key_of(bytes: impl Into<Vec<u8>>) -> Result<Key, String> {
     let bytes = bytes.into();
     let length = bytes.len();
@@ -34,7 +34,7 @@ pub fn key_of(bytes: impl Into<Vec<u8>>) -> Result<Key, String> {
 /// The value with these bytes.
 ///
 /// # Errors
-/// The allowed values.
+/// If it is too long.
 pub fn value_of(bytes: impl Into<Vec<u8>>) -> Result<Value, String> {
     let bytes = bytes.into();
     let length = bytes.len();
@@ -44,7 +44,7 @@ pub fn value_of(bytes: impl Into<Vec<u8>>) -> Result<Value, String> {
 /// Reads a key of the command line.
 ///
 /// # Errors
-/// The allowed values.
+/// If it is empty or too long.
 pub fn key(text: &str) -> Result<Key, String> {
     key_of(text)
 }

@@ -29,7 +29,7 @@ pub fn show(micros: u64) -> String {
     for (digits, mut number) in text.split_mut(|byte| *byte != b'0').zip(numbers) {
         for digit in digits.iter_mut().rev() {
             *digit = b'0' + (number % 10) as u8;
-            number = number / 10;
+            number /= 10;
         }
     }
     String::from_utf8(text).expect("it is ASCII")
@@ -39,7 +39,7 @@ pub fn show(micros: u64) -> String {
 /// `today` and `yesterday` (also in UTC), an age (`3d`, `2h`), or the microseconds themselves, in 16 digits.
 ///
 /// # Errors
-/// The allowed values.
+/// If the text has none of these forms, or is before 1970.
 pub fn parse(text: &str) -> Result<u64, String> {
     parse_at(text, now())
 }
@@ -51,7 +51,7 @@ pub fn now() -> u64 {
 }
 
 fn parse_at(text: &str, now: u64) -> Result<u64, String> {
-    let wrong = || {
+    let invalid = || {
         format!(
             "expected a date (2026-11-01, today, yesterday), a moment (2026-11-01T10:00:00Z), how long ago (3d, 2h), or \
              microseconds since 1970; got `{text}`"
@@ -59,7 +59,7 @@ fn parse_at(text: &str, now: u64) -> Result<u64, String> {
     };
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         if text.len() == MICROSECONDS_DIGITS && !text.starts_with('0') || text == "0" {
-            return text.parse().map_err(|_| wrong());
+            return text.parse().map_err(|_| invalid());
         }
         return Err(format!(
             "`{text}` is ambiguous: write a date with hyphens (2026-11-01), an age with its unit (3d), or microseconds \
@@ -75,7 +75,7 @@ fn parse_at(text: &str, now: u64) -> Result<u64, String> {
     if let Ok(ago) = units::parse(text) {
         return Ok(now.saturating_sub(u64::try_from(ago.as_micros()).unwrap_or(u64::MAX)));
     }
-    let timestamp = text.parse::<Timestamp>().or_else(|_| civil(text).ok_or_else(wrong))?;
+    let timestamp = text.parse::<Timestamp>().or_else(|_| civil(text).ok_or_else(invalid))?;
     u64::try_from(timestamp.as_microsecond()).map_err(|_| format!("expected a date after 1970; got `{text}`"))
 }
 

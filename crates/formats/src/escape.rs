@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-/// Writes each character that `is_escaped` selects as `\u{HEX}`. Only a backslash before `u{` is escaped too, so other text stays
-/// as it is, and replacing every `\u{HEX}` in one pass gives the original.
+/// Writes each character that `is_escaped` selects as `\u{HEX}`. Only a backslash before `u{` is escaped too, so other
+/// text stays as it is, and replacing every `\u{HEX}` in one pass gives the original.
 pub fn escape(text: &str, is_escaped: fn(char) -> bool) -> Cow<'_, str> {
     if !text.contains(is_escaped) && !text.contains("\\u{") {
         return Cow::Borrowed(text);
@@ -19,7 +19,8 @@ pub fn escape(text: &str, is_escaped: fn(char) -> bool) -> Cow<'_, str> {
     Cow::Owned(escaped)
 }
 
-/// Puts a `'` wherever a spreadsheet might take the text for a formula (hazard H15). The caller still has to quote it.
+/// Prevents formula injection: puts a `'` wherever a spreadsheet might take the text for a formula. The caller still
+/// has to quote it.
 pub fn defuse(text: &str) -> String {
     let mut defused = String::from(if text.starts_with(char::is_alphanumeric) { "" } else { "'" });
     // A spreadsheet that splits at another separator ignores the quotes, so a cell may begin after each of these.

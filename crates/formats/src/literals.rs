@@ -1,5 +1,5 @@
-//! Numbers, ids, names, amounts and dates as users write them. They have the same form in commands, in files and in the rows
-//! of a run.
+//! Numbers, ids, names, amounts and dates as users write them. They have the same form in commands, in files and in the
+//! rows of a run.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -18,11 +18,11 @@ pub trait Literal: Sized {
     /// Whether a file may have it as a number. Otherwise it must be a string.
     const IS_NUMBER: bool = true;
 
-    /// Reads it; nothing if the text is something else.
+    /// Parses the text; `None` if it is invalid.
     fn parse(text: &str) -> Option<Self>;
 }
 
-/// A text is not what is expected.
+/// A parse error, with a description of the allowed values.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("expected {0}")]
 pub struct Expected(pub &'static str);
@@ -30,7 +30,7 @@ pub struct Expected(pub &'static str);
 /// Reads a value.
 ///
 /// # Errors
-/// The allowed values.
+/// If the text is invalid. The error describes the allowed values.
 pub fn read<T: Literal>(text: &str) -> Result<T, Expected> {
     T::parse(text).ok_or(Expected(T::EXPECTED))
 }
@@ -38,7 +38,7 @@ pub fn read<T: Literal>(text: &str) -> Result<T, Expected> {
 /// Reads an argument that may begin with `-`, as a random key does. Its option needs `allow_hyphen_values`.
 ///
 /// # Errors
-/// The allowed values. A word that looks like an option is refused: `--name $UNSET --pending` must not pay at once.
+/// If the word looks like an option. With an unset variable, `--name $UNSET --hold=7d` would otherwise pay at once.
 pub fn not_an_option(text: &str) -> Result<String, Expected> {
     let long = text.strip_prefix("--").map(|rest| rest.split('=').next().unwrap_or_default());
     let is_option = long.is_some_and(|name| name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-'));
@@ -48,7 +48,7 @@ pub fn not_an_option(text: &str) -> Result<String, Expected> {
 /// Reads the name of a transaction from an argument that [may begin with `-`](not_an_option).
 ///
 /// # Errors
-/// The allowed values.
+/// If the word is not a valid name, or looks like an option.
 pub fn name_argument(text: &str) -> Result<TxnName, Expected> {
     read(&not_an_option(text)?)
 }
@@ -89,8 +89,8 @@ impl Literal for AccountId {
     }
 }
 
-/// The id of a new transfer or transaction, or of a pending transfer. Never 0, which stands for "no id" within
-/// transactions: two payments with id 0 would be taken for one.
+/// The id of a new transfer or transaction, or of a hold. Never 0, which stands for "no id" within transactions: two
+/// payments with id 0 would be taken for one.
 impl Literal for TransferId {
     const EXPECTED: &'static str = "an id of 1 to 32 hexadecimal digits, or a UUID, but not 0";
     // In JSON, 10 would be taken for 0x10.
@@ -119,10 +119,10 @@ impl Literal for Amount {
 /// nothing for other texts.
 fn ungrouped(text: &str) -> Option<String> {
     const MARKS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\'', '\u{2019}', '_'];
-    let mark = text.chars().find(|c| MARKS.contains(c))?;
-    let mut groups = text.split(mark);
-    let is_begun = groups.next().is_some_and(|first| (1..=3).contains(&first.len()));
-    (is_begun && groups.all(|group| group.len() == 3)).then(|| text.replace(mark, ""))
+    let separator = text.chars().find(|c| MARKS.contains(c))?;
+    let mut groups = text.split(separator);
+    let has_valid_start = groups.next().is_some_and(|first| (1..=3).contains(&first.len()));
+    (has_valid_start && groups.all(|group| group.len() == 3)).then(|| text.replace(separator, ""))
 }
 
 /// An effective date. Never relative to the present, so that a retry has the same one.

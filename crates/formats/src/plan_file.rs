@@ -7,8 +7,8 @@
 //! 2002       -     -   s30     # From wherever it is, to the group of s30.
 //! ```
 //!
-//! Words are separated by blanks, and `#` begins a comment. A host of `-` is the same as none. The number of transfers is only for
-//! the reader.
+//! Words are separated by blanks, and `#` begins a comment. A host of `-` is the same as none. The number of transfers
+//! is only for the reader.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -65,7 +65,7 @@ impl PlanFile {
 
     /// Whether a line names only a host, so that [`PlanFile::fill_groups`] must be called.
     pub fn lacks_groups(&self) -> bool {
-        self.moves.iter().any(|it| it.from == OPEN && it.to == OPEN)
+        self.moves.iter().any(|planned| planned.from == OPEN && planned.to == OPEN)
     }
 
     /// Completes the lines that name only a host with the present groups of the account and the host.
@@ -135,30 +135,30 @@ fn words(text: &str, start: usize) -> impl Iterator<Item = (usize, &str)> {
 fn line(text: &str, start: usize) -> Result<PlannedMove, Wrong> {
     let found: Vec<(usize, &str)> = words(text, start).take(6).collect();
     let end = found.last().map_or(start, |(at, word)| at + word.len());
-    let word = |place: usize| found.get(place).copied().unwrap_or((end, ""));
-    let wrong = |place: usize, expected: &str| {
-        (word(place).0, format!("expected {expected}, found {}", excerpt(word(place).1)))
+    let word = |column: usize| found.get(column).copied().unwrap_or((end, ""));
+    let invalid = |column: usize, expected: &str| {
+        (word(column).0, format!("expected {expected}, found {}", excerpt(word(column).1)))
     };
-    let account = AccountId::parse(word(0).1).ok_or_else(|| wrong(0, AccountId::EXPECTED))?;
-    let is_open = word(1).1 == "-" && word(2).1 == "-";
-    let group = |place: usize, expected| {
-        if is_open { Ok(OPEN) } else { GroupId::from_str(word(place).1).map_err(|_| wrong(place, expected)) }
+    let account = AccountId::parse(word(0).1).ok_or_else(|| invalid(0, AccountId::EXPECTED))?;
+    let is_unspecified = word(1).1 == "-" && word(2).1 == "-";
+    let group = |column: usize, expected| {
+        if is_unspecified { Ok(OPEN) } else { GroupId::from_str(word(column).1).map_err(|_| invalid(column, expected)) }
     };
     let from = group(1, "the account's present group, such as g1")?;
     let to = group(2, "the account's new group, such as g2")?;
-    if from == to && !is_open {
-        return Err(wrong(2, "another group than the present one"));
+    if from == to && !is_unspecified {
+        return Err(invalid(2, "another group than the present one"));
     }
     let host = match word(3).1 {
-        "" | "-" if is_open => return Err(wrong(3, "a shard, such as s30, because the line names no groups")),
+        "" | "-" if is_unspecified => return Err(invalid(3, "a shard, such as s30, because the line names no groups")),
         "" | "-" => None,
-        host => Some(ShardId::from_str(host).map_err(|_| wrong(3, "a shard of the new group, such as s30, or `-`"))?),
+        host => Some(ShardId::from_str(host).map_err(|_| invalid(3, "a shard of the new group, such as s30, or `-`"))?),
     };
     if found.len() > 4 && u64::parse(word(4).1).is_none() {
-        return Err(wrong(4, "a number of transfers, or `#` before a comment"));
+        return Err(invalid(4, "a number of transfers, or `#` before a comment"));
     }
     if found.len() > 5 {
-        return Err(wrong(5, "the end of the line, or `#` before a comment"));
+        return Err(invalid(5, "the end of the line, or `#` before a comment"));
     }
     Ok(PlannedMove { account, from, to, host })
 }
@@ -166,14 +166,14 @@ fn line(text: &str, start: usize) -> Result<PlannedMove, Wrong> {
 /// The text of a plan: `comment`, then a line for each move with its number of transfers.
 pub fn write(comment: &str, moves: &[(PlannedMove, u64)]) -> String {
     const TITLE: &str = "# account";
-    let longest = moves.iter().map(|(it, _)| it.account).max().map_or(0, |account| account.to_string().len());
+    let longest = moves.iter().map(|(planned, _)| planned.account).max().map_or(0, |account| account.to_string().len());
     let width = longest.max(TITLE.len());
     let mut text: String = comment.lines().map(|line| format!("# {line}\n")).collect();
     // Writing to a string cannot fail.
     let _ = writeln!(text, "{TITLE:width$}  from  to    host   transfers");
     for (PlannedMove { account, from, to, host }, transfers) in moves {
         let host = host.map_or_else(|| "-".to_owned(), |host| host.to_string());
-        let group = |it: &GroupId| if (*from, *to) == (OPEN, OPEN) { "-".to_owned() } else { it.to_string() };
+        let group = |id: &GroupId| if (*from, *to) == (OPEN, OPEN) { "-".to_owned() } else { id.to_string() };
         let account = account.to_string();
         let from = group(from);
         let to = group(to);
@@ -182,7 +182,7 @@ pub fn write(comment: &str, moves: &[(PlannedMove, u64)]) -> String {
     text
 }
 
-/// The text of a plan that moves accounts to these hosts. It names no groups, because a restore deals the shards anew.
+/// The text of a plan that moves accounts to these hosts. It names no groups, because a restore reassigns the shards.
 pub fn write_hosts(hosts: &BTreeMap<AccountId, ShardId>) -> String {
     let lines = hosts.iter().map(|(account, host)| format!("{account}  -  -  {host}\n"));
     std::iter::once("# account  from  to  host\n".to_owned()).chain(lines).collect()
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn a_plan_is_read_as_it_was_written() {
         let moves = [planned(1997, 1, 2, Some(30)), planned(u128::MAX, 30_000, 1, None)];
-        assert_eq!(read(&write("two\nlines", &moves.map(|it| (it, 21)))).unwrap().moves(), moves);
+        assert_eq!(read(&write("two\nlines", &moves.map(|line| (line, 21)))).unwrap().moves(), moves);
         let text = "# Why\n# account  from  to    host   transfers\n1997       g1    g2    s30    21\n";
         assert_eq!(write("Why", &[(moves[0], 21)]), text);
     }

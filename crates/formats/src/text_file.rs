@@ -77,7 +77,7 @@ fn read_stream(name: &str, stream: impl Read, limit: usize) -> Result<String, Te
     let mut file = stream.take(limit as u64 + 1);
     let mut bytes = Vec::new();
     (&mut file).take(HEAD as u64).read_to_end(&mut bytes).map_err(failed)?;
-    let is_invalid = str::from_utf8(&bytes).is_err_and(|wrong| wrong.error_len().is_some());
+    let is_invalid = str::from_utf8(&bytes).is_err_and(|error| error.error_len().is_some());
     if !is_invalid && !is_utf16(&bytes) {
         file.read_to_end(&mut bytes).map_err(failed)?;
     }
@@ -101,10 +101,10 @@ pub fn decode(file: &str, mut bytes: Vec<u8>) -> Result<String, TextError> {
         bytes.drain(..MARK.len());
     }
     end_lines(&mut bytes);
-    String::from_utf8(bytes).map_err(|wrong| {
-        let at = wrong.utf8_error().valid_up_to();
-        let byte = wrong.as_bytes()[at];
-        let before = String::from_utf8_lossy(&wrong.as_bytes()[..at]);
+    String::from_utf8(bytes).map_err(|error| {
+        let at = error.utf8_error().valid_up_to();
+        let byte = error.as_bytes()[at];
+        let before = String::from_utf8_lossy(&error.as_bytes()[..at]);
         let message = format!("expected UTF-8 text, found the byte 0x{byte:02x}; save the file as UTF-8");
         TextError { file: file.to_owned(), at: Some(position(&before, at)), message }
     })

@@ -10,16 +10,16 @@ const UNITS: [(&str, u64); 6] =
 /// Reads a duration: a whole number and its unit (us, ms, s, m, h, d).
 ///
 /// # Errors
-/// The allowed values.
+/// If the text has another form, or the duration overflows.
 pub fn parse(text: &str) -> Result<Duration, String> {
-    let wrong = || {
+    let invalid = || {
         format!("expected a whole number with a unit, such as `500us`, `100ms`, `2s`, `5m`, `1h`, `7d`, got `{text}`")
     };
-    let split = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
+    let split = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
     let (digits, unit) = text.split_at(split);
-    let factor = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?.1;
-    let number: u64 = digits.parse().map_err(|_| wrong())?;
-    number.checked_mul(factor).map(Duration::from_micros).ok_or_else(wrong)
+    let factor = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(invalid)?.1;
+    let number: u64 = digits.parse().map_err(|_| invalid())?;
+    number.checked_mul(factor).map(Duration::from_micros).ok_or_else(invalid)
 }
 
 /// Formats a duration in the largest unit that is exact.

@@ -1,9 +1,9 @@
 //! Reads the frames of incoming connections, allocating memory only for data that has arrived.
 //!
 //! All other code uses [`FrameCodec`](crate::FrameCodec), which has a buffer per connection. A node has
-//! thousands of connections, most of them idle. So all connections of a thread share one [`ReadBuffer`] for reading, and
-//! have their own memory only while a frame is incomplete: an idle one has none, and one that announces 4 MiB and sends
-//! ten bytes has ten. The announced length is checked first.
+//! thousands of connections, most of them idle. So all connections of a thread share one [`ReadBuffer`] for reading,
+//! and have their own memory only while a frame is incomplete: an idle one has none, and one that announces 4 MiB and
+//! sends ten bytes has ten. The announced length is checked first.
 
 use std::cell::RefCell;
 use std::io;
@@ -81,7 +81,7 @@ impl Assembler {
         Ok(())
     }
 
-    /// The size of the incomplete frame.
+    /// The memory that the incomplete frame takes, in bytes.
     pub fn held(&self) -> usize {
         self.partial.capacity()
     }

@@ -10,8 +10,9 @@ const PLACES_LIMIT: u8 = 38;
 
 /// A decimal number, as it was written: `50.0` and `50.00` are not equal, although they pay the same.
 ///
-/// In a ledger with a scale, an amount needs a point, and has at most so many digits after it. In one without, it has no
-/// point. So `5000` is refused in EUR, instead of paying either 50 or 5,000 euros. Results have exactly the ledger's scale.
+/// In a ledger with a scale, an amount needs a decimal point, and the scale limits the digits after it. In one without,
+/// it has no point. So `5000` is refused in EUR, instead of paying either 50 or 5,000 euros. Results have exactly the
+/// ledger's scale.
 ///
 /// ```
 /// # use drachma_payments::Amount;
@@ -30,7 +31,7 @@ pub struct Amount {
 }
 
 impl Amount {
-    /// So many smallest units of a ledger with this scale.
+    /// An amount given in the smallest units of a ledger with this scale.
     pub fn of(units: u128, scale: u8) -> Amount {
         Amount { digits: units, places: scale, is_negative: false }
     }
@@ -90,8 +91,8 @@ impl Amount {
         let mut digits = self.digits;
         let mut places = self.places;
         while places > 0 && digits.is_multiple_of(10) {
-            digits = digits / 10;
-            places = places - 1;
+            digits /= 10;
+            places -= 1;
         }
         (digits, places)
     }

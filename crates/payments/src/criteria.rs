@@ -40,12 +40,13 @@ pub enum Outcomes {
 pub struct TransactionFilter {
     /// One of its ledgers.
     pub ledger: Option<LedgerRef>,
-    /// An account of `ledger` that it creates, or that is on either side of one of its transfers. The account need not exist.
+    /// An account of `ledger` that it creates, or that is on either side of one of its transfers. The account need not
+    /// exist.
     pub account: Option<AccountRef>,
     /// Its outcome; committed by default.
     pub outcome: Option<Outcomes>,
-    /// One of its texts as a whole, whatever the case of ASCII letters: its name or that of the payment that it captures, releases or
-    /// reverses, each with or without its home; its reference; or a value of its metadata.
+    /// One of its texts as a whole, whatever the case of ASCII letters: its name or that of the payment that it
+    /// captures, releases or reverses, each with or without its home; its reference; or a value of its metadata.
     pub text: Option<String>,
     /// Its exact reference.
     pub reference: Option<String>,
@@ -57,8 +58,8 @@ pub struct TransactionFilter {
     pub until: Option<Date>,
     /// Whether the period is one of effective dates. The order stays that of the decisions.
     pub effective: bool,
-    /// With `max_amount`: one of its transfers in `ledger` has an amount within both, inclusive. Like the amounts in the list, they have
-    /// the ledger's scale, also if it is given by its number.
+    /// With `max_amount`: one of its transfers in `ledger` has an amount within both, inclusive. Like the amounts in
+    /// the list, they have the ledger's scale, also if it is given by its number.
     pub min_amount: Option<Amount>,
     /// See `min_amount`.
     pub max_amount: Option<Amount>,
@@ -108,7 +109,7 @@ impl TransactionFilter {
 
     /// The least and the greatest amount, in smallest units.
     fn amounts(&self, ledger: Option<&Ledger>) -> Result<Option<(u128, u128)>, Error> {
-        let scale = ledger.map_or(0, |it| it.scale);
+        let scale = ledger.map_or(0, |ledger| ledger.scale);
         let units = |amount: Amount| {
             if amount.is_negative() {
                 Err(format!("{amount} is negative, but the amounts of transfers never are"))
@@ -130,30 +131,30 @@ impl TransactionFilter {
 
 impl Criteria {
     /// Checks a filter. `ledger` is its ledger.
-    pub(crate) fn new(asked: &TransactionFilter, ledger: Option<&Ledger>) -> Result<Criteria, Error> {
-        asked.check()?;
-        let account = asked.account.as_ref().zip(ledger).map(|(account, ledger)| account.id(ledger.number));
-        let text = asked.text.as_deref();
-        let reference = asked.reference.as_deref();
-        let texts = reference.into_iter().chain(text).chain(asked.metadata.values().map(String::as_str));
+    pub(crate) fn new(request: &TransactionFilter, ledger: Option<&Ledger>) -> Result<Criteria, Error> {
+        request.check()?;
+        let account = request.account.as_ref().zip(ledger).map(|(account, ledger)| account.id(ledger.number));
+        let text = request.text.as_deref();
+        let reference = request.reference.as_deref();
+        let texts = reference.into_iter().chain(text).chain(request.metadata.values().map(String::as_str));
         let filter = RecordFilter {
             ledger: ledger.map(|ledger| ledger.number),
             tags: texts.map(Tag::of_text).chain(account.map(Tag::of_account)).collect(),
-            is_committed: match asked.outcome.unwrap_or_default() {
+            is_committed: match request.outcome.unwrap_or_default() {
                 Outcomes::Committed => Some(true),
                 Outcomes::Rejected => Some(false),
                 Outcomes::Any => None,
             },
-            since: asked.since,
-            until: asked.until,
-            dated: if asked.effective { Dated::Effective } else { Dated::Posted },
-            amounts: asked.amounts(ledger)?,
+            since: request.since,
+            until: request.until,
+            dated: if request.effective { Dated::Effective } else { Dated::Posted },
+            amounts: request.amounts(ledger)?,
         };
         let texts = text.map(hash_of_text).into_iter().chain(reference.map(hash_of_reference));
-        Ok(Criteria { filter, account, texts: texts.chain(asked.metadata.iter().map(hash_of_pair)).collect() })
+        Ok(Criteria { filter, account, texts: texts.chain(request.metadata.iter().map(hash_of_pair)).collect() })
     }
 
-    /// Whether nodes accept it. One from a cursor may be made up.
+    /// Whether nodes accept it. One from a cursor may be forged.
     pub(crate) fn is_valid(&self) -> bool {
         self.filter.tags.len() <= RecordFilter::TAGS_LIMIT
     }
@@ -163,13 +164,15 @@ impl Criteria {
         &self.filter
     }
 
-    /// Whether a candidate matches. Nodes go by hashes, and believe any note; here only a true one counts (hazard R2).
+    /// Whether a candidate really matches. Nodes search by hashes, which may collide, and by notes, which may be
+    /// forged.
     pub(crate) fn confirm(&self, stored: &Stored) -> bool {
         let has_account = |account: AccountId| {
-            let mut subjects = stored.record.operations.iter().flat_map(|(_, it)| it.subjects()).flatten();
+            let mut subjects =
+                stored.record.operations.iter().flat_map(|(_, operation)| operation.subjects()).flatten();
             let mut steps = stored.note.iter().flat_map(|note| &note.steps);
-            subjects.any(|it| it.account() == Some(account))
-                || steps.any(|it| [it.from.id, it.to.id].contains(&account))
+            subjects.any(|subject| subject.account() == Some(account))
+                || steps.any(|step| [step.from.id, step.to.id].contains(&account))
         };
         let has_amount = |line: &Line| self.filter.has_amount(line.ledger.number, line.amount.digits());
         let has_texts = || {
@@ -192,7 +195,7 @@ fn hashes(Stored { record, note }: &Stored) -> BTreeSet<u128> {
     let mut all = BTreeSet::from(of_name(&record.name));
     let Some(note) = note else { return all };
     all.extend(parts(&note.kind).1.into_iter().flat_map(of_name));
-    all.extend(note.reference.iter().flat_map(|it| [hash_of_text(it), hash_of_reference(it)]));
+    all.extend(note.reference.iter().flat_map(|text| [hash_of_text(text), hash_of_reference(text)]));
     all.extend(note.metadata.iter().flat_map(|pair| [hash_of_text(pair.1), hash_of_pair(pair)]));
     all
 }

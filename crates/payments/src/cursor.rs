@@ -39,21 +39,21 @@ pub struct Cursor(Vec<u8>);
 
 impl Cursor {
     /// The cursor of a list with this filter, at this position.
-    pub fn new(of: Of, filter: &impl Encode, position: &impl Encode) -> Cursor {
-        let mut bytes = to_vec(&(of as u8, filter, position));
+    pub fn new(kind: Of, filter: &impl Encode, position: &impl Encode) -> Cursor {
+        let mut bytes = to_vec(&(kind as u8, filter, position));
         bytes.extend_from_slice(&Sha256::digest(&bytes)[..CHECKSUM]);
         Cursor(bytes)
     }
 
     /// Whether it belongs to this kind of list.
-    pub fn is_of(&self, of: Of) -> bool {
-        self.0.get(1) == Some(&(of as u8))
+    pub fn is_of(&self, kind: Of) -> bool {
+        self.0.get(1) == Some(&(kind as u8))
     }
 
     /// Its filter and position; `None` if it belongs to another kind of list.
-    pub fn open<F: Decode, P: Decode>(&self, of: Of) -> Option<(F, P)> {
+    pub fn open<F: Decode, P: Decode>(&self, kind: Of) -> Option<(F, P)> {
         let (tag, filter, position): (u8, F, P) = from_slice(&self.0[..self.0.len() - CHECKSUM]).ok()?;
-        (tag == of as u8).then_some((filter, position))
+        (tag == kind as u8).then_some((filter, position))
     }
 }
 

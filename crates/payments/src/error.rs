@@ -1,4 +1,4 @@
-//! The errors of the named layer.
+//! The errors of the payments API.
 
 use std::fmt;
 
@@ -11,13 +11,13 @@ use crate::view::Receipt;
 pub enum Error {
     /// Final: the payment had no effect. That is recorded under its name, so another attempt needs a new name.
     Rejected(Box<Receipt>),
-    /// Final for this request: the name has the record of another one, which is shown if the user may see it. Money may have
-    /// moved under the name, so find out why before you take a new one.
+    /// Final for this request: the name has the record of another one, which is shown if the user may see it. Money may
+    /// have moved under the name, so find out why before you take a new one.
     Conflict(Option<Box<Receipt>>),
     /// Not final: this call had no effect, and left the name free. An earlier call may have committed.
     Refused(Refusal),
-    /// Not final: a payment may have committed, or may still do so. Repeat it under the same name, or cancel it. The status is
-    /// `Unavailable` or `Unknown`.
+    /// Not final: a payment may have committed, or may still do so. Repeat it under the same name, or cancel it. The
+    /// status is `Unavailable` or `Unknown`.
     Unknown(Status),
 }
 
@@ -81,7 +81,8 @@ impl Code {
 pub struct Refusal {
     /// The kind of problem.
     pub code: Code,
-    /// The offending part of a payment or of reads, as a JSON pointer such as `/transfers/0/amount`. For a list, the name of a filter.
+    /// The offending part of a payment or of reads, as a JSON pointer such as `/transfers/0/amount`. For a list, the
+    /// name of a filter.
     pub field: Option<String>,
     /// What is wrong and what to do, for people.
     pub detail: String,

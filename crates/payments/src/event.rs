@@ -1,7 +1,7 @@
 //! Turns the transactions of the change stream into events, which have names and decimal amounts.
 //!
-//! A record has all that its event needs. Other rows only have numbers, so an [`EventBatch`] collects the transactions of a page,
-//! says what it [needs](EventBatch::needs), and gets that in one round of lookups.
+//! A record has all that its event needs. Other rows only have numbers, so an [`EventBatch`] collects the transactions
+//! of a page, says what it [needs](EventBatch::needs), and gets that in one round of lookups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,9 +22,10 @@ use crate::request::AccountRef;
 use crate::stored::Stored;
 use crate::view::{Effect, Ledger, Ledgers, Line, Receipt, TermsChange, Title};
 
-/// Identifies an event in its cluster, and in those that are restored from it. Its text is `evt_` and 32 hexadecimal digits.
+/// Identifies an event in its cluster, and in those that are restored from it. Its text is `evt_` and 32 hexadecimal
+/// digits.
 ///
-/// It never depends on when the event happened, so a payment that is sent again after a restore has the same (hazard R21).
+/// It never depends on when the event happened, so a payment that is sent again after a restore has the same.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct EventId(u128);
 
@@ -64,7 +65,7 @@ pub enum EventKind {
     HoldExpired,
     /// An account was created.
     AccountCreated,
-    /// An account has got new terms or metadata, or was closed or opened again.
+    /// An account has got new controls or metadata, or was closed or opened again.
     AccountUpdated,
     /// A ledger's periods before a date were closed.
     PeriodClosed,
@@ -108,8 +109,8 @@ impl FromStr for EventKind {
 pub struct Event {
     /// Its id, by which a consumer recognises a repeat.
     pub id: EventId,
-    /// Where to continue after it. A cursor cannot point into a transaction, so all its events but the last have the place before
-    /// it: they may be repeated, but none is lost.
+    /// Where to continue after it. A cursor cannot point into a transaction, so all its events but the last have the
+    /// place before it: they may be repeated, but none is lost.
     pub cursor: ChangeCursor,
     /// When it happened.
     pub at: Date,
@@ -156,7 +157,7 @@ pub enum Happened {
         /// Whether it is closed after the transaction.
         is_closed: bool,
     },
-    /// An account has got new terms or metadata. Forcing a transfer is no such event.
+    /// An account has got new controls or metadata. Forcing a transfer is no such event.
     Updated {
         /// Its ledger.
         ledger: Ledger,
@@ -210,7 +211,7 @@ fn of_outcome(outcome: Outcome) -> EventKind {
     if outcome == Outcome::Committed { EventKind::TransactionCommitted } else { EventKind::TransactionRejected }
 }
 
-/// What the events of a batch lack. Each list is sorted, and has no repetitions.
+/// The lookups that the events of a batch need. Each list is sorted, and has no duplicates.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Needs {
     /// The definitions of these ledgers.
@@ -281,7 +282,7 @@ impl Draft {
                 (None, Some(TxnId { id: TransferId(before.0.into()), first: AccountId::of_ledger(*ledger) }))
             }
             // A transaction may close an account and update it, so the type alone would give both one id.
-            Draft::Updated(it) => return EventId::of("account.terms", Some(it.0.updated.account), Some(txn)),
+            Draft::Updated(update) => return EventId::of("account.terms", Some(update.0.updated.account), Some(txn)),
         };
         EventId::of(self.kind().name(), account, txn)
     }
@@ -290,14 +291,14 @@ impl Draft {
         match self {
             Draft::Named(stored) => Happened::Named(Box::new(stored.receipt(&known.ledgers, false))),
             Draft::Raw(txn, moves, forced) => {
-                let line = |(effect, it): &(Effect, Transfer)| Line {
-                    forced: *effect != Effect::Released && forced.contains(&it.debit),
-                    ..known.line(*effect, it)
+                let line = |(effect, transfer): &(Effect, Transfer)| Line {
+                    forced: *effect != Effect::Released && forced.contains(&transfer.debit),
+                    ..known.line(*effect, transfer)
                 };
                 Happened::Raw { txn, transfers: moves.iter().map(line).collect() }
             }
-            Draft::Updated(it) => {
-                let (raw, transaction) = *it;
+            Draft::Updated(update) => {
+                let (raw, transaction) = *update;
                 let ledger = known.ledgers.by_number(raw.updated.ledger);
                 let name = known.name(raw.updated.account);
                 Happened::Updated { change: Box::new(TermsChange::of(&ledger, raw, transaction)), ledger, name }
@@ -329,8 +330,8 @@ pub struct EventBatch {
 }
 
 impl EventBatch {
-    /// An empty batch for the reader with these rights. Nodes have removed what it may not read; the rights only decide about
-    /// records without a ledger (hazard R29).
+    /// An empty batch for the reader with these rights. Nodes have removed what it may not read; the rights only decide
+    /// about records without a ledger.
     pub fn new(grant: Grant) -> EventBatch {
         EventBatch { grant, filter: ChangeFilter::LEDGER, kinds: Vec::new(), drafts: Vec::new() }
     }
@@ -346,13 +347,14 @@ impl EventBatch {
         self.filter.clone_from(filter);
     }
 
-    /// The filter by which to read the stream for the events of a filter; the reader must also keep all commits. Nodes do not look
-    /// into notes, so by account or code they would miss a doomed payment.
+    /// The filter by which to read the stream for the events of a filter; the reader must also keep all commits. Nodes
+    /// do not look into notes, so by account or code they would miss a doomed payment.
     pub fn source(filter: &ChangeFilter) -> ChangeFilter {
         ChangeFilter { account: None, code: None, keys: None, ..filter.clone() }
     }
 
-    /// The ledger, the accounts and the code of each transfer and creation in the event of a record. A filter that matches one selects it.
+    /// The ledger, the accounts and the code of each transfer and creation in the event of a record. A filter that
+    /// matches one selects it.
     pub fn subjects(record: Record) -> Vec<(u32, [AccountId; 2], u16)> {
         let stored = Stored::from(record);
         stored.subjects().collect()
@@ -373,7 +375,8 @@ impl EventBatch {
         self.drafts.is_empty()
     }
 
-    /// Adds the events in the rows of one transaction, if it has any. `before` is a cursor after all earlier selected transactions.
+    /// Adds the events in the rows of one transaction, if it has any. `before` is a cursor after all earlier selected
+    /// transactions.
     pub fn push(&mut self, before: ChangeCursor, rows: &[Change]) {
         let Some(first) = rows.first().filter(|first| first.at.timestamp > Timestamp(0)) else { return };
         let selected: Vec<_> = rows.iter().map(|row| &row.what).filter(|row| self.filter.selects(row)).collect();
@@ -392,7 +395,8 @@ impl EventBatch {
     fn updates(&self, rows: &[Change], own: Option<&Draft>) -> Vec<Draft> {
         let name = if let Some(Draft::Named(stored)) = own { Some(&stored.record.name) } else { None };
         let draft = |row: &Change| {
-            let updated = *row.what.updated().filter(|it| !it.only_forces() && self.filter.selects(&row.what))?;
+            let updated =
+                *row.what.updated().filter(|update| !update.only_forces() && self.filter.selects(&row.what))?;
             if updated.account.is_definition() {
                 return Fence::of(&updated).map(|closing| Draft::Closed(closing, row.by.clone()));
             }
@@ -402,7 +406,8 @@ impl EventBatch {
         rows.iter().filter_map(draft).collect()
     }
 
-    /// A rejection without a name is no event. It stores no content, and an expiry that loses against a capture leaves one, too.
+    /// A rejection without a name is no event. It stores no content, and an expiry that loses against a capture leaves
+    /// one, too.
     fn transaction(&self, txn: TxnId, rows: &[Change], selected: &[&Changed]) -> Option<Draft> {
         let record = rows.iter().find_map(|row| match &row.what {
             Changed::Outcome(decided) if decided.id == txn => decided.decoded(),
@@ -414,8 +419,8 @@ impl EventBatch {
                 (!selected.is_empty() || stored.matches(&self.filter)).then(|| Draft::Named(Box::new(stored)))
             }
             None => Some(moves(selected)).filter(|moves| !moves.is_empty()).map(|moves| {
-                let forced = rows.iter().filter_map(|row| row.what.updated()).filter(|it| it.forced);
-                Draft::Raw(txn, moves, forced.map(|it| it.account).collect())
+                let forced = rows.iter().filter_map(|row| row.what.updated()).filter(|update| update.forced);
+                Draft::Raw(txn, moves, forced.map(|update| update.account).collect())
             }),
         }
     }
@@ -440,14 +445,14 @@ impl EventBatch {
                     ledgers.insert(switch.ledger);
                     names.insert(switch.account);
                 }
-                Draft::Updated(it) => {
-                    ledgers.insert(it.0.updated.ledger);
-                    names.insert(it.0.updated.account);
+                Draft::Updated(update) => {
+                    ledgers.insert(update.0.updated.ledger);
+                    names.insert(update.0.updated.account);
                 }
             }
         }
-        ledgers.extend(transfers.iter().map(|it| it.ledger));
-        names.extend(transfers.iter().flat_map(|it| [it.debit, it.credit]));
+        ledgers.extend(transfers.iter().map(|transfer| transfer.ledger));
+        names.extend(transfers.iter().flat_map(|transfer| [transfer.debit, transfer.credit]));
         Needs {
             ledgers: ledgers.into_iter().collect(),
             names: names.into_iter().filter(|id| id.is_named()).collect(),
@@ -489,7 +494,7 @@ fn transitions(rows: &[&Changed]) -> Vec<Draft> {
 
 /// What a transaction has done with money, by its rows alone.
 fn moves(rows: &[&Changed]) -> Vec<(Effect, Transfer)> {
-    let content = |it: &Transfer| (it.debit, it.credit, it.amount);
+    let content = |transfer: &Transfer| (transfer.debit, transfer.credit, transfer.amount);
     // A capture is also a posting, which comes after it, and must not count twice.
     let mut moves = Vec::new();
     let mut captures = BTreeMap::<_, Vec<usize>>::new();

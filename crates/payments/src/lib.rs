@@ -1,20 +1,20 @@
-//! The rules of named payments: from a request to a transaction, and from a record to a receipt. Applications use them through
-//! `drachma_client::books`.
+//! The rules of named payments: from a request to a transaction, and from a record to a receipt. Applications use them
+//! through `drachma_client::books`.
 //!
-//! The crate is pure: it has no clock, socket or randomness. [`Payer`] and [`Lookup`] are state machines that return their next
-//! [`Question`] and take its [`Answer`]. The client library drives them against a cluster, and the simulator drives the same code
-//! under faults.
+//! The crate is pure: it has no clock, socket or randomness. [`Payer`] and [`Lookup`] are state machines that return
+//! their next [`Question`] and take its [`Answer`]. The client library drives them against a cluster, and the simulator
+//! drives the same code under faults.
 //!
 //! | file | content |
 //! |---|---|
 //! | `request`, `amount`, `cursor` | what callers ask for |
 //! | `dates` | which effective dates are refused as likely mistakes |
 //! | `view`, `error` | what they get back |
-//! | `payer`, `lookup`, `question` | the state machines: what to read when, and how to tell a replay from a reused name or a taken slot |
+//! | `payer`, `lookup`, `question` | the state machines that make and look up a payment |
 //! | `plan`, `slots` | the transaction for a request, given the available amounts and the earlier reversals |
 //! | `update` | the operations that change accounts, and force transfers |
 //! | `criteria`, `lister` | lists of transactions: their filters, and the state machine that reads a page |
-//! | `note`, `stored` | the note in a record, whether it is true, and the receipt |
+//! | `note`, `stored` | the note in a record, its verification, and the receipt |
 //! | `event` | the events in the change stream |
 //! | `report` | the lines, signs and totals of a report |
 //! | `period` | the state machines that close a period, keep its totals, and make a report |

@@ -1,10 +1,12 @@
 //! Reads one page of a list of transactions from all groups, newest first.
 //!
-//! A record is whole at the home of its name, so there are no sides to join. The page is the merge of each group's records:
+//! A record is whole at the home of its name, so there are no sides to join. The page is the merge of each group's
+//! records:
 //!
 //! 1. A new list begins at a cut that the leaders give, so it has everything that was acknowledged.
-//! 2. The marks of all groups must have passed the list's place, and cover each shard and account once.
-//! 3. Each group is searched downwards, in the epoch of its mark. A row counts once all groups have been searched to its timestamp.
+//! 2. The watermarks of all groups must have passed the list's position, and cover each shard and account once.
+//! 3. Each group is searched backwards, in the epoch of its watermark. A row counts once all groups have been searched
+//!    back to its timestamp.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +34,7 @@ const ROUNDS: u32 = 64;
 /// The maximum size of a page's encoded records, in bytes. Any record fits.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// A place in the change stream.
+/// A position in the change stream.
 type Place = (Timestamp, TxnId);
 
 /// What the driver of a [`Lister`] does next.
@@ -47,7 +49,7 @@ pub enum ListStep {
 
 /// A page of records.
 pub struct Listing {
-    /// The records with their places in the change stream, newest first.
+    /// The records with their positions in the change stream, newest first.
     pub rows: Vec<(Place, Stored)>,
     /// No record of this timestamp or a later one was looked for. On a first page, it is the cut.
     pub below: Timestamp,
@@ -60,21 +62,24 @@ pub struct Listing {
 /// Reads one page, without I/O.
 pub struct Lister {
     cluster: ClusterId,
-    /// The holdings and the number of shards of the whole cluster.
-    whole: (u64, usize),
+    /// The ownership checksum of the whole cluster.
+    ownership_checksum: u64,
+    /// The number of its shards.
+    shards: usize,
     criteria: Criteria,
     limit: u32,
-    /// The candidates that did not match. Each request may return as many more, or a short page could take a request for each.
+    /// The candidates that did not match. Each request may return as many more, or a short page could take a request
+    /// for each.
     refuted: u32,
     rounds: u32,
-    /// The page has the records before this place.
+    /// The page has the records before this position.
     start: Place,
-    /// All records from this place on have been found.
+    /// All records from this position on have been found.
     searched: Place,
     has_cut: bool,
     /// The newest records so far, with their sizes.
     found: BTreeMap<Place, (Stored, usize)>,
-    /// Whether `found` has no room for an older record.
+    /// Whether `found` has no capacity for an older record.
     is_full: bool,
     groups: BTreeMap<GroupId, Group>,
     phase: Phase,
@@ -96,21 +101,23 @@ enum Phase {
     Records(Vec<GroupId>, Timestamp),
 }
 
-/// The place before all transactions of a timestamp.
+/// The position before all transactions of a timestamp.
 fn before(timestamp: Timestamp) -> Place {
     (timestamp, TxnId::default())
 }
 
-/// The least timestamp of which no transaction is before a place.
+/// The least timestamp of which no transaction is before a position.
 fn end_of(place: Place) -> Timestamp {
     if place == before(place.0) { place.0 } else { place.0.next() }
 }
 
 impl Lister {
-    /// A reader of the page at `paging`. `ledger` is that of the filter. With a cursor, the filter may be the default one.
+    /// A reader of the page at `paging`. `ledger` is that of the filter. With a cursor, the filter may be the default
+    /// one.
     ///
     /// # Errors
-    /// [`Code::Invalid`] or [`Code::InvalidAmount`] for a bad filter or limit, or the cursor of another list, filter or cluster.
+    /// [`Code::Invalid`] or [`Code::InvalidAmount`] for a bad filter or limit, or the cursor of another list, filter or
+    /// cluster.
     pub fn new(
         cluster: ClusterId,
         layout: &Layout,
@@ -135,7 +142,8 @@ impl Lister {
         }
         Ok(Lister {
             cluster,
-            whole: (all_holdings(layout), layout.shards()),
+            ownership_checksum: all_holdings(layout),
+            shards: layout.shards(),
             criteria,
             limit: paging.limit,
             refuted: 0,
@@ -150,19 +158,22 @@ impl Lister {
         })
     }
 
-    /// Changes the number of requests to each group after which the page ends. It takes more if the list would not advance otherwise.
+    /// Changes the number of requests to each group after which the page ends. It takes more if the list would not
+    /// advance otherwise.
     pub fn set_rounds(&mut self, rounds: u32) {
         self.rounds = rounds;
     }
 
     /// Begins, or continues after [`ListStep::Remap`]. `groups` are those that own shards, as far as the driver knows.
     pub fn begin(&mut self, groups: &[GroupId]) -> ListStep {
-        let known = |group: &GroupId| Group { mark: self.groups.get(group).and_then(|it| it.mark), ..Group::default() };
+        let known =
+            |group: &GroupId| Group { mark: self.groups.get(group).and_then(|search| search.mark), ..Group::default() };
         self.groups = groups.iter().map(|group| (*group, known(group))).collect();
         if self.start.0 == Timestamp(u64::MAX) { self.ask_cut() } else { self.ask_marks() }
     }
 
-    /// Takes the answers to the last [`ListStep::Ask`], in its order; `None` after `Moved`, or if the driver has given up.
+    /// Takes the answers to the last [`ListStep::Ask`], in its order; `None` after `Moved`, or if the driver has given
+    /// up.
     ///
     /// # Errors
     /// If an answer does not fit its question.
@@ -197,9 +208,10 @@ impl Lister {
     }
 
     fn on_cut(&mut self, answers: Vec<Response>) -> ListStep {
-        let now = |answer| if let Response::Cut(CutAnswer::Now(now)) = answer { Some(now) } else { None };
-        let nows: Vec<_> = answers.into_iter().filter_map(now).collect();
-        let Some(cut) = cut_after(nows.iter(), self.whole.1) else { return ListStep::Remap };
+        let position =
+            |answer| if let Response::Cut(CutAnswer::Now(position)) = answer { Some(position) } else { None };
+        let positions: Vec<_> = answers.into_iter().filter_map(position).collect();
+        let Some(cut) = cut_after(positions.iter(), self.shards) else { return ListStep::Remap };
         self.start = self.start.min(before(cut));
         self.searched = self.searched.min(before(cut));
         self.has_cut = true;
@@ -208,18 +220,18 @@ impl Lister {
 
     fn on_marks(&mut self, answers: Vec<Response>) -> Result<ListStep, StreamError> {
         let until = end_of(self.searched);
-        let mut holdings = 0u64;
+        let mut checksum = 0u64;
         let mut behind = Vec::new();
         for ((id, group), answer) in self.groups.iter_mut().zip(answers) {
             let Response::Changes(ChangesAnswer::Mark(new)) = answer else { return Err(StreamError::Protocol) };
-            // A mark stays true, so a stale replica does no harm.
+            // A watermark stays true, so a stale replica does no harm.
             let best = group.mark.filter(|old| (old.epoch, old.mark.timestamp) > (new.epoch, new.mark.timestamp));
-            let mark = best.unwrap_or(new);
-            *group = Group { mark: Some(mark), searched: until, position: None };
-            holdings = holdings.wrapping_add(mark.holdings);
-            behind.extend((mark.mark.timestamp < until).then_some(*id));
+            let latest = best.unwrap_or(new);
+            *group = Group { mark: Some(latest), searched: until, position: None };
+            checksum = checksum.wrapping_add(latest.holdings);
+            behind.extend((latest.mark.timestamp < until).then_some(*id));
         }
-        Ok(if holdings != self.whole.0 {
+        Ok(if checksum != self.ownership_checksum {
             ListStep::Remap
         } else if behind.is_empty() {
             self.ask_records(until)
@@ -241,7 +253,7 @@ impl Lister {
         self.oldest().map_or(first, |(timestamp, _)| timestamp)
     }
 
-    /// The place of the last row, if the page is full.
+    /// The position of the last row, if the page is full.
     fn oldest(&self) -> Option<Place> {
         self.found.keys().next().copied().filter(|_| self.is_full)
     }
@@ -283,6 +295,8 @@ impl Lister {
                 }
             }
         }
+
+        // Keep only the newest records that fit the page.
         let mut bytes: usize = self.found.values().map(|(_, bytes)| bytes).sum();
         self.is_full |= self.found.len() >= self.limit as usize || bytes > PAGE_BYTES;
         while self.found.len() > self.limit as usize || bytes > PAGE_BYTES && self.found.len() > 1 {
@@ -294,7 +308,7 @@ impl Lister {
         Ok(())
     }
 
-    /// Ends the page at a place, or with the list.
+    /// Ends the page at a position, or with the list.
     fn finish(&mut self, next: Option<Place>) -> ListStep {
         let rows = self.found.split_off(&next.unwrap_or_default());
         ListStep::Done(Listing {

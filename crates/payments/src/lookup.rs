@@ -60,8 +60,8 @@ impl Lookup {
         }
     }
 
-    /// Takes the answer to its question, or the reason why the driver has none. Returns the result if the call has ended.
-    /// [`Details::groups`] is empty, because only the driver knows where [`Lookup::accounts`] are.
+    /// Takes the answer to its question, or the reason why the driver has none. Returns the result if the call has
+    /// ended. [`Details::groups`] is empty, because only the driver knows where [`Lookup::accounts`] are.
     pub fn on_answer(&mut self, answer: Result<Answer, Error>) -> Option<Result<Details, Error>> {
         answer.and_then(|answer| self.advance(answer)).transpose()
     }
@@ -102,13 +102,13 @@ impl Lookup {
     fn begin(&mut self, reply: RecordReply) -> Result<(), Error> {
         let by = if let RecordReply::Found(_, by) = &reply { by.clone() } else { None };
         let stored = required(&self.name, reply)?;
-        let subjects = stored.record.operations.iter().flat_map(|(_, it)| it.subjects());
-        self.accounts = subjects.filter_map(|it| it?.account()).collect();
-        let slots: Vec<_> =
-            stored.reversible().map(|(leg, step)| Slots::new(&self.name, leg, step)).into_iter().collect();
+        let subjects = stored.record.operations.iter().flat_map(|(_, operation)| operation.subjects());
+        self.accounts = subjects.filter_map(|subject| subject?.account()).collect();
+        let slots: Vec<_> = stored.reversible().map(|(leg, step)| Slots::new(&self.name, leg, step)).collect();
         let phase = SlotScan::new(&slots).map_or(Phase::Holds, Phase::Slots);
-        let (holds, titles, ledgers) = Default::default();
-        self.found = Some((Found { stored, by, slots, holds, titles, ledgers }, phase));
+        let found =
+            Found { stored, by, slots, holds: Vec::new(), titles: Titles::default(), ledgers: Ledgers::default() };
+        self.found = Some((found, phase));
         Ok(())
     }
 }
@@ -142,9 +142,10 @@ impl Found {
         });
         let reversals = self.reversals().filter_map(name_of).collect();
         // Each with the index of its transfer.
-        let posted = |leg| self.reserved().zip(&self.holds).find(|it| it.0.leg == leg).map_or(0, |it| it.1.posted);
+        let posted =
+            |leg| self.reserved().zip(&self.holds).find(|(step, _)| step.leg == leg).map_or(0, |(_, hold)| hold.posted);
         let captured: Vec<_> =
-            self.stored.held().unwrap_or_default().iter().map(|it| (it.leg, posted(it.leg))).collect();
+            self.stored.held().unwrap_or_default().iter().map(|step| (step.leg, posted(step.leg))).collect();
         let reversed: Vec<_> = self.slots.iter().map(|slots| (slots.leg, slots.reversed)).collect();
 
         let receipt = self.stored.receipt(&self.ledgers, false);

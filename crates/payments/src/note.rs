@@ -1,11 +1,11 @@
 //! The note in the record of a payment, and the operations that follow from it.
 //!
-//! The engine does not read notes, and any poster can write one. So a note only counts if the record's operations are exactly
-//! those that [`Note::operations`] derives from it (hazard H28). That proves its account names, too: they hash to the accounts
-//! that were debited and credited.
+//! The engine does not verify notes, and any poster can write one. So a note only counts if the record's operations are
+//! exactly those that [`Note::operations`] derives from it. That proves its account names, too: they hash to the
+//! accounts that were debited and credited.
 //!
 //! The format, the request digest and the derived ids are stored for good, so they never change. See
-//! `docs/internals/names.md#notes` and `docs/reference/named-vectors.json`.
+//! `docs/internals/payments.md#notes` and `docs/reference/named-vectors.json`.
 
 use std::collections::BTreeMap;
 
@@ -111,7 +111,8 @@ pub(crate) struct Step {
 }
 
 impl Step {
-    /// Whether a reversal can pay it back. A hold is reversed through its capture, or both would be (hazard H23).
+    /// Whether a reversal can pay it back. A hold is only reversed through its capture, so that it cannot be refunded
+    /// twice.
     pub(crate) fn is_posted(&self) -> bool {
         matches!(self.effect, Effect::Posted | Effect::Captured)
             || (self.effect == Effect::Held && is_planted(Bug::HoldReversed))
@@ -131,7 +132,7 @@ impl Step {
 impl Encode for Step {
     fn encode(&self, out: &mut Vec<u8>) {
         let Step { effect, ledger, from, to, amount, code, leg, slot } = self;
-        let tag = (1u8..).zip(EFFECTS).find_map(|(tag, it)| (it == *effect).then_some(tag));
+        let tag = (1u8..).zip(EFFECTS).find_map(|(tag, known)| (known == *effect).then_some(tag));
         Fields(&[&tag, ledger, from, to, amount, code, leg, slot]).encode(out);
     }
 }
@@ -166,10 +167,11 @@ pub(crate) struct Note {
     pub(crate) reference: Option<String>,
     pub(crate) metadata: BTreeMap<String, String>,
     pub(crate) effective_at: Option<Date>,
-    /// Whether the client has asked the engine to reject it. Then it has no operations.
+    /// Whether the payment is *doomed*: the client has found it impossible, and asks the engine to record a rejection.
+    /// It then has no operations.
     pub(crate) is_doomed: bool,
-    /// If it is doomed: the step that dooms it. Otherwise: the index of the first condition that guards its sweeps, if it has any.
-    /// Such conditions come last, and stand for its own steps, in order.
+    /// If it is doomed: the step that dooms it. Otherwise: the index of the first condition that guards its sweeps, if
+    /// it has any. Such conditions come last, and stand for its own steps, in order.
     pub(crate) culprit: Option<u32>,
 }
 

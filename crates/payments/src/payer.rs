@@ -20,9 +20,9 @@ use crate::view::{Ledgers, Receipt};
 
 /// One call that makes a payment, a hold, a capture, a release or a reversal.
 ///
-/// A driver alternates between [`Payer::question`] and [`Payer::on_answer`] until the latter returns the result. It may drop a
-/// payer at any time: a new one for the same request gets the same receipt. An ordinary payment asks for its ledgers, and then
-/// sends one transaction.
+/// A driver alternates between [`Payer::question`] and [`Payer::on_answer`] until the latter returns the result. It may
+/// drop a payer at any time: a new one for the same request gets the same receipt. An ordinary payment asks for its
+/// ledgers, and then sends one transaction.
 pub struct Payer<'a> {
     call: Call<'a>,
     stage: Stage,
@@ -84,7 +84,7 @@ fn ended<T>(receipt: Receipt) -> Result<Next<T>, Error> {
     }
 }
 
-/// The error after a conflict. An earlier copy of this very call may have committed, so nothing is refused (hazard H26).
+/// The error after a conflict. An earlier copy of this very call may have committed, so nothing is refused.
 fn in_doubt(error: Error) -> Error {
     if let Error::Refused(_) = error { UNKNOWN } else { error }
 }
@@ -116,8 +116,8 @@ impl<'a> Payer<'a> {
         }
     }
 
-    /// Takes the answer to its question, or the reason why the driver has none. Returns the result if the call has ended.
-    /// An answer that does not fit the question ends it as [`Error::Unknown`].
+    /// Takes the answer to its question, or the reason why the driver has none. Returns the result if the call has
+    /// ended. An answer that does not fit the question ends it as [`Error::Unknown`].
     pub fn on_answer(&mut self, answer: Result<Answer, Error>) -> Option<Result<Receipt, Error>> {
         match self.call.advance(mem::replace(&mut self.stage, Stage::Ended), answer) {
             Ok(Next::Wait(stage)) => self.stage = stage,
@@ -140,10 +140,10 @@ impl Call<'_> {
                 original.map_or_else(|| self.resolve(), |original| self.follow(original))?
             }
             (Stage::Ledger(wanted, None), Err(error)) => {
-                let place = self.payment.ledgers().find(|it| *it.0 == wanted);
-                return Err(place
-                    .into_iter()
-                    .fold(error, |error, (_, list, at)| error.at(format_args!("/{list}/{at}/ledger"))));
+                return Err(match self.payment.ledgers().find(|(ledger, ..)| **ledger == wanted) {
+                    Some((_, list, index)) => error.at(format_args!("/{list}/{index}/ledger")),
+                    None => error,
+                });
             }
             (Stage::Original(of), Ok(Answer::Record(reply))) => self.follow(required(&of, reply)?)?,
             (_, answer) => return Err(answer.err().unwrap_or(UNKNOWN)),
@@ -153,7 +153,7 @@ impl Call<'_> {
 
     /// Gets the ledgers of the request, and then the record that a capture, release or reversal refers to.
     fn resolve(&self) -> Result<Stage, Error> {
-        if let Some((wanted, ..)) = self.payment.ledgers().find(|it| self.ledgers.find(it.0).is_none()) {
+        if let Some((wanted, ..)) = self.payment.ledgers().find(|(ledger, ..)| self.ledgers.find(ledger).is_none()) {
             return Ok(Stage::Ledger(wanted.clone(), None));
         }
         self.payment.action.of().map_or_else(|| self.plan(None), |of| Ok(Stage::Original(of.clone())))
@@ -225,7 +225,8 @@ impl Attempt {
             },
             (Phase::Swept, Ok(Answer::Accounts(found))) if found.len() == self.plan.sweeps().count() => {
                 self.facts.swept = found;
-                // The state may have been another when the name got its outcome, so a refusal needs a free name.
+                // An earlier attempt may have seen other balances, and committed. So only refuse if the name has no
+                // record.
                 self.send().unwrap_or_else(|refusal| Phase::Rival(Some(refusal)))
             }
             (Phase::Sent(sent), Ok(Answer::Transacted { status, replayed, decision })) => {
@@ -276,7 +277,7 @@ impl Attempt {
         self.plan.transaction(&self.facts).map(|sent| Phase::Sent(Box::new(sent)))
     }
 
-    /// The name is free after a conflict, so another transaction has taken a slot (hazard H26).
+    /// The name is free after a conflict, so another transaction has taken a slot.
     fn lose_race(&mut self) -> Result<Phase, Error> {
         self.facts.round += 1;
         let next = if self.facts.round > REVERSALS_LIMIT { Err(UNKNOWN) } else { Ok(Phase::Pause) };
@@ -314,7 +315,7 @@ fn denied(payment: &Payment) -> Error {
         (payment.effective_at.is_some(), "an effective date needs the role importer; or "),
     ];
     let roles: String = roles.into_iter().filter(|(is_needed, _)| *is_needed).map(|(_, text)| text).collect();
-    // An id belongs to its account's ledger, so only users of all ledgers may debit an account that is missing (hazard H29).
+    // An id belongs to its account's ledger, so only users of all ledgers may debit an account that is missing.
     let others = "the user lacks a role, a ledger, a key or the right to this name; or an amount exceeds its \
                   max_amount; or a paying account does not exist";
     Error::refused(Code::Denied, format!("{roles}{others}"))

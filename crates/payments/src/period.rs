@@ -1,4 +1,5 @@
-//! The state machines that close a period, keep its totals, and report on it. `docs/internals/periods.md` says why each step is needed.
+//! The state machines that close a period, keep its totals, and report on it.
+//! `docs/internals/payments.md#closing-a-period` says why each step is needed.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -18,8 +19,8 @@ use crate::question::UNKNOWN;
 use crate::report::{Report, ReportRequest};
 use crate::view::Ledger;
 
-/// What the driver does next. It routes and retries until it has the [`PeriodAnswer`]. If it gives up, the machine ends, and a new
-/// one may begin again. Every read must be linearizable.
+/// What the driver does next. It routes and retries until it has the [`PeriodAnswer`]. If it gives up, the machine
+/// ends, and a new one may begin again. Every read must be linearizable.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum PeriodQuestion {
     /// Read an account.
@@ -77,7 +78,7 @@ fn read_definition<T>(ledger: u32) -> PeriodStep<T> {
 }
 
 fn closed_before(definition: Option<Account>) -> Date {
-    definition.map_or(Date(0), |it| it.terms.closed_before)
+    definition.map_or(Date(0), |account| account.terms.closed_before)
 }
 
 /// The chart in the value of a ledger's key.
@@ -110,7 +111,8 @@ enum Stage {
     /// Waits until the date has come in all groups.
     Ended,
     Fence,
-    /// Waits until every vote below this timestamp is decided (hazard R9).
+    /// Waits until every vote below this timestamp is decided, because a transaction that was prepared before the fence
+    /// may still post into the period.
     Drain(Timestamp),
     /// Advances all groups to this timestamp, so that the closing follows those decisions in the stream.
     Advance(Timestamp),
@@ -155,17 +157,17 @@ impl Closer {
 
     /// The answers count only if they cover every shard and account once.
     fn on_leaders(&mut self, answers: Vec<CutAnswer>) -> PeriodStep<bool> {
-        let mut nows = Vec::new();
+        let mut positions = Vec::new();
         for answer in answers {
             match answer {
-                CutAnswer::Now(now) => nows.push(now),
+                CutAnswer::Now(position) => positions.push(position),
                 CutAnswer::Unfenced(Unfenced::Full) => {
                     return refused(Code::Invalid, format!("at most {LEDGERS_LIMIT} ledgers can have closed periods"));
                 }
                 _ => return Break(Err(UNKNOWN)),
             }
         }
-        let Some(cut) = cut_after(nows.iter(), self.shards) else { return Continue(PeriodQuestion::Remap) };
+        let Some(cut) = cut_after(positions.iter(), self.shards) else { return Continue(PeriodQuestion::Remap) };
         self.enter(match self.stage {
             Stage::Probe => Stage::Definition,
             Stage::Ended => Stage::Fence,
@@ -205,7 +207,8 @@ impl PeriodMachine for Closer {
     }
 }
 
-/// Computes and stores the totals of a ledger's chart at its closing date. Its result is false if the ledger lacks either.
+/// Computes and stores the totals of a ledger's chart at its closing date. Its result is false if the ledger lacks
+/// either.
 #[derive(Clone, Debug)]
 pub struct TotalsKeeper {
     closing: Fence,
@@ -247,7 +250,7 @@ impl PeriodMachine for TotalsKeeper {
                 }
             },
             PeriodAnswer::Keys(values) => {
-                self.on_chart(values.iter().flatten().next()).unwrap_or_else(|it| Break(Err(it)))
+                self.on_chart(values.iter().flatten().next()).unwrap_or_else(|error| Break(Err(error)))
             }
             PeriodAnswer::Sums(summed) => {
                 let totals = KeptTotals(summed.lines.into_iter().map(|(key, sums)| (key, sums.during)).collect());
@@ -265,16 +268,16 @@ impl PeriodMachine for TotalsKeeper {
     }
 }
 
-/// Makes a report: from kept totals if it begins and ends at closings, and otherwise from the accounts and postings.
+/// Makes a report: from closing totals if it begins and ends at closings, and otherwise from the accounts and postings.
 #[derive(Clone, Debug)]
 pub struct Reporting {
     ledger: Ledger,
     request: ReportRequest,
-    /// Whether its period was closed before anything else was read. A closing during the report does not count, because the cut
-    /// may lack an import that came before it (hazard R35).
+    /// Whether its period was closed before anything else was read. A closing during the report does not count, because
+    /// the cut may lack an import that came before it.
     is_closed: bool,
     chart: Option<Chart>,
-    /// What to ask for if the kept totals, which are being read, are missing.
+    /// What to ask for if the closing totals, which are being read, are missing.
     instead: Option<SumsRequest>,
     /// Its sums, while [`Bug::ClosingReadLast`] reads the closing date.
     early: Option<Summed>,
@@ -316,15 +319,18 @@ impl Reporting {
     }
 }
 
-/// The sums of a period, from the totals at its end and perhaps at its start; `None` if they are missing or contradict each other.
+/// The sums of a period, from the totals at its end and perhaps at its start; `None` if they are missing or contradict
+/// each other.
 fn between(values: &[Option<Value>], lines: usize) -> Option<BTreeMap<LineKey, LineSums>> {
     let mut totals = values.iter().map(|value| KeptTotals::from_value(value.as_ref()?, lines));
-    let (KeptTotals(end), KeptTotals(start)) = (totals.next()??, totals.next().unwrap_or(Some(KeptTotals::default()))?);
+    let KeptTotals(end) = totals.next()??;
+    let KeptTotals(start) = totals.next().unwrap_or(Some(KeptTotals::default()))?;
     let of_line = |(key, during)| (key, LineSums { before: Turnover::default(), during });
     let mut sums: BTreeMap<_, _> = end.into_iter().map(of_line).collect();
     for (key, before) in start {
-        let line =
-            sums.get_mut(&key).filter(|it| it.during.debits >= before.debits && it.during.credits >= before.credits)?;
+        let line = sums
+            .get_mut(&key)
+            .filter(|line| line.during.debits >= before.debits && line.during.credits >= before.credits)?;
         line.during -= before;
         line.before = before;
     }

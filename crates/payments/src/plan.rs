@@ -1,8 +1,9 @@
 //! Turns a payment into a transaction, and decides whether a stored record belongs to it. No I/O.
 //!
-//! A [`Plan`] has everything that follows from the request and from facts that never change. [`Facts`] are the rest: available
-//! amounts, and earlier reversals. They may be out of date when the transaction arrives, and that is safe. A sweep that has read
-//! too much is rejected by a condition (hazards H22, R17). A reversal that has missed another one finds its slot taken (hazard H8).
+//! A [`Plan`] has everything that follows from the request and from facts that never change. [`Facts`] are the rest:
+//! available amounts, and earlier reversals. They may be out of date when the transaction arrives, and that is safe. A
+//! sweep that has read too much is rejected by a condition. A reversal that has missed another one finds its slot
+//! taken.
 
 use std::collections::BTreeSet;
 
@@ -96,7 +97,7 @@ pub(crate) fn check(name: &TxnName, payment: &Payment) -> Result<(), Error> {
     if *hold == Some(Hold::Seconds(0)) {
         return Err(invalid("/hold/seconds", "a hold lasts at least 1 second"));
     }
-    if let Some(index) = conditions.iter().position(|it| matches!(it, Check::Committed(other) if other == name)) {
+    if let Some(index) = conditions.iter().position(|check| matches!(check, Check::Committed(other) if other == name)) {
         return Err(invalid(format_args!("/conditions/{index}"), "a transaction cannot depend on its own name"));
     }
     reference.as_deref().map_or(Ok(()), check_reference).map_err(|error| error.at("/reference"))?;
@@ -132,8 +133,8 @@ fn bad_amount(field: String) -> impl FnOnce(String) -> Error {
 }
 
 impl Plan {
-    /// Plans a payment that has passed [`check`]. `original` is the record that its action refers to, and `ledgers` has the
-    /// ledgers of both.
+    /// Plans a payment that has passed [`check`]. `original` is the record that its action refers to, and `ledgers` has
+    /// the ledgers of both.
     pub(crate) fn new(
         name: &TxnName,
         payment: &Payment,
@@ -181,7 +182,7 @@ impl Plan {
         plan.add_accounts(payment, ledgers)?;
         plan.updates = update::operations(payment, &plan.note.steps, ledgers)?;
         plan.note.digest = plan.digest(payment, amounts);
-        // A cut of the history must not have this transaction without the earlier one (hazard B20).
+        // A cut of the history must not have this transaction without the earlier one.
         plan.conditions.extend(payment.action.of().cloned().map(Condition::Committed));
         Ok(plan)
     }
@@ -192,18 +193,19 @@ impl Plan {
         let of = &original.record.name;
         let (steps, reason) = if effect == Effect::Reversed {
             self.slots = original.reversible().map(|(leg, step)| Slots::new(of, leg, step)).collect();
-            let back = |(leg, it): (u32, &Step)| Step {
+            let back = |(leg, step): (u32, &Step)| Step {
                 effect,
-                from: it.to.clone(),
-                to: it.from.clone(),
+                from: step.to.clone(),
+                to: step.from.clone(),
                 amount: 0,
                 leg,
                 slot: 0,
-                ..*it
+                ..*step
             };
             (original.reversible().map(back).collect(), Reason::NotReversible)
         } else {
-            let end = |it: &Step| Step { effect, slot: if it.amount > 0 { it.slot } else { NOT_HELD }, ..it.clone() };
+            let end =
+                |step: &Step| Step { effect, slot: if step.amount > 0 { step.slot } else { NOT_HELD }, ..step.clone() };
             (original.held().unwrap_or_default().iter().map(end).collect(), Reason::NotAHold)
         };
         self.note.steps = steps;
@@ -230,23 +232,32 @@ impl Plan {
 
     fn add_transfers(&mut self, payment: &Payment, ledgers: &Ledgers) -> Result<(), Error> {
         let effect = if payment.hold.is_some() { Effect::Held } else { Effect::Posted };
-        for (index, it) in payment.transfers.iter().enumerate() {
+        for (index, transfer) in payment.transfers.iter().enumerate() {
             let bad = |detail| bad_amount(format!("/transfers/{index}/amount"))(detail);
-            let (ledger, scale) = ledgers.terms(&it.ledger);
+            let (ledger, scale) = ledgers.terms(&transfer.ledger);
             let leg = self.note.steps.len();
-            let from = Party::new(it.from.clone(), ledger);
-            let to = Party::new(it.to.clone(), ledger);
-            let amount = match it.amount {
+            let from = Party::new(transfer.from.clone(), ledger);
+            let to = Party::new(transfer.to.clone(), ledger);
+            let amount = match transfer.amount {
                 Quantity::Exactly(amount) => amount.units(scale).map_err(bad)?,
                 Quantity::Sweep if self.sweeps().any(|account| account == from.id) => {
-                    return Err(bad(format!("only one transfer from {} can be a sweep", it.from)));
+                    return Err(bad(format!("only one transfer from {} can be a sweep", transfer.from)));
                 }
                 Quantity::Sweep => {
                     self.sweeps.push(leg);
                     0
                 }
             };
-            self.note.steps.push(Step { effect, ledger, from, to, amount, code: it.code, leg: leg as u32, slot: 0 });
+            self.note.steps.push(Step {
+                effect,
+                ledger,
+                from,
+                to,
+                amount,
+                code: transfer.code,
+                leg: leg as u32,
+                slot: 0,
+            });
         }
         Ok(())
     }
@@ -254,20 +265,20 @@ impl Plan {
     /// Adds creations and conditions.
     fn add_accounts(&mut self, payment: &Payment, ledgers: &Ledgers) -> Result<(), Error> {
         let mut labels = BTreeSet::new();
-        for (index, it) in payment.create.iter().enumerate() {
-            let new = it.in_ledger(ledgers.terms(&it.ledger).0);
+        for (index, create) in payment.create.iter().enumerate() {
+            let new = create.in_ledger(ledgers.terms(&create.ledger).0);
             if self.creations.iter().any(|other| other.id == new.id) {
-                return Err(invalid(format_args!("/create/{index}"), format!("{} is created twice", it.account)));
+                return Err(invalid(format_args!("/create/{index}"), format!("{} is created twice", create.account)));
             }
             self.creations.push(new);
-            labels.extend(it.account.label(new.ledger));
+            labels.extend(create.account.label(new.ledger));
         }
         for (index, check) in payment.conditions.iter().enumerate() {
             self.conditions.push(condition(check, ledgers).map_err(bad_amount(format!("/conditions/{index}")))?);
             // So that a rejection can name the account.
             labels.extend(check.bound().and_then(|bound| bound.account.label(ledgers.terms(&bound.ledger).0)));
         }
-        labels.extend(payment.update.iter().filter_map(|it| it.account.label(ledgers.terms(&it.ledger).0)));
+        labels.extend(payment.update.iter().filter_map(|update| update.account.label(ledgers.terms(&update.ledger).0)));
         self.labels = labels.into_iter().collect::<Vec<_>>();
         Ok(())
     }
@@ -275,7 +286,8 @@ impl Plan {
     /// The SHA-256 of the request, with numbers instead of names, so that all spellings of it are the same.
     fn digest(&self, payment: &Payment, amounts: Option<&[Amount]>) -> [u8; 32] {
         let (tag, of, _) = parts(&self.note.kind);
-        let amounts: Option<Vec<(u128, u8)>> = amounts.map(|amounts| amounts.iter().map(|it| it.shortest()).collect());
+        let amounts: Option<Vec<(u128, u8)>> =
+            amounts.map(|amounts| amounts.iter().map(|amount| amount.shortest()).collect());
         let hold = seconds(payment.hold);
         let metadata: Vec<_> = payment.metadata.iter().collect();
         let Plan { creations, conditions, writes, .. } = self;
@@ -303,7 +315,7 @@ impl Plan {
         for field in rest.iter() {
             field.encode(&mut bytes);
         }
-        for updates in updates.iter() {
+        if let Some(updates) = updates {
             updates.encode(&mut bytes);
         }
         sha256(&bytes)
@@ -331,10 +343,12 @@ impl Plan {
         for step in note.steps.iter_mut().filter(|step| step.effect == Effect::Held) {
             step.slot = facts.slot;
         }
-        let doom =
+        let rejection =
             self.doom.or(self.reverse(&mut note.steps, &facts.slots)).or(self.sweep(&mut note.steps, &facts.swept)?);
+
+        // An impossible payment is still sent, so that its name gets a permanent outcome.
         let mut transaction = Transaction::default();
-        if let Some((reason, step)) = doom {
+        if let Some((reason, step)) = rejection {
             note.is_doomed = true;
             note.culprit = step.map(|step| step as u32);
             transaction.conditions.push(Condition::Never(reason));
@@ -343,9 +357,11 @@ impl Plan {
             let creations = self.creations.iter().copied().map(Operation::Create);
             let rest = self.writes.iter().chain(&self.updates).cloned();
             transaction.operations = creations.chain(moves).chain(rest).collect();
-            let exact = |it: &Condition| it.on_pending_debits().filter(|_| facts.bounds_pending_debits);
-            transaction.conditions =
-                self.conditions.iter().map(|it| exact(it).map_or_else(|| it.clone(), |it| it.1)).collect();
+            let to_send = |condition: &Condition| match condition.on_pending_debits() {
+                Some((_, exact)) if facts.bounds_pending_debits => exact,
+                _ => condition.clone(),
+            };
+            transaction.conditions = self.conditions.iter().map(to_send).collect();
             transaction.labels = self.labels.clone();
             let guards = if planted!(Bug::SweepUnguarded => false, else facts.guards_sweeps) {
                 self.guards(&note, &facts.swept)
@@ -369,32 +385,32 @@ impl Plan {
 
     /// Gives each step of a reversal its slot and amount.
     fn reverse(&self, steps: &mut [Step], slots: &[Slots]) -> Option<Doom> {
-        let mut doom = None;
+        let mut rejection = None;
         for (index, (step, slots)) in steps.iter_mut().zip(slots).enumerate() {
             let left = slots.cap.saturating_sub(slots.reversed);
             step.slot = slots.next;
             step.amount = if self.is_full_reversal { left } else { step.amount };
             if step.amount > left {
-                doom.get_or_insert((Reason::ExceedsReversible, Some(index)));
+                rejection.get_or_insert((Reason::ExceedsReversible, Some(index)));
             } else if step.amount > 0 && slots.count >= REVERSALS_LIMIT {
-                doom.get_or_insert((Reason::TooLarge, Some(index)));
+                rejection.get_or_insert((Reason::TooLarge, Some(index)));
             }
         }
         // A second full refund must not look like a success.
-        let is_spent = slots.iter().all(|it| it.reversed >= it.cap) && slots.iter().any(|it| it.cap > 0);
-        doom.or((self.is_full_reversal && is_spent).then_some((Reason::ExceedsReversible, None)))
+        let is_spent = slots.iter().all(|leg| leg.reversed >= leg.cap) && slots.iter().any(|leg| leg.cap > 0);
+        rejection.or((self.is_full_reversal && is_spent).then_some((Reason::ExceedsReversible, None)))
     }
 
     /// Gives each sweep its amount.
     fn sweep(&self, steps: &mut [Step], accounts: &[Option<Account>]) -> Result<Option<Doom>, Error> {
-        let mut doom = None;
+        let mut rejection = None;
         for (&index, account) in self.sweeps.iter().zip(accounts) {
             let Step { ref from, ledger, .. } = steps[index];
             let new = self.creations.iter().find(|new| new.id == from.id).map(|new| Account::from(*new));
             let Some(account) = account.or(new).filter(|account| account.ledger == ledger) else {
                 // The engine would not notice: a transfer of zero is not sent.
                 let reason = if account.is_some() { Reason::LedgerMismatch } else { Reason::NoSuchAccount };
-                doom.get_or_insert((reason, Some(index)));
+                rejection.get_or_insert((reason, Some(index)));
                 continue;
             };
             if !account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) {
@@ -412,12 +428,14 @@ impl Plan {
             let others = steps.iter().filter(takes).fold(held, |sum, step| sum.saturating_add(step.amount));
             steps[index].amount = account.credits_posted.saturating_sub(account.debits_posted).saturating_sub(others);
         }
-        Ok(doom)
+        Ok(rejection)
     }
 
-    /// For each sweep above zero, the condition that what it has read is still available. The account's rule is not enough: with a
-    /// limit, even a later one, or with force, two sweeps would both pay (hazard R17). Records lack conditions, so the index of the
-    /// blamed one must tell the step: each step between the sweeps gets one that always holds.
+    /// For each sweep above zero, a condition that the amount which it has read is still available. The account's rule
+    /// is not enough: with an overdraft limit or a forced debit, two concurrent sweeps would both pay.
+    ///
+    /// Records do not store conditions, so the index of a failed one must identify its step. Therefore each step
+    /// between the sweeps gets a condition that always holds.
     fn guards(&self, note: &Note, accounts: &[Option<Account>]) -> Vec<Condition> {
         const LEAST: Balance = Balance { negative: true, magnitude: u128::MAX };
         let mut guards = Vec::new();
@@ -430,18 +448,21 @@ impl Plan {
         guards
     }
 
-    /// Whether a record is that of this request, although an amount that depends on the state may differ (hazard H10). The
-    /// digest alone proves nothing, because anybody can put it into a note (hazards H28, R27).
+    /// Whether a record is that of this request, although an amount that depends on the state may differ. The
+    /// digest alone proves nothing, because anybody can put it into a note.
     pub(crate) fn is_answered_by(&self, stored: &Stored) -> bool {
         let Some(other) = &stored.note else { return false };
-        let is_same = |(index, (own, its)): (usize, (&Step, &Step))| {
+        let is_same = |(index, (own, recorded)): (usize, (&Step, &Step))| {
             let is_swept = planted!(Bug::SweepReplayConflicts => false, else self.sweeps.contains(&index));
             let is_free = is_swept || (self.is_full_reversal && own.is_derived());
-            let terms = |it: &Step| (it.effect, it.ledger, it.from.id, it.to.id, it.code, it.leg);
-            terms(own) == terms(its) && (is_free || own.amount == its.amount)
+            let identity = |step: &Step| (step.effect, step.ledger, step.from.id, step.to.id, step.code, step.leg);
+            identity(own) == identity(recorded) && (is_free || own.amount == recorded.amount)
         };
         let own = &self.note;
-        let updates = self.updates.iter().filter_map(|it| if let Operation::Update(it) = it { Some(it) } else { None });
+        let updates = self.updates.iter().filter_map(|operation| match operation {
+            Operation::Update(update) => Some(update),
+            _ => None,
+        });
         let has_updates = planted!(Bug::ForgedUpdateReplayed => true, else stored.updates().eq(updates));
         (own.digest, &own.kind, own.hold, &own.reference, &own.metadata, own.effective_at)
             == (other.digest, &other.kind, other.hold, &other.reference, &other.metadata, other.effective_at)

@@ -22,8 +22,8 @@ pub enum Question<'a> {
     Ledger(LedgerRef),
     /// Read the record of a name.
     Record(&'a TxnName),
-    /// Read the record of the payment's own name, which may belong to a far larger transaction. The payer keeps that record until
-    /// it ends or pauses, so a driver of many payments limits how many do this at once.
+    /// Read the record of the payment's own name, which may belong to a far larger transaction. The payer keeps that
+    /// record until it ends or pauses, so a driver of many payments limits how many do this at once.
     Rival(&'a TxnName),
     /// Read accounts.
     Accounts(Vec<AccountId>),

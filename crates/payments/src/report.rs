@@ -18,11 +18,12 @@ const UNNAMED: &str = "unnamed accounts";
 /// Asks for the sums of a ledger's accounts in a period.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReportRequest {
-    /// What the lines are.
+    /// How accounts are grouped into lines.
     pub by: By,
     /// Only the accounts with a matching name.
     pub pattern: Option<Pattern>,
-    /// Only the accounts of the chart's line with this label, or `unassigned`. All amounts then have the sign of that line.
+    /// Only the accounts of the chart's line with this label, or `unassigned`. All amounts then have the sign of that
+    /// line.
     pub line: Option<String>,
     /// The start of the period, inclusive; `None` for the beginning of the ledger.
     pub since: Option<Date>,
@@ -59,8 +60,8 @@ impl ReportRequest {
     /// Checks the request, and returns the rule for its lines.
     ///
     /// # Errors
-    /// [`Code::NoSuchChart`] if it needs a chart; [`Code::Invalid`] for an unknown line, a depth of 0, or a period that ends before
-    /// it begins.
+    /// [`Code::NoSuchChart`] if it needs a chart; [`Code::Invalid`] for an unknown line, a depth of 0, or a period that
+    /// ends before it begins.
     pub fn grouping(&self, chart: Option<&Chart>) -> Result<Grouping, Error> {
         let invalid = |detail: &str| Error::refused(Code::Invalid, detail);
         if self.since.zip(self.until).is_some_and(|(since, until)| since > until) {
@@ -78,13 +79,13 @@ impl ReportRequest {
             }
         };
         let index = |label: &str| {
-            let labels: Vec<_> = lines.iter().map(|it| it.label.as_str()).chain([UNASSIGNED]).collect();
-            let index = labels.iter().position(|it| *it == label).map(|index| index as u8);
+            let labels: Vec<_> = lines.iter().map(|line| line.label.as_str()).chain([UNASSIGNED]).collect();
+            let index = labels.iter().position(|known| *known == label).map(|index| index as u8);
             index
                 .ok_or_else(|| invalid(&format!("the chart has no such line; choose one of `{}`", labels.join("`, `"))))
         };
         let only = self.line.as_deref().map(index).transpose()?;
-        let chart = lines.iter().map(|it| it.selector.clone()).collect();
+        let chart = lines.iter().map(|line| line.selector.clone()).collect();
         Ok(Grouping { by: self.by, pattern: self.pattern.clone(), chart, only })
     }
 
@@ -95,7 +96,8 @@ impl ReportRequest {
     }
 }
 
-/// The amounts of a line or a total. Those of assets and expenses are debits less credits; all others are credits less debits.
+/// The amounts of a line or a total. Those of assets and expenses are debits less credits; all others are credits less
+/// debits.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Figures {
     /// The balance at the start of the period, if the report has balances.
@@ -123,13 +125,14 @@ pub struct ReportLine {
     pub figures: Figures,
 }
 
-/// The sums of a ledger in a period, at one moment in all groups. By chart, the closing amounts of assets, liabilities and equity
-/// are the balance sheet, and the changes of income and expenses are the income statement.
+/// The sums of a ledger in a period, at one moment in all groups. By chart, the closing amounts of assets, liabilities
+/// and equity are the balance sheet, and the changes of income and expenses are the income statement.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Report {
     /// The ledger.
     pub ledger: Ledger,
-    /// Whether no posting can join the period: it has ended or, by effective dates, is closed. A new chart still regroups it.
+    /// Whether no posting can join the period: it has ended or, by effective dates, is closed. A new chart still
+    /// regroups it.
     pub complete: bool,
     /// All lines of the chart in its order; other lines only if they have postings, and sorted.
     pub lines: Vec<ReportLine>,
@@ -152,9 +155,9 @@ impl Report {
     ) -> Report {
         let chart = chart.map_or(&[][..], Chart::lines);
         let is_by_chart = request.by == By::Chart;
-        let only = chart.iter().find(|it| Some(&it.label) == request.line.as_ref()).map(|it| it.kind);
-        // An account that is created later must not change a past report (hazard R8).
-        sums.retain(|_, it| !it.during.is_zero() || (request.balances && !it.before.is_zero()));
+        let only = chart.iter().find(|line| Some(&line.label) == request.line.as_ref()).map(|line| line.kind);
+        // An account that is created later must not change a past report.
+        sums.retain(|_, line| !line.during.is_zero() || (request.balances && !line.before.is_zero()));
         for (line, index) in chart.iter().zip(0u8..).filter(|_| is_by_chart) {
             if request.line.as_ref().is_none_or(|label| *label == line.label) {
                 sums.entry(LineKey::Chart(index)).or_default();
@@ -183,9 +186,9 @@ impl Report {
             figures(total, sign)
         };
         let kinds = AccountType::ALL.iter().map(|(kind, _)| *kind).filter(|_| is_by_chart);
-        let types = kinds.map(|kind| (kind, total(&|it| it == Some(kind), Some(kind)))).collect();
+        let types = kinds.map(|kind| (kind, total(&|other| other == Some(kind), Some(kind)))).collect();
         let earnings =
-            is_by_chart.then(|| total(&|it| matches!(it, Some(AccountType::Income | AccountType::Expense)), None));
+            is_by_chart.then(|| total(&|kind| matches!(kind, Some(AccountType::Income | AccountType::Expense)), None));
         let all = total(&|_| true, only);
         Report { ledger, complete, lines, types, earnings, all }
     }
@@ -201,7 +204,7 @@ impl Figures {
         };
         let mut both = before;
         both += during;
-        let [opening, closing] = [before, both].map(|it| balances.then(|| net(it)));
+        let [opening, closing] = [before, both].map(|turnover| balances.then(|| net(turnover)));
         Figures { opening, debits: sum(during.debits), credits: sum(during.credits), change: net(during), closing }
     }
 }
@@ -243,12 +246,12 @@ mod tests {
             line.before += Turnover { debits: a, credits: b };
             line.during += Turnover { debits: c, credits: d };
         }
-        let it = Report::of(Ledger { name: None, number: 1, scale: 0 }, request, Some(&chart()), sums, false);
-        let rows = it.lines.iter().map(|line| (&*line.label, line.figures));
-        let rows = rows.chain(it.types.iter().map(|(kind, figures)| (kind.name(), *figures)));
-        let rows = rows.chain(it.earnings.map(|figures| ("earnings", figures))).chain([("all", it.all)]);
+        let report = Report::of(Ledger { name: None, number: 1, scale: 0 }, request, Some(&chart()), sums, false);
+        let rows = report.lines.iter().map(|line| (&*line.label, line.figures));
+        let rows = rows.chain(report.types.iter().map(|(kind, figures)| (kind.name(), *figures)));
+        let rows = rows.chain(report.earnings.map(|figures| ("earnings", figures))).chain([("all", report.all)]);
         let show = |sum: Option<Sum>| sum.map_or("-".to_owned(), |sum| sum.to_string());
-        rows.map(|(label, it)| format!("{label} {} {} {}", show(it.opening), it.change, show(it.closing))).collect()
+        rows.map(|(label, row)| format!("{label} {} {} {}", show(row.opening), row.change, show(row.closing))).collect()
     }
 
     #[test]

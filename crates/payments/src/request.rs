@@ -13,7 +13,8 @@ use drachma_types::time::Date;
 use crate::amount::Amount;
 use crate::cursor::Cursor;
 
-/// Maximum number of transfers in a payment, and of its created accounts, its updates, its conditions and its writes, each.
+/// Maximum number of transfers in a payment, and of its created accounts, its updates, its conditions and its writes,
+/// each.
 pub const LEGS_LIMIT: usize = 100;
 /// Maximum size of a payment's metadata: the UTF-8 bytes of all keys and values.
 pub const METADATA_LIMIT: usize = 4096;
@@ -93,10 +94,12 @@ impl AccountRef {
     }
 }
 
-/// A name that says its home, such as `order-4711@978:customer:alice`: its outcome is recorded in the group of that account,
-/// wherever the account moves. Choose the payer. `ledger` is the ledger's number; a raw account ignores it.
+/// A name that has an explicit home, such as `order-4711@978:customer:alice`: its outcome is recorded in the group of
+/// that account, wherever the account moves. Choose the payer. `ledger` is the ledger's number; a raw account ignores
+/// it.
 ///
-/// The result is another name than `name`, and than `name` with another home. Use the same text to retry, look up and cancel.
+/// The result is another name than `name`, and than `name` with another home. Use the same text to retry, look up and
+/// cancel.
 ///
 /// # Errors
 /// If `name` has a home already, the result exceeds 255 bytes, or a raw account is not from 1 to 2^96 - 1.
@@ -206,7 +209,8 @@ impl Create {
     }
 }
 
-/// A change to an account. Needs the role `manager`. The transfers of the same payment are judged by the terms from before it.
+/// A change to an account. Needs the role `manager`. The transfers of the same payment are checked against the
+/// account's previous controls.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AccountUpdate {
     /// Its ledger.
@@ -218,8 +222,8 @@ pub struct AccountUpdate {
     /// How far its available amount may fall below zero; `None` keeps that. It may be below the present debt. Only with
     /// [`Rule::NoOverdraft`].
     pub overdraft_limit: Option<Amount>,
-    /// Pairs to set; an empty value deletes one. They are stored as keys, so they can be erased. All updates of a payment together
-    /// have the limits of its own metadata.
+    /// Pairs to set; an empty value deletes one. They are stored as keys, so they can be erased. All updates of a
+    /// payment together have the limits of its own metadata.
     pub metadata: BTreeMap<String, String>,
 }
 
@@ -259,8 +263,8 @@ pub struct Leg {
     pub amount: Quantity,
     /// Your own transfer type.
     pub code: u16,
-    /// Whether it passes even if `from` lacks the money or is frozen. Needs the role `forcer`. A payment forces all its transfers
-    /// from an account, or none, and no hold.
+    /// Whether it passes even if `from` lacks the money or is frozen. Needs the role `forcer`. A payment forces all its
+    /// transfers from an account, or none, and no hold.
     pub force: bool,
 }
 
@@ -429,13 +433,13 @@ pub struct Payment {
     pub conditions: Vec<Check>,
     /// Changes to keys.
     pub writes: Vec<Write>,
-    /// Your own text to search by, such as an invoice number. Need not be unique. A capture, release or reversal without one
-    /// gets that of the earlier payment.
+    /// Your own text to search by, such as an invoice number. Need not be unique. A capture, release or reversal
+    /// without one gets that of the earlier payment.
     pub reference: Option<String>,
     /// Your own data. It can never be changed or erased, so keep personal data out of it.
     pub metadata: BTreeMap<String, String>,
-    /// The date for which the transfers count, if that is not the date of posting. Needs the role `importer`. Not for holds,
-    /// captures and releases. It is at most a year ahead, and a reversal's is not before that of its payment.
+    /// The date for which the transfers count, if that is not the date of posting. Needs the role `importer`. Not for
+    /// holds, captures and releases. It is at most a year ahead, and a reversal's is not before that of its payment.
     pub effective_at: Option<Date>,
 }
 
@@ -454,7 +458,7 @@ impl Payment {
             .iter()
             .enumerate()
             .filter_map(|(index, check)| Some((&check.bound()?.ledger, "conditions", index)));
-        let updated = self.update.iter().enumerate().map(|(index, it)| (&it.ledger, "update", index));
+        let updated = self.update.iter().enumerate().map(|(index, update)| (&update.ledger, "update", index));
         transfers.chain(created).chain(updated).chain(bounds)
     }
 }

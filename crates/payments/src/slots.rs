@@ -1,4 +1,7 @@
-//! The slots of reversals. Each reversal of a transfer uses the id of the first free one, so it has seen all earlier ones (hazard H8).
+//! Keeps the reversals of a transfer from exceeding it, even if they are concurrent.
+//!
+//! Each transfer has a numbered sequence of derived ids, its *slots*. A reversal reads the used ones, and posts under
+//! the first free one. An id commits only once, so a reversal that commits has seen all earlier ones.
 
 use drachma_types::ids::{AccountId, TxnId};
 use drachma_types::model::{Outcome, Recorded, TxnName};
@@ -9,8 +12,8 @@ use crate::error::Error;
 use crate::note::{Step, reversal_id};
 use crate::question::UNKNOWN;
 
-/// Maximum number of reversals of one transfer. Each further one reads them all. Slots that raw clients have used for anything else
-/// do not count, or they could get a refund rejected.
+/// Maximum number of reversals of one transfer. Each further one reads them all. Slots that raw clients have used for
+/// anything else do not count, or they could get a refund rejected.
 pub const REVERSALS_LIMIT: u32 = 1000;
 /// The number of slots of each transfer in the first read, and the most in later ones.
 const SLOTS_AT_ONCE: (u32, u32) = (2, 128);
@@ -61,7 +64,9 @@ impl Slots {
         let amount = match used.transfer {
             _ if is_planted(Bug::CancelledSlotCounts) && used.outcome != Outcome::Committed => self.cap,
             _ if used.outcome != Outcome::Committed || used.state.is_some() => return,
-            Some(it) if (it.id, it.debit, it.credit) == (id, self.debit, self.credit) => it.amount,
+            Some(transfer) if (transfer.id, transfer.debit, transfer.credit) == (id, self.debit, self.credit) => {
+                transfer.amount
+            }
             // It may be a reversal. Paying back too little can be repaired, paying twice cannot.
             None if is_named => self.cap,
             _ => return,
@@ -72,7 +77,8 @@ impl Slots {
     }
 }
 
-/// Reads the slots of several transfers, each up to its first free one. A taken slot never changes, so this needs no snapshot.
+/// Reads the slots of several transfers, each up to its first free one. A taken slot never changes, so this needs no
+/// snapshot.
 pub(crate) struct SlotScan {
     /// The indexes of the transfers whose first free slot is not known yet.
     open: Vec<usize>,

@@ -35,7 +35,7 @@ pub fn preview(transaction: &Transaction, ledgers: &Ledgers) -> Vec<Line> {
     Record::of(transaction, undecided).map_or_else(Vec::new, |record| Stored::from(record).lines(ledgers))
 }
 
-/// A record, with its note if that is true.
+/// A record, with its note if that matches the record's operations.
 pub struct Stored {
     pub(crate) record: Record,
     pub(crate) note: Option<Note>,
@@ -43,14 +43,15 @@ pub struct Stored {
 
 impl From<Record> for Stored {
     fn from(record: Record) -> Stored {
-        let is_true = |note: &Note| {
-            let operations = record.operations.iter().map(|(_, it)| it);
-            let moves = operations.filter(|it| !matches!(it, Operation::Create(_) | Operation::Update(_)));
-            note.operations(&record.name).iter().map(|(_, it)| it).eq(moves)
+        let is_genuine = |note: &Note| {
+            let operations = record.operations.iter().map(|(_, operation)| operation);
+            let moves =
+                operations.filter(|operation| !matches!(operation, Operation::Create(_) | Operation::Update(_)));
+            note.operations(&record.name).iter().map(|(_, operation)| operation).eq(moves)
                 && note.steps.iter().all(|step| record.ledgers.contains(&step.ledger))
                 && !(note.is_doomed && record.decision.outcome == Outcome::Committed)
         };
-        Stored { note: from_slice(&record.note).ok().filter(is_true), record }
+        Stored { note: from_slice(&record.note).ok().filter(is_genuine), record }
     }
 }
 
@@ -60,11 +61,11 @@ impl Stored {
         &self.record.ledgers
     }
 
-    /// The transfer at which a search for a reference lists it, if it has that reference: the first one that it posts or holds. A
-    /// transaction has rows in several groups and pages, and must appear only once. `txn` is its identity.
+    /// The transfer at which a search for a reference lists it, if it has that reference: the first one that it posts
+    /// or holds. A transaction has rows in several groups and pages, and must appear only once. `txn` is its identity.
     pub fn listed_at(&self, txn: TxnId, reference: &str) -> Option<TransferId> {
-        let moves = |(_, it): &&(u32, Operation)| {
-            matches!(it, Operation::Transfer(_) | Operation::Post(_) | Operation::Pend(_))
+        let moves = |(_, operation): &&(u32, Operation)| {
+            matches!(operation, Operation::Transfer(_) | Operation::Post(_) | Operation::Pend(_))
         };
         let (index, operation) = self.record.operations.iter().find(moves)?;
         let id = operation.named().map_or_else(|| txn.posting(*index as usize), |own| own.id);
@@ -96,20 +97,23 @@ impl Stored {
         self.record
             .operations
             .iter()
-            .filter_map(|(_, it)| if let Operation::Create(new) = it { Some(new) } else { None })
+            .filter_map(|(_, operation)| if let Operation::Create(new) = operation { Some(new) } else { None })
     }
 
     pub(crate) fn updates(&self) -> impl Iterator<Item = &Update> {
-        self.record.operations.iter().filter_map(|(_, it)| if let Operation::Update(it) = it { Some(it) } else { None })
+        self.record.operations.iter().filter_map(|(_, operation)| match operation {
+            Operation::Update(update) => Some(update),
+            _ => None,
+        })
     }
 
     /// The updates that its `update` has asked for.
     fn changes(&self) -> impl Iterator<Item = &Update> {
-        self.updates().filter(|it| !it.only_forces() && it.closed_before.is_none())
+        self.updates().filter(|update| !update.only_forces() && update.closed_before.is_none())
     }
 
     fn forced(&self) -> Vec<AccountId> {
-        self.updates().filter(|it| it.forced).map(|it| it.account).collect()
+        self.updates().filter(|update| update.forced).map(|update| update.account).collect()
     }
 
     /// The step of the sweep that has found less than it had read, if that has rejected it.
@@ -127,16 +131,17 @@ impl Stored {
     pub(crate) fn subjects(&self) -> impl Iterator<Item = (u32, [AccountId; 2], u16)> {
         let steps = self.note.iter().flat_map(|note| &note.steps);
         let operations = self.record.operations.iter().filter_map(|(_, operation)| match operation {
-            Operation::Transfer(it) | Operation::Pend(Pend { transfer: it, .. }) => {
-                Some((it.ledger, [it.debit, it.credit], it.code))
+            Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => {
+                Some((transfer.ledger, [transfer.debit, transfer.credit], transfer.code))
             }
             Operation::Create(new) => Some((new.ledger, [new.id; 2], new.code)),
             _ => None,
         });
-        steps.map(|it| (it.ledger, [it.from.id, it.to.id], it.code)).chain(operations)
+        steps.map(|step| (step.ledger, [step.from.id, step.to.id], step.code)).chain(operations)
     }
 
-    /// Whether a filter selects what its receipt shows. The rows lack transfers of zero, and all transfers of a doomed payment.
+    /// Whether a filter selects what its receipt shows. The rows lack transfers of zero, and all transfers of a doomed
+    /// payment.
     pub(crate) fn matches(&self, filter: &ChangeFilter) -> bool {
         self.record.ledgers.iter().any(|ledger| filter.has(Some(*ledger), &[], None))
             || self.subjects().any(|(ledger, accounts, code)| filter.has(Some(ledger), &accounts, Some(code)))
@@ -192,11 +197,11 @@ impl Stored {
     fn updated(&self, ledgers: &Ledgers) -> Vec<AccountUpdate> {
         // Finding the names hashes every label.
         let Some(name_of) = self.changes().next().map(|_| self.names()) else { return Vec::new() };
-        let update = |it: &Update| {
-            let ledger = ledgers.by_number(it.ledger);
-            let frozen = it.frozen;
-            let overdraft_limit = it.overdraft_limit.map(|units| ledger.amount(units));
-            AccountUpdate { frozen, overdraft_limit, ..AccountUpdate::new((&ledger).into(), name_of(it.account)) }
+        let update = |raw: &Update| {
+            let ledger = ledgers.by_number(raw.ledger);
+            let frozen = raw.frozen;
+            let overdraft_limit = raw.overdraft_limit.map(|units| ledger.amount(units));
+            AccountUpdate { frozen, overdraft_limit, ..AccountUpdate::new((&ledger).into(), name_of(raw.account)) }
         };
         self.changes().map(update).collect()
     }
@@ -210,21 +215,32 @@ impl Stored {
         };
         if let Some(note) = &self.note {
             let names = |step: &Step| (step.from.id, step.from.name.clone(), step.to.name.clone());
-            return note.steps.iter().map(|it| line(it.effect, it.ledger, names(it), it.amount, it.code)).collect();
+            return note
+                .steps
+                .iter()
+                .map(|step| line(step.effect, step.ledger, names(step), step.amount, step.code))
+                .collect();
         }
         let name_of = self.names();
         let foreign = |(_, operation): &(u32, Operation)| {
-            let (effect, it) = match operation {
+            let (effect, moved) = match operation {
                 Operation::Transfer(transfer) => (Effect::Posted, transfer),
                 Operation::Pend(Pend { transfer, .. }) => (Effect::Held, transfer),
                 _ => return None,
             };
-            Some(line(effect, it.ledger, (it.debit, name_of(it.debit), name_of(it.credit)), it.amount, it.code))
+            Some(line(
+                effect,
+                moved.ledger,
+                (moved.debit, name_of(moved.debit), name_of(moved.credit)),
+                moved.amount,
+                moved.code,
+            ))
         };
         self.record.operations.iter().filter_map(foreign).collect()
     }
 
-    /// Translates the engine's blame into the terms of the request.
+    /// Finds the part of the request that has caused a rejection. The engine only names an account, a condition or an
+    /// operation.
     fn culprit(&self) -> Culprit {
         let Outcome::Rejected(reason) = self.record.decision.outcome else { return Culprit::default() };
         let blame = self.record.decision.blame;
@@ -238,9 +254,12 @@ impl Stored {
             Culprit { field: at("create", index), transfer: None, account }
         };
         let update = |id: AccountId| {
-            let index = self.changes().position(|it| it.account == id)?;
+            let index = self.changes().position(|change| change.account == id)?;
             Some(Culprit { field: at("update", index), transfer: None, account: Some(name_of(id)) })
         };
+
+        // Find the step at fault, or return early if the cause is not a transfer. The transaction's operations are its
+        // creations, its transfers, its writes and its updates, in this order.
         let swept = self.failed_sweep();
         let moving: Vec<usize> = note.operations(&self.record.name).into_iter().map(|(step, _)| step).collect();
         let step = match blame {
@@ -253,8 +272,8 @@ impl Stored {
                 Some(index) if index < moving.len() => Some(moving[index]),
                 // The updates follow the writes. The record has the former, but not the keys of metadata.
                 Some(own) => match self.record.operations.iter().rfind(|(before, _)| *before <= index) {
-                    Some((found, Operation::Update(it))) if *found == index => {
-                        return update(it.account).unwrap_or(unplaced);
+                    Some((found, Operation::Update(change))) if *found == index => {
+                        return update(change.account).unwrap_or(unplaced);
                     }
                     Some((_, Operation::Update(_))) => {
                         return Culprit { field: Some("/update".to_owned()), ..unplaced };
@@ -273,8 +292,8 @@ impl Stored {
                 let takes = |index: &usize| !matches!(note.steps[*index].effect, Effect::Captured | Effect::Released);
                 // Every freeze rejects a debit, but only some reject a credit.
                 let may_pass = |index: &usize| reason == Reason::Frozen && note.steps[*index].from.id != id;
-                let steps = moving.iter().copied().filter(|it| is_at_fault(&note.steps[*it]));
-                let step = steps.min_by_key(|it| (!takes(it), may_pass(it)));
+                let steps = moving.iter().copied().filter(|index| is_at_fault(&note.steps[*index]));
+                let step = steps.min_by_key(|index| (!takes(index), may_pass(index)));
                 match (step, self.creations().position(|new| new.id == id), update(id)) {
                     (None, Some(index), _) if reason != Reason::NoFloor => return creation(index),
                     (None, _, Some(culprit)) => return culprit,
@@ -282,6 +301,8 @@ impl Stored {
                 }
             }
         };
+
+        // The request lists its own steps under `transfers`, and the derived ones under `amounts`.
         let Some((index, step)) = step.and_then(|index| Some((index, note.steps.get(index)?))) else { return unplaced };
         let field = match index.checked_sub(note.steps.len() - note.own().len()) {
             Some(own) => at("transfers", own),

@@ -27,7 +27,7 @@ fn parse<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
 }
 
 fn ledgers(names: &[&str]) -> Ledgers {
-    let all = [("EUR", 978, 2), ("JPY", 392, 0)].into_iter().filter(|it| names.contains(&it.0));
+    let all = [("EUR", 978, 2), ("JPY", 392, 0)].into_iter().filter(|ledger| names.contains(&ledger.0));
     Ledgers(all.map(|(name, number, scale)| Ledger { name: Some(parse(name)), number, scale }).collect())
 }
 
@@ -64,7 +64,7 @@ fn reverse(of: &str, text: &str) -> Payment {
 }
 
 fn try_plan(name: &str, payment: &Payment, original: Option<&Stored>) -> Result<Plan, Error> {
-    let has_yen = payment.ledgers().any(|it| *it.0 == parse("JPY"));
+    let has_yen = payment.ledgers().any(|ledger| *ledger.0 == parse("JPY"));
     plan::check(&parse(name), payment)?;
     Plan::new(&parse(name), payment, &ledgers(if has_yen { &["EUR", "JPY"] } else { &["EUR"] }), original)
 }
@@ -108,11 +108,11 @@ fn shown(stored: Stored) -> String {
     match outcome {
         Outcome::Committed => transfers
             .iter()
-            .map(|it| format!("{:?} {} {} {}", it.effect, it.from, it.to, it.amount))
+            .map(|line| format!("{:?} {} {} {}", line.effect, line.from, line.to, line.amount))
             .collect::<Vec<_>>()
             .join(", "),
         Outcome::Rejected(reason) => {
-            let account = culprit.account.map(|it| it.to_string());
+            let account = culprit.account.map(|name| name.to_string());
             [Some(reason.to_string()), culprit.field, account].into_iter().flatten().collect::<Vec<_>>().join(" ")
         }
     }
@@ -127,7 +127,7 @@ fn account(name: &str, rule: Rule, balance: u128, held: u128) -> Option<model::A
 fn see(facts: &mut Facts, earlier: &Transaction) {
     let transaction = Some(TxnId { id: earlier.id, first: AccountId::name_home(ShardId(0)) });
     for transfer in earlier.transfers() {
-        let slots = facts.slots.iter_mut().find(|it| it.id(it.next) == transfer.into()).unwrap();
+        let slots = facts.slots.iter_mut().find(|leg| leg.id(leg.next) == transfer.into()).unwrap();
         let record = Record::of(earlier, Decision::of(None, Date(7))).unwrap();
         assert!(slots.next == 0 || record.earlier_reversals().contains(&slots.id(slots.next - 1)));
         slots.take(&Recorded { transaction, ..used(Outcome::Committed, Some(*transfer)) });
@@ -141,7 +141,7 @@ fn used(outcome: Outcome, transfer: Option<Transfer>) -> Recorded {
 
 fn refusal<T>(result: Result<T, Error>) -> String {
     match result.err() {
-        Some(Error::Refused(it)) => format!("{} {}", it.code.name(), it.field.unwrap_or_default()),
+        Some(Error::Refused(refusal)) => format!("{} {}", refusal.code.name(), refusal.field.unwrap_or_default()),
         other => panic!("{other:?}"),
     }
 }
@@ -174,12 +174,12 @@ const AMOUNTS: [(&str, u8, Option<u128>); 21] = [
 #[test]
 fn no_amount_is_guessed_or_rounded() {
     for (text, scale, units) in AMOUNTS {
-        assert_eq!(text.parse().and_then(|it: Amount| it.units(scale)).ok(), units, "{text}");
+        assert_eq!(text.parse().and_then(|amount: Amount| amount.units(scale)).ok(), units, "{text}");
         for units in units.iter() {
             assert_eq!(parse::<Amount>(&Amount::of(*units, scale).to_string()).units(scale), Ok(*units))
         }
     }
-    assert_eq!([parse::<Amount>("-0.50"), parse("-0.00")].map(|it| it.to_string()), ["-0.50", "0.00"]);
+    assert_eq!([parse::<Amount>("-0.50"), parse("-0.00")].map(|amount| amount.to_string()), ["-0.50", "0.00"]);
     let shown = [(0, 0), (10, 0), (5, 3), (1205, 2), (u128::MAX, 38)]
         .map(|(units, scale)| Amount::of(units, scale).to_string());
     assert_eq!(shown, ["0", "10", "0.005", "12.05", "3.40282366920938463463374607431768211455"]);
@@ -249,23 +249,23 @@ fn every_spelling_is_a_replay_and_every_other_change_a_conflict() {
         change(&mut payment);
         plan("a", &payment, None).is_answered_by(&first)
     };
-    assert!(is_replay(&|it| it.transfers[0].amount = parse::<Amount>("20.0").into()));
-    assert!(is_replay(&|it| it.transfers[0] = Leg::parse("978", "alice", "bob", "2000").unwrap()));
+    assert!(is_replay(&|payment| payment.transfers[0].amount = parse::<Amount>("20.0").into()));
+    assert!(is_replay(&|payment| payment.transfers[0] = Leg::parse("978", "alice", "bob", "2000").unwrap()));
     let changes: [&dyn Fn(&mut Payment); 12] = [
-        &|it| it.transfers.swap(0, 2),
-        &|it| it.transfers[0].amount = parse::<Amount>("20.01").into(),
-        &|it| it.transfers[0].amount = Quantity::Sweep,
-        &|it| it.transfers[1].to = parse("7"),
-        &|it| it.transfers[3].code = 1,
-        &|it| it.create[0].history = false,
-        &|it| drop(it.conditions.pop()),
-        &|it| drop(it.writes.pop()),
-        &|it| it.reference = None,
-        &|it| it.metadata.clear(),
-        &|it| it.effective_at = None,
-        &|it| {
-            it.effective_at = None;
-            it.hold = Some(Hold::Forever);
+        &|payment| payment.transfers.swap(0, 2),
+        &|payment| payment.transfers[0].amount = parse::<Amount>("20.01").into(),
+        &|payment| payment.transfers[0].amount = Quantity::Sweep,
+        &|payment| payment.transfers[1].to = parse("7"),
+        &|payment| payment.transfers[3].code = 1,
+        &|payment| payment.create[0].history = false,
+        &|payment| drop(payment.conditions.pop()),
+        &|payment| drop(payment.writes.pop()),
+        &|payment| payment.reference = None,
+        &|payment| payment.metadata.clear(),
+        &|payment| payment.effective_at = None,
+        &|payment| {
+            payment.effective_at = None;
+            payment.hold = Some(Hold::Forever);
         },
     ];
     for (index, change) in changes.into_iter().enumerate() {
@@ -331,7 +331,7 @@ fn a_capture_ends_every_transfer_of_a_hold() {
         "Captured alice bob 15.00, Captured alice fees 1.00, Captured alice tip 0.00"
     );
     let partial = end(&capture("h", "12.00 0.00 0.00")).record.operations;
-    let ids: Vec<_> = held.record.operations.iter().map(|(_, it)| it.named().unwrap().id).collect();
+    let ids: Vec<_> = held.record.operations.iter().map(|(_, operation)| operation.named().unwrap().id).collect();
     assert!(matches!(&partial[..], [(_, Operation::Post(post)), (_, Operation::Void(void))]
         if (post.pending, post.amount, void.pending) == (ids[0], Some(1200), ids[1])));
     assert_eq!(shown(end(&capture("h", "1.00 1.00 1.00"))), "exceeds_pending_amount /amounts/2");
@@ -351,8 +351,8 @@ fn reversals_share_slots_and_never_exceed_their_payment() {
         made("p", &Payment { reference: Some("inv-88".to_owned()), ..pay("alice bob 20.00, alice fees 0.20") }, None);
     let after = |name, amounts, earlier: &[&Transaction]| {
         sent(&plan(name, &reverse("p", amounts), Some(&paid)), |facts| {
-            for it in earlier.iter() {
-                see(facts, it);
+            for reversal in earlier.iter() {
+                see(facts, reversal);
             }
         })
     };
@@ -473,7 +473,9 @@ fn the_vectors_are_current() {
     let alice = AccountUpdate {
         frozen: Some(model::Freeze::Debits),
         overdraft_limit: Some(parse("500.00")),
-        metadata: BTreeMap::from([("address", ""), ("tier", "gold")].map(|(key, it)| (key.to_owned(), it.to_owned()))),
+        metadata: BTreeMap::from(
+            [("address", ""), ("tier", "gold")].map(|(key, value)| (key.to_owned(), value.to_owned())),
+        ),
         ..AccountUpdate::new(parse("EUR"), parse("alice"))
     };
     let forced = |text: &str| Payment::of(legs(text).into_iter().map(|leg| Leg { force: true, ..leg }));
@@ -514,7 +516,10 @@ fn the_vectors_are_current() {
         records.insert(name, stored(&transaction));
         earlier = earlier.or((name == "part").then_some(transaction));
     }
-    let amount = |(text, scale, units): (&str, u8, Option<u128>)| json!({ "text": text, "scale": scale, "units": units.map(|it| it.to_string()) });
+    let amount = |(text, scale, units): (&str, u8, Option<u128>)| {
+        let units = units.map(|units| units.to_string());
+        json!({ "text": text, "scale": scale, "units": units })
+    };
     let text = format!("{:#}\n", json!({ "amounts": AMOUNTS.map(amount), "transactions": transactions }));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/named-vectors.json");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {

@@ -1,4 +1,4 @@
-//! The updates of a payment: the terms and metadata that it changes, and the accounts whose debits it forces.
+//! The updates of a payment: the controls and metadata that it changes, and the accounts whose debits it forces.
 
 use std::collections::BTreeMap;
 
@@ -35,18 +35,18 @@ pub(crate) fn check(payment: &Payment) -> Result<(), Error> {
     Ok(())
 }
 
-/// The operations for a payment that has passed [`check`], and has these steps: an `Update` for each entry of its `update`, in order;
-/// one for each other forced payer; and the writes of metadata.
+/// The operations for a payment that has passed [`check`], and has these steps: an `Update` for each entry of its
+/// `update`, in order; one for each other forced payer; and the writes of metadata.
 pub(crate) fn operations(payment: &Payment, steps: &[Step], ledgers: &Ledgers) -> Result<Vec<Operation>, Error> {
     let mut updates = Vec::<Update>::new();
     let mut writes = Vec::new();
-    for (index, it) in payment.update.iter().enumerate() {
-        let (ledger, scale) = ledgers.terms(&it.ledger);
-        let account = it.account.id(ledger);
+    for (index, request) in payment.update.iter().enumerate() {
+        let (ledger, scale) = ledgers.terms(&request.ledger);
+        let account = request.account.id(ledger);
         if updates.iter().any(|other| other.account == account) {
-            return Err(invalid(format_args!("/update/{index}"), format!("{} is updated twice", it.account)));
+            return Err(invalid(format_args!("/update/{index}"), format!("{} is updated twice", request.account)));
         }
-        let overdraft_limit = it.overdraft_limit.map(|limit| {
+        let overdraft_limit = request.overdraft_limit.map(|limit| {
             if limit.is_negative() {
                 Err(format!("{limit} is negative; a limit is how far the balance may fall below zero"))
             } else {
@@ -56,9 +56,9 @@ pub(crate) fn operations(payment: &Payment, steps: &[Step], ledgers: &Ledgers) -
         let overdraft_limit = overdraft_limit.transpose().map_err(|detail| {
             Error::refused(Code::InvalidAmount, detail).at(format_args!("/update/{index}/overdraft_limit"))
         })?;
-        let metadata = !it.metadata.is_empty();
-        updates.push(Update { overdraft_limit, frozen: it.frozen, metadata, ..Update::of(account, ledger) });
-        writes.extend(it.metadata.iter().map(|(name, text)| {
+        let metadata = !request.metadata.is_empty();
+        updates.push(Update { overdraft_limit, frozen: request.frozen, metadata, ..Update::of(account, ledger) });
+        writes.extend(request.metadata.iter().map(|(name, text)| {
             let key = Key::of_account(ledger, account, name).expect("its length is checked");
             let value = Value::new(text.clone()).expect("its length is checked");
             if text.is_empty() { Operation::Delete(key) } else { Operation::Put(Put { key, value }) }
@@ -70,12 +70,12 @@ pub(crate) fn operations(payment: &Payment, steps: &[Step], ledgers: &Ledgers) -
     Ok(updates.into_iter().map(Operation::Update).chain(writes).collect())
 }
 
-/// Marks the payers of forced transfers. The exemption covers the account, so no unforced transfer may leave it (hazard R26). A
+/// Marks the payers of forced transfers. The exemption covers the account, so no unforced transfer may leave it. A
 /// capture may: its money was reserved before.
 fn force(payment: &Payment, steps: &[Step], updates: &mut Vec<Update>) -> Result<(), Error> {
     let (derived, own) = steps.split_at(steps.len() - payment.transfers.len());
     let reversed = derived.iter().filter(|step| step.effect == Effect::Reversed);
-    let mut payers: BTreeMap<_, _> = reversed.map(|step| (step.from.id, false)).into_iter().collect();
+    let mut payers: BTreeMap<_, _> = reversed.map(|step| (step.from.id, false)).collect();
     for (index, (leg, step)) in payment.transfers.iter().zip(own).enumerate() {
         if *payers.entry(step.from.id).or_insert(leg.force) != leg.force {
             let detail = format!("force all transfers from {} or none; a reversal is never forced", leg.from);

@@ -26,7 +26,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// An amount of so many smallest units.
+    /// An amount, given in this ledger's smallest units.
     pub fn amount(&self, units: u128) -> Amount {
         Amount::of(units, self.scale)
     }
@@ -59,7 +59,9 @@ impl Ledgers {
     /// The number of a ledger in a request, and the scale of the amounts there.
     pub(crate) fn terms(&self, wanted: &LedgerRef) -> (u32, u8) {
         match wanted {
-            LedgerRef::Name(_) => self.find(wanted).map(|it| (it.number, it.scale)).expect("resolved before planning"),
+            LedgerRef::Name(_) => {
+                self.find(wanted).map(|ledger| (ledger.number, ledger.scale)).expect("resolved before planning")
+            }
             LedgerRef::Number(number) => (*number, 0),
         }
     }
@@ -169,9 +171,9 @@ pub struct TermsChange {
     pub transaction: Option<TxnName>,
     /// The user who sent it. Only the ledger's managers, and users who may read everything, get it.
     pub by: Option<UserName>,
-    /// The terms before it.
+    /// The controls before it.
     pub before: Terms,
-    /// The terms after it. They may be the same.
+    /// The controls after it. They may be the same.
     pub after: Terms,
     /// Whether it has set or deleted metadata. The pairs are not recorded, so that they can be erased.
     pub metadata_changed: bool,
@@ -181,7 +183,7 @@ impl TermsChange {
     /// A raw update with the name of its transaction, in the scale of its ledger.
     pub fn of(ledger: &Ledger, raw: UpdatedAt, transaction: Option<TxnName>) -> TermsChange {
         let UpdatedAt { updated, at, by, .. } = raw;
-        let [before, after] = [updated.before, updated.after].map(|terms| Terms::of(ledger, terms));
+        let [before, after] = [updated.before, updated.after].map(|controls| Terms::of(ledger, controls));
         TermsChange { at, transaction, by, before, after, metadata_changed: updated.metadata }
     }
 }
@@ -206,7 +208,8 @@ pub enum Kind {
     Release(TxnName),
     /// A reversal of this payment.
     Reversal(TxnName),
-    /// A cancelled name, or a transaction that does not follow the rules of named payments. Only its operations are shown.
+    /// A cancelled name, or a transaction that does not follow the rules of named payments. Only its operations are
+    /// shown.
     Other,
 }
 
@@ -247,7 +250,8 @@ pub struct Line {
 /// The cause of a rejection, as far as it is known.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Culprit {
-    /// The part of the request as a JSON pointer: `/transfers/1`, `/amounts/0`, `/create/0`, `/update/0`, `/conditions/2` or `/writes/0`.
+    /// The part of the request as a JSON pointer: `/transfers/1`, `/amounts/0`, `/create/0`, `/update/0`,
+    /// `/conditions/2` or `/writes/0`.
     pub field: Option<String>,
     /// The index in [`Receipt::transfers`].
     pub transfer: Option<usize>,
@@ -264,7 +268,8 @@ pub struct Receipt {
     pub outcome: Outcome,
     /// The date of the outcome.
     pub at: Date,
-    /// Whether the outcome existed before the attempt that was answered. The first answer that a caller gets may be a replay.
+    /// Whether the outcome existed before the attempt that was answered. The first answer that a caller gets may be a
+    /// replay.
     pub replayed: bool,
     /// What it is.
     pub kind: Kind,
@@ -306,8 +311,8 @@ pub struct Details {
     pub hold: Option<HoldState>,
     /// For each transfer: the captured amount, if it was held.
     pub captured: Vec<Option<Amount>>,
-    /// For each transfer: the amount reversed so far, if it can be reversed. It may be too low if the user loses the right to
-    /// read the ledger during the lookup.
+    /// For each transfer: the amount reversed so far, if it can be reversed. It may be too low if the user loses the
+    /// right to read the ledger during the lookup.
     pub reversed: Vec<Option<Amount>>,
     /// Its committed reversals that the user may see, oldest first.
     pub reversals: Vec<TxnName>,
@@ -354,7 +359,7 @@ pub struct Transactions {
     pub searched_to: Option<Date>,
 }
 
-/// What identifies a named transaction to its sender.
+/// The parts of a named transaction that statements, holds and events show.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Title {
     /// Its name.
@@ -420,11 +425,13 @@ pub struct Statement {
     pub opening: Amount,
     /// The balance at its end. Unless the statement is complete, later pages may show another one.
     pub closing: Amount,
-    /// Whether the period has ended and nothing in it is in doubt, so that it never changes. By effective dates, it must be closed.
+    /// Whether the period has ended and nothing in it is in doubt, so that it never changes. By effective dates, it
+    /// must be closed.
     pub complete: bool,
     /// The entries.
     pub page: Page<Entry>,
-    /// In the first page: the account's updates in the period, by their own dates. Their cursor is for the list of updates.
+    /// In the first page: the account's updates in the period, by their own dates. Their cursor is for the list of
+    /// updates.
     pub updates: Page<TermsChange>,
 }
 
@@ -456,13 +463,13 @@ impl TrialBalance {
     /// Raw sums, in the scale of their ledger.
     pub fn of(ledger: Ledger, found: &cut::TrialBalance) -> TrialBalance {
         let sum = |units| Sum { units, scale: ledger.scale, is_negative: false };
-        let sums = |it: &cut::CodeTotals| Sums {
-            accounts: it.accounts,
-            debits: sum(it.debits),
-            credits: sum(it.credits),
-            balance: Sum { is_negative: it.credits < it.debits, ..sum(it.credits.abs_diff(it.debits)) },
+        let sums = |totals: &cut::CodeTotals| Sums {
+            accounts: totals.accounts,
+            debits: sum(totals.debits),
+            credits: sum(totals.credits),
+            balance: Sum { is_negative: totals.credits < totals.debits, ..sum(totals.credits.abs_diff(totals.debits)) },
         };
-        let codes = found.codes.iter().map(|it| (it.code, sums(it))).collect();
+        let codes = found.codes.iter().map(|totals| (totals.code, sums(totals))).collect();
         let total = sums(&found.total());
         TrialBalance { ledger, codes, total }
     }

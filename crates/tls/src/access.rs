@@ -41,7 +41,7 @@ pub struct Access {
     revoked: BTreeSet<String>,
     // Those that are written in the entry of a user.
     revoked_of_users: Vec<(UserName, Serial)>,
-    // The users that say their `max_amount`, even if that is `unlimited`.
+    // The users that have a `max_amount`, even if it is `unlimited`.
     bounded: BTreeSet<UserName>,
     ledger_numbers: BTreeMap<String, u32>,
 }
@@ -96,6 +96,7 @@ impl fmt::Display for Serial {
     }
 }
 
+/// The tables of `access.toml`, before they are checked.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Written {
@@ -221,12 +222,13 @@ impl Access {
         let grant = Grant::new(name.clone(), &roles, ledgers, keys)
             .and_then(|grant| grant.with_names(user.names.clone()))
             .map_err(|form| wrong(format!("the rights of {name}: expected {form}")))?
-            .with_max_amount(user.max_amount.as_ref().map(max_amount).transpose()?.and_then(|it| it.0));
+            .with_max_amount(user.max_amount.as_ref().map(max_amount).transpose()?.and_then(|amount| amount.0));
         self.bounded.extend(user.max_amount.is_some().then(|| name.clone()));
         let certified = match &user.certificate {
             Some(other) => self.other_name(other)?,
             None => self.domain.user(&name),
         };
+
         for written in user.revoked.iter().flat_map(Spanned::get_ref) {
             self.revoked_of_users.push((name.clone(), Serial(serial(written)?)));
         }
@@ -235,6 +237,7 @@ impl Access {
         if self.users.insert(name.clone(), gaps.map(|(key, list)| Gap::new(text, user, key, list.as_ref()))).is_some() {
             return Err(wrong(format!("{name} is defined twice")));
         }
+
         for written in user.tokens.iter().flat_map(Spanned::get_ref) {
             // Not quoted, because it may be the token itself.
             let hash = written.get_ref().parse().map_err(|form| (written.span(), format!("expected {form}")))?;
@@ -314,7 +317,8 @@ impl Access {
         self.revoked_of_users.iter().filter(move |(user, _)| !next.has(user)).map(|(_, serial)| serial.clone())
     }
 
-    /// Describes a bound that its user could get around. Parsing allows it, so that no node fails to start because of it.
+    /// Describes a bound that its user could get around. Parsing allows it, so that no node fails to start because of
+    /// it.
     pub(crate) fn ineffective_bound(&self) -> Option<String> {
         self.grants.values().find_map(ineffective_bound)
     }
@@ -355,7 +359,8 @@ impl Access {
         Some(self.users.get(user)?[0].fill(text, token))
     }
 
-    /// The `text` that this was parsed from, with a revoked certificate of a node or user; `None` if the user is not listed.
+    /// The `text` that this was parsed from, with a revoked certificate of a node or user; `None` if the user is not
+    /// listed.
     pub(crate) fn with_revoked(&self, text: &str, owner: &UserName, serial: &Serial) -> Option<String> {
         match owner.as_str().parse::<NodeId>() {
             Ok(node) => Some(format!("{text}\n[[node]]\nid = \"{node}\"\nrevoked = [\"{serial}\"]\n")),
@@ -365,20 +370,22 @@ impl Access {
 
     /// The `text` that this was parsed from, without a token.
     pub(crate) fn without_token(&self, text: &str, token: TokenHash) -> String {
-        let Some((_, place)) = self.tokens.get(&token) else { return text.to_owned() };
-        let rest = &text[place.end..];
-        text[..place.start].to_owned()
-            + rest.trim_start().strip_prefix(',').map_or(rest, |it| it.trim_start_matches(' '))
+        let Some((_, span)) = self.tokens.get(&token) else { return text.to_owned() };
+        let rest = &text[span.end..];
+        text[..span.start].to_owned()
+            + rest.trim_start().strip_prefix(',').map_or(rest, |after_comma| after_comma.trim_start_matches(' '))
     }
 
     /// Two posters that have no ledger in common, but may use the same names. Each could use up or cancel the other's.
     pub fn shared_names(&self) -> Option<[&UserName; 2]> {
         fn overlap<T: PartialEq>(left: Option<&[T]>, right: Option<&[T]>) -> bool {
             let is_empty = left.is_some_and(<[T]>::is_empty) || right.is_some_and(<[T]>::is_empty);
-            !is_empty && left.zip(right).is_none_or(|(left, right)| left.iter().any(|it| right.contains(it)))
+            !is_empty && left.zip(right).is_none_or(|(left, right)| left.iter().any(|item| right.contains(item)))
         }
         let tenants = || {
-            self.grants.values().filter(|it| it.has(UserRole::Poster) && it.ledgers().is_some_and(|it| !it.is_empty()))
+            self.grants.values().filter(|grant| {
+                grant.has(UserRole::Poster) && grant.ledgers().is_some_and(|ledgers| !ledgers.is_empty())
+            })
         };
         let mut pairs = tenants().flat_map(|left| tenants().map(move |right| (left, right)));
         let (left, right) = pairs
@@ -388,7 +395,7 @@ impl Access {
 
     /// The posters without `max_amount`. Each can fill up the totals of an account, by paying a huge amount to and fro.
     pub fn unbounded_posters(&self) -> BTreeSet<&UserName> {
-        let posters = self.grants.values().filter(|it| it.has(UserRole::Poster)).filter_map(Grant::user);
+        let posters = self.grants.values().filter(|grant| grant.has(UserRole::Poster)).filter_map(Grant::user);
         posters.filter(|user| !self.bounded.contains(user)).collect()
     }
 

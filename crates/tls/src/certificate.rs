@@ -89,8 +89,8 @@ impl Certificate {
         self.expires - WARNING.min((self.expires - self.begins) / 4)
     }
 
-    /// This certificate, its issuer among `others`, and so on up to the root. Of several certificates of one issuer, the one
-    /// that lasts longest counts.
+    /// This certificate, its issuer among `others`, and so on up to the root. Of several certificates of one issuer,
+    /// the one that lasts longest counts.
     pub fn path<'a>(&'a self, others: impl Iterator<Item = &'a Certificate> + Clone) -> Vec<&'a Certificate> {
         let mut path = vec![self];
         while let Some(last) = path.last().filter(|last| !last.is_root()) {

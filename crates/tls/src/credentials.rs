@@ -37,7 +37,7 @@ pub struct Credentials {
     configs: Configs,
 }
 
-/// What the other side of a connection has proven in the handshake.
+/// The identity that the other side of a connection has proven in the handshake.
 #[derive(Clone, Debug)]
 pub struct Proof {
     /// The DNS names in its certificate.
@@ -134,10 +134,14 @@ impl Credentials {
         self.in_use().map(|certificate| certificate.expires).min().unwrap_or(0)
     }
 
-    /// The seconds left of the most urgent certificate in use that is [due](Certificate::due), if any; 0 if it has expired.
+    /// The seconds left of the most urgent certificate in use that is [due](Certificate::due), if any; 0 if it has
+    /// expired.
     pub fn due(&self) -> Option<u64> {
         let now = now();
-        self.in_use().filter(|it| it.due() <= now).map(|it| u64::try_from(it.expires - now).unwrap_or(0)).min()
+        self.in_use()
+            .filter(|certificate| certificate.due() <= now)
+            .map(|certificate| u64::try_from(certificate.expires - now).unwrap_or(0))
+            .min()
     }
 
     /// Checks that a node can change over from `old` to these credentials while its peers still have files like `old`.
@@ -149,7 +153,7 @@ impl Credentials {
             return Ok(());
         }
         Err("it changes the CA in one step, which would cut this node off from its peers: put the previous file back, \
-             and follow \"Replacing the CA\" in docs/guides/security.md"
+             and follow \"Replacing the CA\" in docs/operations/security.md"
             .to_owned())
     }
 
@@ -173,11 +177,18 @@ impl Credentials {
         let mut chain = chain.iter().map(Certificate::parse).collect::<Result<Vec<_>, _>>().ok()?.into_iter();
         let own = chain.next()?;
         let due = own.due();
-        let Certificate { names, serial, begins, expires, issuer, .. } = own;
+        let Certificate { names, serial, begins: not_before, expires, issuer, .. } = own;
         let issuers: Vec<_> =
             chain.filter(|other| !other.is_root()).map(|other| other.issuer).chain([issuer]).collect();
         let signers = self.authorities.iter().filter(|authority| issuers.contains(&authority.subject));
-        Some(Proof { names, serial, begins, expires, due, authorities: signers.map(Certificate::key_hash).collect() })
+        Some(Proof {
+            names,
+            serial,
+            begins: not_before,
+            expires,
+            due,
+            authorities: signers.map(Certificate::key_hash).collect(),
+        })
     }
 
     /// Whether the CA behind a proof, which may be from an earlier version of the file, is still trusted.
@@ -219,21 +230,26 @@ impl Configs {
         authorities.iter().try_for_each(|authority| roots.add(authority.der.clone()))?;
         let roots = Arc::new(roots);
 
-        let of_servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
+        let server_verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
         let mut client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
-            .with_webpki_verifier(of_servers.clone())
+            .with_webpki_verifier(server_verifier.clone())
             .with_client_cert_resolver(own.clone());
         client.resumption = Resumption::disabled();
 
-        let of_clients = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()?;
-        let of_clients = Arc::new(ShortChains(of_clients));
+        let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()?;
+        let client_verifier = Arc::new(ShortChains(client_verifier));
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(of_clients.clone())
+            .with_client_cert_verifier(client_verifier.clone())
             .with_cert_resolver(own);
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        Ok(Configs { client: Arc::new(client), server: Arc::new(server), of_clients, of_servers })
+        Ok(Configs {
+            client: Arc::new(client),
+            server: Arc::new(server),
+            of_clients: client_verifier,
+            of_servers: server_verifier,
+        })
     }
 }

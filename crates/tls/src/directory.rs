@@ -25,7 +25,7 @@ pub const JOIN_DAYS: u16 = 3;
 pub const USER_DAYS: u16 = 365;
 
 const ACCESS_HEADER: &str = "\
-# The users of this cluster; see docs/guides/security.md. Once it exists, only `drachma access` changes them.
+# The users of this cluster; see docs/operations/security.md. Once it exists, only `drachma access` changes them.
 ";
 
 /// The TLS files of a cluster. A node needs only its own identity file, and `access.toml` until the cluster exists.
@@ -82,14 +82,16 @@ impl Directory {
         self.path.join("access.toml")
     }
 
-    /// The file with the access list as this machine last saw it. It also shows that the cluster exists, while that is down.
+    /// The file with the access list as this machine last saw it. It also shows that the cluster exists, while that is
+    /// down.
     pub fn last_list(&self) -> PathBuf {
         self.path.join("access.last")
     }
 
     /// Writes [that file](Directory::last_list), if it can.
     pub fn remember(&self, list: &str) {
-        // The directory may be missing or read-only. Such a machine has no access.toml that a command could edit by mistake.
+        // The directory may be missing or read-only. Such a machine has no access.toml that a command could edit by
+        // mistake.
         let _ = files::write(&self.last_list(), list);
     }
 
@@ -105,8 +107,8 @@ impl Directory {
         self.path.join("ca.key")
     }
 
-    /// Creates the files that a cluster of these nodes lacks, and returns their paths. Never replaces one. `users` is the
-    /// text of a new `access.toml`; by default it has only the owner.
+    /// Creates the files that a cluster of these nodes lacks, and returns their paths. Never replaces one. `users` is
+    /// the text of a new `access.toml`; by default it has only the owner.
     ///
     /// # Errors
     /// If a node's file is missing and the CA's key is elsewhere, or a file operation fails.
@@ -117,8 +119,8 @@ impl Directory {
         let mut created = Vec::new();
         let missing: Vec<NodeId> = nodes.iter().copied().filter(|node| !self.identity(node).exists()).collect();
         // A second CA would split the cluster.
-        let signs = [self.authority_key(), self.identity("ca"), self.owner()];
-        if missing.len() == nodes.len() && !signs.iter().any(|file| file.exists()) {
+        let ca_files = [self.authority_key(), self.identity("ca"), self.owner()];
+        if missing.len() == nodes.len() && !ca_files.iter().any(|file| file.exists()) {
             let authority = Authority::generate().map_err(|error| FileError::new(&self.path, error))?;
             created.push(save(self.authority_key(), Ok(authority.key()))?);
             created.push(save(self.identity("ca"), Ok(authority.certificates().to_owned()))?);
@@ -158,7 +160,8 @@ impl Directory {
         self.issue_user(access, &user.name, days)
     }
 
-    /// Creates the owner's token and its file, unless the file exists, the owner was removed, or the cluster exists already.
+    /// Creates the owner's token and its file, unless the file exists, the owner was removed, or the cluster exists
+    /// already.
     ///
     /// # Errors
     /// If a file operation fails.
@@ -173,7 +176,8 @@ impl Directory {
         files::write(&self.owner_token(), &format!("{}\n", token.as_str()))
     }
 
-    /// Replaces the identity file of a user in `access`. The old certificate stays valid until it expires or is revoked.
+    /// Replaces the identity file of a user in `access`. The old certificate stays valid until it expires or is
+    /// revoked.
     ///
     /// # Errors
     /// If the user is not listed, or the CA's key is elsewhere.
@@ -195,7 +199,7 @@ impl Directory {
         self.issue_node(node, &format!("Seeds: {}\n{zone}", seeds.join(",")), NODE_DAYS)
     }
 
-    /// Replaces the identity file of a node, whether it has founded or joined the cluster, and keeps the file's seeds.
+    /// Replaces the identity file of a node, whether it is a founder or has joined later, and keeps the file's seeds.
     ///
     /// # Errors
     /// If the CA's key is elsewhere.

@@ -1,4 +1,5 @@
-//! The certificate with which a node serves HTTPS. It is from the CA that callers already trust, not from the cluster's.
+//! The certificate with which a node serves HTTPS. It is from the CA that callers already trust, not from the
+//! cluster's.
 
 use std::sync::Arc;
 

@@ -6,7 +6,8 @@
 //! rights. Over HTTP, a [`Token`] identifies a user. [`Rules`] combine the list with a node's own exceptions.
 //! [`Directory`] creates all these files.
 //!
-//! TLS and X.509 themselves are left to `rustls`, `rcgen` and `x509-parser`. `docs/guides/security.md` has the threat model.
+//! TLS and X.509 themselves are left to `rustls`, `rcgen` and `x509-parser`. `docs/operations/security.md` has the
+//! threat model.
 
 mod access;
 mod authority;

@@ -100,6 +100,7 @@ impl Records {
     }
 }
 
+/// A reader that never has data.
 struct NothingYet;
 
 impl Read for NothingYet {

@@ -100,14 +100,18 @@ impl Rules {
         }
         let by_file = file.identify(proof);
         let is_rescuer = |grant: &Grant| grant.user().is_some_and(|user| file.rescuers().contains(user));
-        let stands = match &by_file {
+        // The file only decides about nodes, rescue users and its own revocations. A revocation in the list overrides
+        // it.
+        let file_decides = match &by_file {
             Ok(Principal::Node(_)) => true,
             Ok(Principal::User(grant)) => is_rescuer(grant),
             Err(_) => file.revokes(&proof.serial),
         };
         match &self.list {
-            Some(list) if !stands || list.access().revokes(&proof.serial) => list.access().identify_in(proof, LIST),
-            None if !stands => Err(format!("this node lacks {LIST}")),
+            Some(list) if !file_decides || list.access().revokes(&proof.serial) => {
+                list.access().identify_in(proof, LIST)
+            }
+            None if !file_decides => Err(format!("this node lacks {LIST}")),
             _ => by_file,
         }
     }
@@ -130,7 +134,8 @@ impl Rules {
     /// Checks a list that a caller submits.
     ///
     /// # Errors
-    /// The reason, if the list is invalid, or the caller is no admin now or with that list (hazard D22).
+    /// The reason, if the list is invalid, or the caller is not an admin both now and under that list. So admins cannot
+    /// lock themselves out.
     pub fn check_list(&self, text: &str, caller: Presented<'_>) -> Result<(), String> {
         if text.len() > ACCESS_LIMIT {
             return Err(format!("{LIST} would have {} bytes; the limit is {ACCESS_LIMIT}", text.len()));
@@ -156,15 +161,15 @@ impl Rules {
     }
 
     fn check_admin(&self, next: &Rules, caller: Presented<'_>) -> Result<(), String> {
-        match [self, next].map(|rules| rules.is_admin(caller)) {
-            [true, true] => Ok(()),
-            [false, _] => Err("this needs the role admin".to_owned()),
-            [true, false] => {
-                Err("this would take the role admin from your own certificate or token: make the change as \
-                                  another admin, or with a new certificate"
-                    .to_owned())
-            }
+        if !self.is_admin(caller) {
+            return Err("this needs the role admin".to_owned());
         }
+        if !next.is_admin(caller) {
+            return Err("this would take the role admin from your own certificate or token: make the change as \
+                        another admin, or with a new certificate"
+                .to_owned());
+        }
+        Ok(())
     }
 
     fn is_admin(&self, (proof, token): Presented<'_>) -> bool {

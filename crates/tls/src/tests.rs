@@ -82,7 +82,9 @@ fn a_mistake_in_access_toml_is_reported_with_its_line() {
 
 #[test]
 fn a_key_belongs_to_the_user_alone_or_to_root_and_a_group() {
-    let allowed = |mode, owner| [Protection::Secret, Protection::Trusted].map(|it| check(it, mode, owner, 7).is_ok());
+    let allowed = |mode, owner| {
+        [Protection::Secret, Protection::Trusted].map(|protection| check(protection, mode, owner, 7).is_ok())
+    };
     assert_eq!([allowed(0o600, 7), allowed(0o440, 0)], [[true, true]; 2]);
     assert_eq!([allowed(0o640, 7), allowed(0o644, 0)], [[false, true]; 2]);
     assert_eq!([allowed(0o600, 8), allowed(0o620, 7)], [[false, false]; 2]);
@@ -235,7 +237,10 @@ async fn a_change_must_leave_its_caller_an_admin() {
     }
     let denial = |number: usize| Denial::Token(format!("{number:012}"));
     let full = Rules { denials: Arc::new((0..DENIALS_LIMIT).map(denial).collect()), ..now.clone() };
-    assert_eq!([0, DENIALS_LIMIT].map(|it| full.check_denial(&denial(it), (&proof, None)).is_ok()), [true, false]);
+    assert_eq!(
+        [0, DENIALS_LIMIT].map(|number| full.check_denial(&denial(number), (&proof, None)).is_ok()),
+        [true, false]
+    );
     assert!(now.check_denial(&Denial::Token(token.id()), (&front, Some(token))).is_err());
 }
 

@@ -148,7 +148,7 @@ impl AccessText {
     }
 
     fn replace(&mut self, text: String) -> Result<(), FileError> {
-        // The line would be one of a text that is never written.
+        // Drop the line number from the error, because it refers to a text that is never written.
         let parsed = AccessText::parse(text, &self.place, self.access.domain());
         *self = parsed.map_err(|error| self.error(error.message))?;
         Ok(())

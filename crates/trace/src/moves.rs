@@ -18,15 +18,17 @@ pub(crate) fn command(command: &MoveCommand) -> String {
             MoveAction::Pause(_) => format!("pause order {number}"),
             MoveAction::Cancel(_) => format!("cancel order {number}"),
         },
-        MoveCommand::Skip((id, it)) => format!("skip the accounts of {id} for {}: {:?}", it.host, it.why),
-        MoveCommand::Drain(it) => format!("drain {}, attempt {}", it.id, it.number),
-        MoveCommand::Reopen(it) => format!("reopen {}, attempt {}", it.id, it.number),
-        MoveCommand::Commit((it, _)) => format!("give away {}, attempt {}", it.id, it.number),
+        MoveCommand::Skip((id, refusal)) => {
+            format!("skip the accounts of {id} for {}: {:?}", refusal.host, refusal.why)
+        }
+        MoveCommand::Drain(handover) => format!("drain {}, attempt {}", handover.id, handover.number),
+        MoveCommand::Reopen(handover) => format!("reopen {}, attempt {}", handover.id, handover.number),
+        MoveCommand::Commit((handover, _)) => format!("give away {}, attempt {}", handover.id, handover.number),
         MoveCommand::GiveUp((id, reason)) => format!("give up {id}: {reason:?}"),
         MoveCommand::Forget(id) => format!("forget {id}"),
         MoveCommand::Expect(offer) => format!("expect {}", offer.stream.id),
-        MoveCommand::Import(it) => format!("import {}", piece(it)),
-        MoveCommand::End(it) => end(it),
+        MoveCommand::Import(imported) => format!("import {}", piece(imported)),
+        MoveCommand::End(decision) => end(decision),
         MoveCommand::Close(_) => "close the group".to_owned(),
     }
 }
@@ -34,9 +36,9 @@ pub(crate) fn command(command: &MoveCommand) -> String {
 pub(crate) fn message(message: &MoveMessage) -> String {
     match message {
         MoveMessage::Offer(offer) => format!("offers {}", offer.stream.id),
-        MoveMessage::Piece(it) => piece(it),
-        MoveMessage::End(it) => end(it),
-        MoveMessage::Progress(it) => progress(it),
+        MoveMessage::Piece(sent) => piece(sent),
+        MoveMessage::End(decision) => end(decision),
+        MoveMessage::Progress(copy) => progress(copy),
         MoveMessage::Ended((id, target)) => format!("{target} has ended {id}"),
     }
 }
@@ -44,9 +46,9 @@ pub(crate) fn message(message: &MoveMessage) -> String {
 pub(crate) fn output(output: &MoveOutput) -> String {
     match output {
         MoveOutput::Ordered(_, result) | MoveOutput::AccountsOrdered(_, result) => format!("order: {result:?}"),
-        MoveOutput::Changed(it) => format!("{} to {}: {}", it.id, it.to.target, it.phase.kind()),
+        MoveOutput::Changed(record) => format!("{} to {}: {}", record.id, record.to.target, record.phase.kind()),
         MoveOutput::Forgotten(id) => format!("forgotten {id}"),
-        MoveOutput::Progress(it) => progress(it),
+        MoveOutput::Progress(copy) => progress(copy),
         MoveOutput::Ended(id) => format!("ended {id}"),
         MoveOutput::Raised(level) => format!("raised to level {level}"),
         MoveOutput::Closed(_, result) => format!("close: {result:?}"),
@@ -59,13 +61,16 @@ pub(crate) fn piece(piece: &Piece) -> String {
 }
 
 pub(crate) fn owners(owners: &[Ownership]) -> String {
-    let all: Vec<String> = owners.iter().map(|it| format!("{} {} at {}", it.shard, it.term, it.owner)).collect();
+    let all: Vec<String> =
+        owners.iter().map(|owned| format!("{} {} at {}", owned.shard, owned.term, owned.owner)).collect();
     all.join(", ")
 }
 
 pub(crate) fn guests(lists: &[GuestList]) -> String {
-    let all: Vec<String> =
-        lists.iter().map(|it| format!("{} guests in {} {}", it.accounts.len(), it.of.shard, it.of.term)).collect();
+    let all: Vec<String> = lists
+        .iter()
+        .map(|list| format!("{} guests in {} {}", list.accounts.len(), list.of.shard, list.of.term))
+        .collect();
     all.join(", ")
 }
 
@@ -73,6 +78,6 @@ fn end(end: &MoveEnd) -> String {
     format!("{}: {}", end.id, if end.committed.is_some() { "committed" } else { "cancelled" })
 }
 
-fn progress(it: &CopyProgress) -> String {
-    format!("{} has {} pieces of {}: {:?}", it.target, it.pieces, it.stream.id, it.state)
+fn progress(copy: &CopyProgress) -> String {
+    format!("{} has {} pieces of {}: {:?}", copy.target, copy.pieces, copy.stream.id, copy.state)
 }

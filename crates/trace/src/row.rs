@@ -74,13 +74,13 @@ pub struct Row {
 
 impl Row {
     /// An event of this kind without further data.
-    pub fn new(at: u64, sort: Sort, place: impl ToString, name: impl ToString) -> Row {
+    pub fn new(at: u64, kind: Sort, place: impl ToString, name: impl ToString) -> Row {
         let place = place.to_string();
         let name = name.to_string();
         let to = String::new();
         let detail = String::new();
         let request = String::new();
-        Row { at, sort, place, name, to, number: 0, words: Words::default(), detail, request }
+        Row { at, sort: kind, place, name, to, number: 0, words: Words::default(), detail, request }
     }
 
     /// A line of the page's data: an array without its trailing empty fields.

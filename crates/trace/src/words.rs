@@ -45,16 +45,18 @@ impl Words {
 
     /// Describes a client's request.
     pub fn of_request(request: &Request) -> Words {
-        let mut words = Words::default();
+        let mut description = Words::default();
         match &request.call {
-            Call::Command(command) => words.add_client(command),
-            Call::Write(write) => words.add_client(&write.command),
-            Call::Cancel(cancel) | Call::Lookup(cancel) => words.add(cancel.txn.id, format!("{}", cancel.txn)),
-            Call::Read(read) => words.text = format!("account {}", read.account),
-            Call::Query(query) => words.parts.extend(query.operations.iter().take(PARTS).map(|o| format!("{o:?}"))),
+            Call::Command(command) => description.add_client(command),
+            Call::Write(write) => description.add_client(&write.command),
+            Call::Cancel(cancel) | Call::Lookup(cancel) => description.add(cancel.txn.id, format!("{}", cancel.txn)),
+            Call::Read(read) => description.text = format!("account {}", read.account),
+            Call::Query(query) => {
+                description.parts.extend(query.operations.iter().take(PARTS).map(|operation| format!("{operation:?}")))
+            }
             _ => {}
         }
-        words.titled(format!("for {}", request.group))
+        description.titled(format!("for {}", request.group))
     }
 
     /// Describes a response to a client.
@@ -82,7 +84,7 @@ impl Words {
 
     /// Describes the records that a replica writes to its log.
     pub fn of_records(records: &[Record]) -> Words {
-        let mut words = Words::default();
+        let mut description = Words::default();
         for record in records {
             let (text, entries) = match record {
                 Record::Promise(ballot) => (format!("promise {ballot}"), &[][..]),
@@ -102,32 +104,32 @@ impl Words {
                 Record::Remember(_) => ("progress of the others".to_owned(), &[][..]),
             };
             let about = Words::of_entries(entries);
-            words.parts.push(about.after(&text));
-            words.mention(about.txns);
+            description.parts.push(about.after(&text));
+            description.mention(about.txns);
         }
-        words.titled(String::new())
+        description.titled(String::new())
     }
 
     /// Describes encoded log entries.
     pub fn of_entries(entries: &[Bytes]) -> Words {
-        let mut words = Words::default();
+        let mut description = Words::default();
         for entry in entries {
             match from_slice::<Entry>(entry) {
                 Ok(entry) => {
                     let about = Words::of_entry(&entry);
-                    words.mention(about.txns);
+                    description.mention(about.txns);
                     if about.parts.is_empty() {
-                        words.part(about.text);
+                        description.part(about.text);
                     } else {
                         for part in about.parts {
-                            words.part(part);
+                            description.part(part);
                         }
                     }
                 }
-                Err(error) => words.part(format!("no entry: {error}")),
+                Err(error) => description.part(format!("no entry: {error}")),
             }
         }
-        words.titled(String::new())
+        description.titled(String::new())
     }
 
     /// Describes a message within a group.
@@ -187,20 +189,20 @@ impl Words {
             }
             Content::Commands(commands) if commands.is_empty() => Words::new("time passes"),
             Content::Commands(commands) => {
-                let mut words = Words::default();
+                let mut description = Words::default();
                 for command in commands.iter() {
-                    words.add_command(command);
+                    description.add_command(command);
                 }
-                words.titled(String::new())
+                description.titled(String::new())
             }
         }
     }
 
     /// Describes a command.
     pub fn of_command(command: &Command) -> Words {
-        let mut words = Words::default();
-        words.add_command(command);
-        words.titled(String::new())
+        let mut description = Words::default();
+        description.add_command(command);
+        description.titled(String::new())
     }
 
     fn add_command(&mut self, command: &Command) {
@@ -362,15 +364,15 @@ fn of_txn(message: &TxnMessage) -> Words {
         TxnMessage::BundleEnded(m) => Words::new(format!("{} has ended bundle {}", m.id.target, m.id)),
         TxnMessage::TxnBundle(m) => Words::of_command(&Command::TxnBundle(m.clone())),
         TxnMessage::TxnBundleReply(m) => {
-            let mut words = Words::default();
+            let mut description = Words::default();
             for (attempts, verb) in
                 [(&m.yes, "votes Yes on"), (&m.resolved, "has resolved"), (&m.waiting, "has queued")]
             {
                 for (txn, _) in attempts.iter() {
-                    words.add(txn.id, format!("{} {verb} {txn}", m.group));
+                    description.add(txn.id, format!("{} {verb} {txn}", m.group));
                 }
             }
-            words.titled(String::new())
+            description.titled(String::new())
         }
         TxnMessage::Move(m) => Words::new(moves::message(m)),
         TxnMessage::Reminder(m) => Words::new(format!("of {} entries", m.mark.unwrap_or_default().length)),
@@ -381,8 +383,12 @@ fn of_txn(message: &TxnMessage) -> Words {
         TxnMessage::Guests(list) => Words::new(moves::guests(std::slice::from_ref(list))),
         TxnMessage::Ping(m) => Words::new(if m.is_response { "the path works" } else { "does the path work?" }),
         TxnMessage::Relay(m) => {
-            let (kind, words) = m.open().map_or_else(Default::default, |message| (message.kind(), of_txn(&message)));
-            Words { text: format!("{kind} from {} for {}: {}", m.from.node, m.to.node, words.text), ..words }
+            let (kind, description) =
+                m.open().map_or_else(Default::default, |message| (message.kind(), of_txn(&message)));
+            Words {
+                text: format!("{kind} from {} for {}: {}", m.from.node, m.to.node, description.text),
+                ..description
+            }
         }
         TxnMessage::Redirect(m) => {
             let leader = m.leader.map_or("none known".to_owned(), |leader| leader.to_string());
@@ -392,16 +398,16 @@ fn of_txn(message: &TxnMessage) -> Words {
 }
 
 fn of_local(message: &LocalMessage) -> Words {
-    let mut words = Words::default();
+    let mut description = Words::default();
     match message {
         LocalMessage::Propose(commands) => {
             for command in commands.iter() {
-                words.add_command(command);
+                description.add_command(command);
             }
         }
         LocalMessage::Events(events) => {
             for event in events.iter() {
-                words.add_event(event);
+                description.add_event(event);
             }
         }
         LocalMessage::HeartbeatSeen(heard) => return Words::new(format!("{} leads with {}", heard.node, heard.ballot)),
@@ -413,7 +419,7 @@ fn of_local(message: &LocalMessage) -> Words {
         LocalMessage::Applied(to) => return Words::new(format!("{} of {} chosen", to.applied, to.chosen)),
         LocalMessage::Answers(answers) => {
             for answer in answers.iter() {
-                words.part(format!("slot {}: {:?}", answer.command.slot, answer.result));
+                description.part(format!("slot {}: {:?}", answer.command.slot, answer.result));
             }
         }
         LocalMessage::Owners(owners) => return Words::new(moves::owners(owners)),
@@ -432,7 +438,7 @@ fn of_local(message: &LocalMessage) -> Words {
         | LocalMessage::TailsLost(_)
         | LocalMessage::OpenShards(_) => {}
     }
-    words.titled(String::new())
+    description.titled(String::new())
 }
 
 impl Words {

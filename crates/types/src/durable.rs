@@ -1,19 +1,20 @@
 //! Uses types to ensure that a message is sent only after its disk write is durable.
 //!
-//! A message that claims something durable contains a [`Durable`], which only a [`Gate`] can create. A role persists
-//! its state, hands the value to the gate, and the gate releases the message once that state is on disk.
+//! Paxos is only safe if a replica remembers its promises and accepted entries after a crash. So the messages that
+//! report them contain a [`Durable`], which only a [`Gate`] can create. A role starts the write and hands the message
+//! to the gate, which releases it once the write is on disk.
 
 use std::collections::VecDeque;
 
 use crate::ids::NodeId;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
 
-/// Numbers what a role persists. The shell confirms tokens in ascending order.
+/// The sequence number of a role's disk write. The role's driver confirms writes in ascending order.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct PersistToken(pub u64);
 
-/// A message whose claim is durable, so that it may be sent. Only a [`Gate`] creates it, or the decoder of received
-/// messages.
+/// A message that may be sent, because the state that it reports is on disk. Only a [`Gate`] and the decoder of
+/// received messages create one.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Durable<T>(T);
 
@@ -41,7 +42,7 @@ impl<T: Decode> Decode for Durable<T> {
     }
 }
 
-/// Holds messages back until their claims are on disk.
+/// Holds messages back until the writes before them are on disk.
 #[derive(Clone, Debug)]
 pub struct Gate<M> {
     last: PersistToken,
@@ -56,13 +57,13 @@ impl<M> Default for Gate<M> {
 }
 
 impl<M> Gate<M> {
-    /// A new token, for persisting something.
+    /// Issues the token for the next write.
     pub fn next_token(&mut self) -> PersistToken {
         self.last = PersistToken(self.last.0 + 1);
         self.last
     }
 
-    /// Holds a message for `to` until everything persisted so far is on disk.
+    /// Holds a message for `to` until all writes that were started so far are on disk.
     pub fn hold<T>(&mut self, to: NodeId, value: T, message: impl FnOnce(Durable<T>) -> M) {
         self.held.push_back((self.last, to, message(Durable(value))));
     }
@@ -79,8 +80,8 @@ impl<M> Gate<M> {
         self.persisted = token;
     }
 
-    /// The next message that may be sent, in the order of [`Gate::hold`]. `early` selects messages that do not wait: a
-    /// bug for testing the simulator.
+    /// The next message that may be sent, in the order of [`Gate::hold`]. `early` selects messages that skip the wait,
+    /// which only planted bugs do.
     pub fn release(&mut self, early: impl Fn(&M) -> bool) -> Option<(NodeId, M)> {
         let (token, _, message) = self.held.front()?;
         if *token > self.persisted && !early(message) {
@@ -89,7 +90,7 @@ impl<M> Gate<M> {
         self.held.pop_front().map(|(_, to, message)| (to, message))
     }
 
-    /// The message that [`Gate::release`] returns next, if its claim is on disk.
+    /// The message that [`Gate::release`] returns next, if its writes are on disk.
     pub fn ready(&self) -> Option<(NodeId, &M)> {
         self.held.front().filter(|(token, ..)| *token <= self.persisted).map(|(_, to, message)| (*to, message))
     }

@@ -1,24 +1,27 @@
-//! Format levels, which let a newer build replace an older one node by node. `docs/internals/levels.md` has the rules.
+//! Format versions, which make rolling upgrades possible. `docs/internals/replication.md#format-versions` has the
+//! rules.
 //!
-//! Each group has a level, in its [`Members`](crate::model::Members). It decides what the group writes and what applying an entry
-//! does; the build never does (hazards G47, G48). Each node *knows* the levels up to a number in its configuration, and refuses
-//! anything above it as written by a newer version.
+//! Each group stores its format version in its [`Members`](crate::model::Members). That version, and never the build,
+//! decides what the group writes and what applying an entry does. Otherwise the first upgraded leader would write
+//! entries that its followers cannot read, or two builds would apply one entry differently.
+//!
+//! Each node supports the versions up to a number in its configuration, and refuses anything newer.
 
-/// The lowest level that a group may have.
+/// The oldest format version that a group may have.
 pub const OLDEST: u8 = 2;
 
-/// The highest level that a released node of this version knows, and the level of a new cluster.
+/// The newest format version that this release supports. New clusters start with it.
 pub const FORMAT: u8 = 2;
 
-/// The last level that has changed the change stream, and so the contents of backups. Clients read both, so a level that changes
-/// neither must not lock them out (hazard B27).
+/// The last format version that changed the change stream, and with it the contents of backups. Clients read both, so a
+/// version that changes neither must not lock them out.
 pub const STREAM: u8 = 2;
 
-/// The test level, which stands in for that of the next version, so that tests can make this version the old one. No
-/// released node knows it. It differs in two results:
+/// A format version for tests. It stands in for that of the next release, so that tests can upgrade from this one. No
+/// released node supports it. It differs in two results:
 ///
 /// - A group that is full of holds gives [another rejection](crate::model::Rejection::OF_TEST_LEVEL), which must not
-///   reach a group at a lower level.
+///   reach a group with an older format version.
 /// - The ledger accepts [misleading](crate::model::Transaction::misleading) requests. Old backups may have their rows,
 ///   so tests need a way to write them.
 pub const NEXT: u8 = FORMAT + 1;

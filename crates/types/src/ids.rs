@@ -22,7 +22,8 @@ macro_rules! number {
             type Err = IdError;
             fn from_str(text: &str) -> Result<$name, IdError> {
                 let digits = text.strip_prefix($prefix).unwrap_or("");
-                let plain = digits.bytes().all(|b| b.is_ascii_digit()) && !(digits.len() > 1 && digits.starts_with('0'));
+                let has_leading_zero = digits.len() > 1 && digits.starts_with('0');
+                let plain = digits.bytes().all(|byte| byte.is_ascii_digit()) && !has_leading_zero;
                 match digits.parse() {
                     Ok(number) if plain => Ok($name(number)),
                     _ if $prefix.is_empty() => Err(IdError { text: text.to_owned(), form: "a whole number" }),
@@ -41,14 +42,14 @@ number! {
     NodeId(u16) "n",
     /// A set of replicas that runs Multi-Paxos over one log. Written `g1`.
     GroupId(u16) "g",
-    /// A replica of a group. Each admission gives a new id, so that ballots are never reused (hazard S25).
+    /// A replica of a group. Each admission gives a new id, so that ballots are never reused.
     ReplicaId(u32) "r",
     /// The unit of placement: a part of the keyspace that one group owns at an epoch.
     ShardId(u16) "s",
-    /// A version of the shard map: one more than the sum by which its terms have grown.
+    /// A version of the shard map. It starts at 1, and grows by as much as the generation of any shard does.
     Epoch(u64) "e",
-    /// The version of a shard's placement, from 1. It grows when the shard moves, and when accounts move to or from it. Written
-/// `t1`.
+    /// The version of a shard's placement, from 1. It grows when the shard moves, and when accounts move to or from it.
+    /// Written `t1`.
     Term(u64) "t",
     /// A position in a group's log, from 0. Also used as a length: the number of entries before it.
     Slot(u64) "",
@@ -66,7 +67,7 @@ pub struct IdError {
 
 impl GroupId {
     /// No group. Stands for the node itself in requests, and for the whole node in its log, status and metrics. Every
-    /// other number can be a group's (hazard G45).
+    /// other number can be a group's.
     pub const NONE: GroupId = GroupId(u16::MAX);
 }
 
@@ -137,19 +138,20 @@ hex_id! {
     TransferId,
     /// The id of a client session, chosen by the client; see [`Session`].
     SessionId,
-    /// The id of a cluster, decided when it is founded. Nodes, directories and clients of other clusters are refused.
+    /// The id of a cluster, decided when it is bootstrapped. Nodes, directories and clients of other clusters are
+    /// refused.
     ClusterId,
     /// The random id of a data directory, generated when it is formatted.
     DirectoryId,
     /// The random id of a node's process, generated when it starts.
     ProcessId,
     /// The random id of a replica in a data directory, generated when it is created. If the directory gives up a group
-    /// and takes it up again later, the new replica is not taken for the old one (hazard G35).
+    /// and takes it up again later, the new replica is not taken for the old one.
     Incarnation,
 }
 
 impl Incarnation {
-    // A replica never changes its kind, so its id tells it to its own log, to leaders and to the members alike.
+    // The highest bit marks a witness. A replica never changes its kind, so the kind can be part of its id.
     const WITNESS: u128 = 1 << 127;
 
     /// The id of a new replica, from a random number.
@@ -163,18 +165,18 @@ impl Incarnation {
         self.0 & Incarnation::WITNESS != 0
     }
 
-    /// Stands in for a replica of the same kind that is no longer trusted. No replica has this id.
+    /// A placeholder for a replica of the same kind that is no longer trusted. No real replica has this id.
     pub fn vacated(self) -> Incarnation {
         Incarnation(self.0 & Incarnation::WITNESS)
     }
 
-    /// Whether it is [such a stand-in](Incarnation::vacated).
+    /// Whether this id is a [placeholder](Incarnation::vacated).
     pub fn is_vacant(self) -> bool {
         self == self.vacated()
     }
 }
 
-/// (round, replica), totally ordered.
+/// A Paxos ballot number. Ballots are ordered by round and then by replica, so no two replicas use the same one.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Ballot {
     /// Grows with each election.
@@ -207,17 +209,17 @@ impl fmt::Display for TxnId {
 }
 
 /// One attempt to commit a transaction. Contains the ballot of the leader that began it, so that a retry never has the
-/// identity of an aborted attempt (hazard S7).
+/// identity of an aborted attempt.
 ///
-/// The order is that of age, among the attempts of one transaction. If the shard of its first account moves, another
-/// group begins the next attempts, and its ballots say nothing about those of the group before. So the term of the shard
-/// comes first (hazard G5).
+/// The attempts of one transaction are ordered from oldest to newest. If the shard of its first account moves, another
+/// group begins the next attempts, and the ballots of different groups cannot be compared. So the shard's generation is
+/// compared first.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Attempt {
-    /// The term of the shard of the transaction's first account.
+    /// The generation of the shard of the transaction's first account.
     pub term: Term,
     /// The group that coordinates the attempt. Votes, acknowledgements and inquiries go there, even if the shard has
-    /// moved since (hazard G4).
+    /// moved since.
     pub home: GroupId,
     /// The ballot of the home's leader.
     pub ballot: Ballot,
@@ -229,7 +231,7 @@ strict_field!(Ballot, TxnId, Attempt);
 
 /// A bundle: plain transfers from one group to another that are prepared and end together.
 ///
-/// It names both groups, so that each carries out its own side, whichever shards it owns by then (hazards G2, G4).
+/// It names both groups, so that each carries out its own side, whichever shards it owns by then.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct BundleId {
     /// The group of the debit accounts, which answers the clients.
@@ -244,7 +246,7 @@ pub struct BundleId {
 wire_struct!(BundleId { home, target, ballot, number });
 
 impl BundleId {
-    /// The bundle in lists of transactions in progress, which name attempts.
+    /// Represents the bundle as an attempt, for lists of the transactions in progress.
     pub fn as_attempt(self) -> Attempt {
         Attempt { term: Term(0), home: self.home, ballot: self.ballot, number: self.number }
     }
@@ -258,14 +260,14 @@ impl fmt::Display for BundleId {
 
 /// A move of a shard, or of some accounts, to another group.
 ///
-/// Only the owner of a shard begins a move, so the order of the ids is that in which the moves of a shard began.
+/// Only the owner of a shard begins a move, so the ids of a shard's moves sort in the order in which they began.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct MoveId {
     /// The shard; [`ShardId::NONE`] for a move of accounts.
     pub shard: ShardId,
-    /// The shard's term before the move; 0 for a move of accounts.
+    /// The shard's generation before the move; 0 for a move of accounts.
     pub term: Term,
-    /// The group that gives it away, and decides.
+    /// The group that the data leaves. It decides whether the move commits.
     pub source: GroupId,
     /// The slot of the order in that group's log.
     pub slot: Slot,
@@ -292,7 +294,7 @@ impl fmt::Display for MoveId {
 }
 
 /// The age of a transaction, which determines who waits for whom: a Lamport counter, then the id. Smaller is older.
-/// Assigned once and kept in retries (hazard L6).
+/// Assigned once and kept in retries.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Age {
     /// The counter of the group that assigned it.
@@ -303,7 +305,7 @@ pub struct Age {
 wire_struct!(Age { counter, id });
 
 /// A client's session in one group: its id, and the slot of its registration there, so that a second registration with
-/// the same id is a different session (hazard S17).
+/// the same id is a different session.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Session {
     /// Chosen by the client.

@@ -1,7 +1,7 @@
 //! The values and messages that Drachma's clients and nodes share, and their encoding.
 //!
-//! This crate is pure: it never reads a clock, opens a file or a socket, starts a thread or asks the operating system for
-//! randomness. The engine, `drachma-protocol`, builds on it and re-exports its modules.
+//! This crate is pure: it never reads a clock, opens a file or a socket, starts a thread or asks the operating system
+//! for randomness. The engine, `drachma-protocol`, builds on it and re-exports its modules.
 //!
 //! Each layer uses only those above it in this table:
 //!

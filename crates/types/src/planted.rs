@@ -1,8 +1,8 @@
 //! Known bugs that can be injected, one at a time, to check that the simulator and the model checker find them.
 //!
-//! Builds with debug assertions, and builds with the feature `planted`, contain all of them, disabled; [`plant`] enables one
-//! for the whole process. In all other builds, [`is_planted`] is the constant `false`, so the wrong
-//! code is not compiled. A node refuses to start from a build with the feature.
+//! Builds with debug assertions, and builds with the feature `planted`, contain all of them, disabled; [`plant`]
+//! enables one for the whole process. In all other builds, [`is_planted`] is the constant `false`, so the wrong code is
+//! not compiled. A node refuses to start from a build with the feature.
 //!
 //! Each bug is one expression, at a line that a good team could have got wrong. `planted!` has the right expression
 //! beside it; longer ones are in a `planted.rs` beside the rule. Mistakes that the design makes harmless are not
@@ -12,9 +12,9 @@
 /// The consequences of a bug.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum Harm {
-    /// Something happens that never may. An assertion may end the role, or contradicting replicas may stop.
+    /// A safety property is violated. An assertion may end the role, or contradicting replicas may stop.
     Safety,
-    /// Something never happens. Only components that wait for it can notice.
+    /// Progress stops. Only the components that wait can notice.
     Liveness,
     /// The state machine contradicts itself at once, and an assertion finds it.
     Crash,
@@ -22,7 +22,7 @@ pub enum Harm {
 
 macro_rules! bugs {
     ($($variant:ident = $name:literal, $harm:ident: $rule:literal;)+) => {
-        /// A realistic bug. Each has a description, with the rule or hazard that it violates.
+        /// A realistic bug. Its description says what goes wrong.
         #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
         pub enum Bug {
             $(#[doc = $rule] $variant,)+
@@ -37,7 +37,7 @@ macro_rules! bugs {
                 match self { $(Bug::$variant => $name),+ }
             }
 
-            /// What it does.
+            /// A sentence that describes it.
             pub const fn rule(self) -> &'static str {
                 match self { $(Bug::$variant => $rule),+ }
             }
@@ -61,70 +61,72 @@ bugs! {
     AnyLogAdopted = "any-log-adopted", Safety: "A candidate adopts any log of its promises instead of the highest.";
     OwnLogAdopted = "own-log-adopted", Safety: "A candidate keeps its own log whatever it was promised.";
     LongestLogAdopted = "longest-log-adopted", Safety: "A candidate compares logs by length before ballot.";
-    ServesUnapplied = "serves-unapplied", Safety: "A leader serves before its first entry is applied (hazard S22).";
-    BallotContinued = "ballot-continued", Safety: "A ballot is continued after a restart (hazard S22).";
+    ServesUnapplied = "serves-unapplied", Safety: "A leader serves before its first entry is applied.";
+    BallotContinued = "ballot-continued", Safety: "A ballot is continued after a restart.";
     HalfIsQuorum = "half-is-quorum", Safety: "A quorum is one replica too small.";
     AcceptedTwice = "accepted-twice", Safety: "The acceptance of one replica counts twice.";
-    OwnDiskAlone = "own-disk-alone", Safety: "What the leader's own disk has counts as chosen (hazard S13).";
+    OwnDiskAlone = "own-disk-alone", Safety: "What the leader's own disk has counts as chosen.";
     AcceptedUnsynchronised = "accepted-unsynchronised", Safety:
-        "A replica accepts under a ballot that has not synchronised it (hazard S19).";
+        "A replica accepts under a ballot that has not synchronised it.";
     OlderAcceptanceCounted = "older-acceptance-counted", Safety:
-        "What a late promise tells of older ballots counts as accepted under this one (hazard S19).";
+        "What a late promise tells of older ballots counts as accepted under this one.";
     CommitAcrossBallots = "commit-across-ballots", Safety:
-        "A chosen length counts for a log that is not the leader's yet (hazard S20).";
+        "A chosen length counts for a log that is not the leader's yet.";
     ProposedBelowChosen = "proposed-below-chosen", Crash:
-        "A candidate does not learn first what others know to be chosen (hazard S21).";
+        "A candidate does not learn first what others know to be chosen.";
     SynchronisedInParts = "synchronised-in-parts", Safety: "Each part of a synchronisation takes effect by itself.";
     LearnedWithoutCut = "learned-without-cut", Safety: "Learned entries do not replace others in their place.";
     ReadUnconfirmed = "read-unconfirmed", Safety: "A read is served without a quorum round.";
-    ReadJoinsRound = "read-joins-round", Safety: "A read joins a round that began before it arrived (hazard S23).";
-    OlderRoundConfirms = "older-round-confirms", Safety: "The answer to an older round confirms reads (hazard S23).";
+    ReadJoinsRound = "read-joins-round", Safety: "A read joins a round that began before it arrived.";
+    OlderRoundConfirms = "older-round-confirms", Safety: "The answer to an older round confirms reads.";
     NonMemberVotes = "non-member-votes", Safety:
-        "Members are counted by their node, so a replica that was made anew votes (hazards S25, G35).";
+        "Members are counted by their node, so a replica that was made anew votes.";
     ChangeByOldMembers = "change-by-old-members", Safety:
-        "A change of the members is decided by a majority of the old ones alone (hazard S24).";
-    OldIdAdmitted = "old-id-admitted", Safety: "A new disk is admitted under the id of the old one (hazard S25).";
+        "A change of the members is decided by a majority of the old ones alone.";
+    OldIdAdmitted = "old-id-admitted", Safety: "A new disk is admitted under the id of the old one.";
     NewMembersNotAsked = "new-members-not-asked", Liveness:
-        "A candidate asks only the old members, although its log changes them (hazard G32).";
+        "A candidate asks only the old members, although its log changes them.";
     StrangersIgnored = "strangers-ignored", Liveness:
-        "A replica ignores a candidate whose admission it has not applied (hazard G33).";
+        "A replica ignores a candidate whose admission it has not applied.";
     AdmissionNotSought = "admission-not-sought", Liveness:
-        "A learner without a leader does not ask whether its admission is chosen (hazard G34).";
-    FoundedAnew = "founded-anew", Safety: "Empty replicas found a group that has begun long ago (hazard G35).";
+        "A learner without a leader does not ask whether its admission is chosen.";
+    FoundedAnew = "founded-anew", Safety: "Empty replicas found a group that has begun long ago.";
     FounderWithoutOrder = "founder-without-order", Safety:
-        "A new replica that the founding order does not name founds its group alone (hazard G35).";
+        "A new replica that the founding order does not name founds its group alone.";
     ReleasedUnreported = "released-unreported", Safety:
-        "A removed replica is deleted before the new members have reported the change (hazard G36).";
+        "A removed replica is deleted before the new members have reported the change.";
     ReportedBeforeDisk = "reported-before-disk", Safety:
-        "A replica reports a change of the members that is applied, but not on its disk (hazard G36).";
+        "A replica reports a change of the members that is applied, but not on its disk.";
     RemovedBesideHole = "removed-beside-hole", Safety:
-        "A running replica is removed without a successor while another one has a hole (hazard D16).";
+        "A running replica is removed without a successor while another one has a hole.";
     HearsayBelieved = "hearsay-believed", Safety: "A node believes every fact in the cluster map of any peer.";
     DeletedUnconfirmed = "deleted-unconfirmed", Safety:
         "A member's cluster map suffices to delete a replica, although no log confirms it.";
     StrangerHeard = "stranger-heard", Safety: "A replica takes chosen entries from a node that is not a member.";
-    VersionNotRaised = "version-not-raised", Safety: "A removal does not raise the version of the members (hazard G38).";
+    VersionNotRaised = "version-not-raised", Safety: "A removal does not raise the version of the members.";
     WitnessForgets = "witness-forgets", Safety: "A witness deletes chosen entries that a full replica lacks.";
-    TruncatedLogVotes = "truncated-log-votes", Safety: "A log that may have lost its end counts like any other (hazard S28).";
-    OldCopyVotes = "old-copy-votes", Liveness: "A replica that has lost what it had acknowledged counts like any other.";
+    TruncatedLogVotes = "truncated-log-votes", Safety: "A log that may have lost its end counts like any other.";
+    OldCopyVotes = "old-copy-votes", Liveness:
+        "A replica that has lost what it had acknowledged counts like any other.";
     ScrubSkipsLast = "scrub-skips-last", Liveness: "The scrubber skips the last file of each pass.";
     SilenceInherited = "silence-inherited", Safety:
-        "A new placer counts a node's silence from the start of its own process, not from zero (hazard P13).";
-    NoRest = "no-rest", Safety: "Balancing moves a shard again at once (hazard P8).";
-    DiskLimitIgnored = "disk-limit-ignored", Safety: "The placer begins a copy to a disk beyond `disk_limit` (hazard P11).";
-    FullDiskTakesCopy = "full-disk-takes-copy", Safety: "A group takes the copy of a shard although a disk has no room for it.";
-    OwnMemoryRejects = "own-memory-rejects", Safety: "A replica rejects holds while its own node lacks memory (hazard D17).";
-    FullGroupKeepsHolds = "full-group-keeps-holds", Safety: "A group beyond its limit of holds rejects releases, too (hazard D18).";
+        "A new placer counts a node's silence from the start of its own process, not from zero.";
+    NoRest = "no-rest", Safety: "Balancing moves a shard again at once.";
+    DiskLimitIgnored = "disk-limit-ignored", Safety: "The placer begins a copy to a disk beyond `disk_limit`.";
+    FullDiskTakesCopy = "full-disk-takes-copy", Safety:
+        "A group takes the copy of a shard although a disk has no room for it.";
+    OwnMemoryRejects = "own-memory-rejects", Safety: "A replica rejects holds while its own node lacks memory.";
+    FullGroupKeepsHolds = "full-group-keeps-holds", Safety: "A group beyond its limit of holds rejects releases, too.";
     DigestIgnored = "digest-ignored", Liveness: "Replicas tell digests of their states, and nobody compares them.";
-    LogTimeBack = "log-time-back", Safety: "Log time is the entry's own, even if it goes back (hazard S26).";
+    LogTimeBack = "log-time-back", Safety: "Log time is the entry's own, even if it goes back.";
     OwnClockTrusted = "own-clock-trusted", Safety: "A leader dates entries by its own wall clock alone.";
     DateFromLastEntry = "date-from-last-entry", Safety:
         "The date goes on from the last entry: what passes while nobody leads is lost.";
-    LeadsAlone = "leads-alone", Liveness: "A leader without a quorum does not step down (hazard L7).";
+    LeadsAlone = "leads-alone", Liveness: "A leader without a quorum does not step down.";
     MissedNotAsked = "missed-not-asked", Liveness: "A follower does not say that it misses something.";
     CatchUpOnce = "catch-up-once", Liveness: "What a replica fetches from another is asked for once.";
     TransferWithoutPhaseOne = "transfer-without-phase-one", Safety:
-        "Who is told to take over leads at once, with the log that it has (hazard A7).";
+        "Who is told to take over leads at once, with the log that it has.";
     ReadWhileHandingOver = "read-while-handing-over", Safety:
         "A leader that hands over proposes nothing, and so serves reads without a quorum round.";
     TransferWithoutEnd = "transfer-without-end", Liveness:
@@ -133,131 +135,134 @@ bugs! {
         "The chosen length of a late promise counts as accepted under the ballot that it promises.";
     // Storage.
     RecoveredNotSynced = "recovered-not-synced", Safety:
-        "A restarted node speaks before what it recovered is synced (hazard S29).";
+        "A restarted node speaks before what it recovered is synced.";
     DamagedRecordSkipped = "damaged-record-skipped", Safety: "Recovery reads on behind a damaged record in mid-log.";
     TruncatedTailCut = "truncated-tail-cut", Safety:
-        "A possibly truncated end of the log is cut off as if it had never been written (hazard S28).";
+        "A possibly truncated end of the log is cut off as if it had never been written.";
     SnapshotNotAwaited = "snapshot-not-awaited", Safety: "The log begins at a snapshot that is not durable yet.";
     SegmentsGoEarly = "segments-go-early", Safety:
-        "Segments go as soon as the busiest group does not need them (hazard S30).";
+        "Segments go as soon as the busiest group does not need them.";
     BaseForgetsAccepted = "base-forgets-accepted", Safety:
-        "The ballot under which a log was accepted goes with the segment that says so (hazard S30).";
+        "The ballot under which a log was accepted goes with the segment that says so.";
     // Damaged logs.
-    UnreadableIsBlank = "unreadable-is-blank", Safety: "An unreadable block of the log counts as zeros (hazard D10).";
-    EntryBesideHole = "entry-beside-hole", Safety: "The unchosen entries before a hole count as chosen (hazard D11).";
-    ProvenLossCut = "proven-loss-cut", Safety: "A log that is cut at proven damage is only possibly truncated (hazard D12).";
-    LostTailsElect = "lost-tails-elect", Safety: "All voters elect, even if a majority has lost its tail (hazard D12).";
-    DamageOfOneGroup = "damage-of-one-group", Safety: "A damaged record concerns only the group that it names (hazard D13).";
-    SummaryUnsynced = "summary-unsynced", Safety: "The summary describes records that are not synced yet (hazard D14).";
+    UnreadableIsBlank = "unreadable-is-blank", Safety: "An unreadable block of the log counts as zeros.";
+    EntryBesideHole = "entry-beside-hole", Safety: "The unchosen entries before a hole count as chosen.";
+    ProvenLossCut = "proven-loss-cut", Safety: "A log that is cut at proven damage is only possibly truncated.";
+    LostTailsElect = "lost-tails-elect", Safety: "All voters elect, even if a majority has lost its tail.";
+    DamageOfOneGroup = "damage-of-one-group", Safety: "A damaged record concerns only the group that it names.";
+    SummaryUnsynced = "summary-unsynced", Safety: "The summary describes records that are not synced yet.";
     NewerSnapshotDeleted = "newer-snapshot-deleted", Safety:
-        "After damage, a start deletes the snapshot whose record is lost (hazard D15).";
-    OlderLogVotes = "older-log-votes", Safety: "A log that is older than its promises votes like any other (hazard D23).";
-    ChecksumsUnseeded = "checksums-unseeded", Safety: "A client can forge a record in a value (hazard D24).";
-    SummaryKept = "summary-kept", Safety: "A start leaves the summary of the last graceful stop in place (hazard D27).";
-    KeptBeyondHole = "kept-beyond-hole", Safety: "A full replica reports entries beyond its hole as kept (hazard D28).";
+        "After damage, a start deletes the snapshot whose record is lost.";
+    OlderLogVotes = "older-log-votes", Safety: "A log that is older than its promises votes like any other.";
+    ChecksumsUnseeded = "checksums-unseeded", Safety: "A client can forge a record in a value.";
+    SummaryKept = "summary-kept", Safety: "A start leaves the summary of the last graceful stop in place.";
+    KeptBeyondHole = "kept-beyond-hole", Safety: "A full replica reports entries beyond its hole as kept.";
     AcceptedCopyRefused = "accepted-copy-refused", Safety:
-        "A replica denies having an entry that it has only accepted, so its peers report it as lost (hazard D30).";
-    FloorIgnored = "floor-ignored", Safety: "A replica starts from the intact part of its log, and ignores the summary.";
+        "A replica denies having an entry that it has only accepted, so its peers report it as lost.";
+    FloorIgnored = "floor-ignored", Safety:
+        "A replica starts from the intact part of its log, and ignores the summary.";
     // Transactions.
-    VotedOnReceipt = "voted-on-receipt", Safety: "A participant votes yes before its prepare is applied (hazard S9).";
-    OlderVoteCounted = "older-vote-counted", Safety: "A vote for an older attempt counts (hazard S7).";
-    SameAttempt = "same-attempt", Safety: "A retry has the number of the attempt before it (hazard S7).";
-    OlderAbortReleases = "older-abort-releases", Safety: "The abort of an older attempt ends a newer one (hazard S7).";
-    SecondDecision = "second-decision", Crash: "A second decision takes effect, too (hazard S9).";
-    AnsweredOnProposal = "answered-on-proposal", Safety: "A client is answered before the decision is applied (hazard S9).";
+    VotedOnReceipt = "voted-on-receipt", Safety: "A participant votes yes before its prepare is applied.";
+    OlderVoteCounted = "older-vote-counted", Safety: "A vote for an older attempt counts.";
+    SameAttempt = "same-attempt", Safety: "A retry has the number of the attempt before it.";
+    OlderAbortReleases = "older-abort-releases", Safety: "The abort of an older attempt ends a newer one.";
+    SecondDecision = "second-decision", Crash: "A second decision takes effect, too.";
+    AnsweredOnProposal = "answered-on-proposal", Safety: "A client is answered before the decision is applied.";
     UndecidedPresumed = "undecided-presumed", Safety: "What is undecided is answered `abort`, and that is not logged.";
-    DeposedPresumes = "deposed-presumes", Safety: "A deposed leader says `abort` of what it cannot know (row I1).";
-    DecisionsForgotten = "decisions-forgotten", Safety: "A new leader does not take over what was decided (row T4).";
-    UndecidedForgotten = "undecided-forgotten", Liveness: "A new leader does not take over what is undecided (row T2).";
+    DeposedPresumes = "deposed-presumes", Safety: "A deposed leader says `abort` of what it cannot know.";
+    DecisionsForgotten = "decisions-forgotten", Safety: "A new leader does not take over what was decided.";
+    UndecidedForgotten = "undecided-forgotten", Liveness: "A new leader does not take over what is undecided.";
     ForgottenOnDecision = "forgotten-on-decision", Safety: "A record goes when it is decided.";
     ForgottenOnSending = "forgotten-on-sending", Safety: "A decision is told once and forgotten.";
-    ResolvedOnReceipt = "resolved-on-receipt", Safety: "A decision is acknowledged before it is applied (hazard S11).";
-    PreparedExpires = "prepared-expires", Safety: "What is prepared is let go after a while (hazard S10).";
+    ResolvedOnReceipt = "resolved-on-receipt", Safety: "A decision is acknowledged before it is applied.";
+    PreparedExpires = "prepared-expires", Safety: "What is prepared is let go after a while.";
     HoldsLostAtFailover = "holds-lost-at-failover", Safety: "What is prepared ends with its group's leader.";
-    ResolvedTwice = "resolved-twice", Safety: "A repeated decision is applied again (hazard S8).";
-    OutcomeForgotten = "outcome-forgotten", Safety: "A participant forgets what it has resolved (hazard S8).";
-    CreditUnchecked = "credit-unchecked", Crash: "An id is recognised on the debit side only (hazard S8).";
+    ResolvedTwice = "resolved-twice", Safety: "A repeated decision is applied again.";
+    OutcomeForgotten = "outcome-forgotten", Safety: "A participant forgets what it has resolved.";
+    CreditUnchecked = "credit-unchecked", Crash: "An id is recognised on the debit side only.";
     NeverResolved = "never-resolved", Liveness: "A participant drops decisions.";
     NeverAsks = "never-asks", Liveness: "A participant never asks what became of what it holds.";
     MissingIgnored = "missing-ignored", Liveness: "A coordinator does not resend what a participant lacks.";
     NeverRelayed = "never-relayed", Liveness: "Messages between two leaders only take the link between them.";
-    AbortIsFinal = "abort-is-final", Safety: "The end of an attempt is answered as the end of its id (hazard S15).";
+    AbortIsFinal = "abort-is-final", Safety: "The end of an attempt is answered as the end of its id.";
     UnknownBundleEnded = "unknown-bundle-ended", Safety:
-        "A target acknowledges the end of a bundle that it does not know (row bundle-end-4).";
+        "A target acknowledges the end of a bundle that it does not know.";
     BundleEndTooEarly = "bundle-end-too-early", Safety:
-        "The target is told the end of a bundle before that is applied at home (hazard S36).";
-    BundlesNotSeen = "bundles-not-seen", Safety: "An attempt does not look into bundles for its id (row begin-4).";
+        "The target is told the end of a bundle before that is applied at home.";
+    BundlesNotSeen = "bundles-not-seen", Safety: "An attempt does not look into bundles for its id.";
     BundlesForgotten = "bundles-forgotten", Liveness: "A new leader does not take over open bundles.";
-    BundleAborted = "bundle-aborted", Safety: "A new leader ends an open bundle without its votes (hazard S14).";
-    BundledVotesAllYes = "bundled-votes-all-yes", Safety: "A participant lists a refusal among the yes votes of a bundle.";
+    BundleAborted = "bundle-aborted", Safety: "A new leader ends an open bundle without its votes.";
+    BundledVotesAllYes = "bundled-votes-all-yes", Safety:
+        "A participant lists a refusal among the yes votes of a bundle.";
     BundledVotesAtFirst = "bundled-votes-at-first", Safety:
-        "The votes of a bundle have the timestamp of the first one, not the greatest (rule C3).";
+        "The votes of a bundle have the timestamp of the first one, not the greatest.";
     BundledCommitsEarly = "bundled-commits-early", Safety:
-        "Commits are sent to the participants together with their proposal, before a cancel is ruled out (hazard S9).";
+        "Commits are sent to the participants together with their proposal, before a cancel is ruled out.";
     BundleEndsTogether = "bundle-ends-together", Liveness:
         "No transaction is decided until all that began with it have their votes, so a lost group keeps others in doubt.";
-    TxnBundleHasOneUser = "txn-bundle-has-one-user", Safety: "All transactions of a bundle get the grant of its first one.";
+    TxnBundleHasOneUser = "txn-bundle-has-one-user", Safety:
+        "All transactions of a bundle get the grant of its first one.";
     VotesForgotten = "votes-forgotten", Safety:
-        "A target keeps no votes on a bundle that holds nothing there, and votes anew on a copy (row bundle-3).";
+        "A target keeps no votes on a bundle that holds nothing there, and votes anew on a copy.";
     VotedAfterEnd = "voted-after-end", Safety:
-        "A target judges the transfers of a bundle anew, although it may have ended that bundle (hazard S37).";
+        "A target judges the transfers of a bundle anew, although it may have ended that bundle.";
     OutcomeLeavesHeld = "outcome-leaves-held", Safety:
         "The outcome of a transfer in a bundle does not end an attempt that is held under its id.";
     // The ledger.
     RunLostInMerge = "run-lost-in-merge", Safety: "Of the runs of ids that are merged one is left out.";
     FilterForgets = "filter-forgets", Safety: "The filter of a run does not know all of its ids.";
-    HoleIsGap = "hole-is-gap", Safety: "A page of the history that cannot be read counts as gaps (hazard D1).";
+    HoleIsGap = "hole-is-gap", Safety: "A page of the history that cannot be read counts as gaps.";
     GapsTooEarly = "gaps-too-early", Safety:
-        "A repair takes the gaps of a replica that has applied more entries (hazard D3).";
-    RepairInPlace = "repair-in-place", Safety: "A repair changes the file that the last snapshot links (hazard D4).";
-    ChunksMixed = "chunks-mixed", Safety: "A repair mixes the pages of two replicas in a swept chunk (hazard D5).";
+        "A repair takes the gaps of a replica that has applied more entries.";
+    RepairInPlace = "repair-in-place", Safety: "A repair changes the file that the last snapshot links.";
+    ChunksMixed = "chunks-mixed", Safety: "A repair mixes the pages of two replicas in a swept chunk.";
     UnknownDatesEmpty = "unknown-dates-empty", Safety:
-        "Rows whose attribute file cannot be opened match no period (hazard D7).";
-    RebuildSkipsHoles = "rebuild-skips-holes", Safety: "A rebuilt run lacks the ids of unreadable rows (hazard D25).";
+        "Rows whose attribute file cannot be opened match no period.";
+    RebuildSkipsHoles = "rebuild-skips-holes", Safety: "A rebuilt run lacks the ids of unreadable rows.";
     HoleStopsSnapshots = "hole-stops-snapshots", Liveness:
-        "No snapshot is taken while the history has a hole (hazard D26).";
+        "No snapshot is taken while the history has a hole.";
     FenceOffByOne = "fence-off-by-one", Safety: "The first id of a page is looked for in the page before.";
-    WaitingUnknown = "waiting-unknown", Crash: "What waits is not recognised when it comes again (hazard S16).";
-    AnsweredWhileWaiting = "answered-while-waiting", Safety: "A batch is answered while some of it waits (hazard A4).";
-    RejectionNotRecorded = "rejection-not-recorded", Safety: "A rejection is answered and not recorded (hazard S15).";
-    CancelNotRecorded = "cancel-not-recorded", Safety: "A cancel is answered and not recorded (hazard S15).";
+    WaitingUnknown = "waiting-unknown", Crash: "What waits is not recognised when it comes again.";
+    AnsweredWhileWaiting = "answered-while-waiting", Safety: "A batch is answered while some of it waits.";
+    RejectionNotRecorded = "rejection-not-recorded", Safety: "A rejection is answered and not recorded.";
+    CancelNotRecorded = "cancel-not-recorded", Safety: "A cancel is answered and not recorded.";
     CancelledUnderWay = "cancelled-under-way", Crash: "A cancel does not see what is under way.";
-    RejectedAtLow = "rejected-at-low", Safety: "A debit is rejected while a credit is in doubt (hazard S3).";
-    CreditInDoubtSpent = "credit-in-doubt-spent", Safety: "A credit in doubt can be spent (hazard S3).";
-    DebitInDoubtFree = "debit-in-doubt-free", Safety: "A debit in doubt takes nothing off (hazard S3).";
-    ReadInDoubt = "read-in-doubt", Safety: "A read is served while something is in doubt (hazard S1a).";
-    ReadAddsOutcomes = "read-adds-outcomes", Safety: "A read adds later outcomes to an earlier value (hazard S1b).";
-    ReadOmitsPrepares = "read-omits-prepares", Safety: "A read leaves out what was prepared later (hazard S1c).";
-    ReceivedNotCounted = "received-not-counted", Crash: "What comes from other groups is not counted (hazard A1).";
+    RejectedAtLow = "rejected-at-low", Safety: "A debit is rejected while a credit is in doubt.";
+    CreditInDoubtSpent = "credit-in-doubt-spent", Safety: "A credit in doubt can be spent.";
+    DebitInDoubtFree = "debit-in-doubt-free", Safety: "A debit in doubt takes nothing off.";
+    ReadInDoubt = "read-in-doubt", Safety: "A read is served while something is in doubt.";
+    ReadAddsOutcomes = "read-adds-outcomes", Safety: "A read adds later outcomes to an earlier value.";
+    ReadOmitsPrepares = "read-omits-prepares", Safety: "A read leaves out what was prepared later.";
+    ReceivedNotCounted = "received-not-counted", Crash: "What comes from other groups is not counted.";
     // Keys and transactions.
-    ConditionUnlocked = "condition-unlocked", Safety: "What a condition is about is not locked (hazard S2).";
-    SharedLockFree = "shared-lock-free", Safety: "A shared lock excludes nobody (hazard S2).";
-    ScanUnlocked = "scan-unlocked", Safety: "A scan does not lock its range (hazard S6).";
+    ConditionUnlocked = "condition-unlocked", Safety: "What a condition is about is not locked.";
+    SharedLockFree = "shared-lock-free", Safety: "A shared lock excludes nobody.";
+    ScanUnlocked = "scan-unlocked", Safety: "A scan does not lock its range.";
     SwapValuesIgnored = "swap-values-ignored", Safety:
-        "A swap writes what its own group knows of the other one, not what was decided (hazard S5).";
-    QueryInDoubt = "query-in-doubt", Safety: "A query is answered while something is in doubt (hazard S1a).";
-    VersionsStay = "versions-stay", Safety: "Writing a key does not change its version (hazard S2).";
-    RepliesForgotten = "replies-forgotten", Safety: "What a transaction has yielded is not kept (hazard A10).";
+        "A swap writes what its own group knows of the other one, not what was decided.";
+    QueryInDoubt = "query-in-doubt", Safety: "A query is answered while something is in doubt.";
+    VersionsStay = "versions-stay", Safety: "Writing a key does not change its version.";
+    RepliesForgotten = "replies-forgotten", Safety: "What a transaction has yielded is not kept.";
     LocksNotHeld = "locks-not-held", Safety: "Keys are let go when their group has voted.";
     WrittenAtPrepare = "written-at-prepare", Safety: "Keys are written when they are prepared.";
-    SnapshotForgetsSessions = "snapshot-forgets-sessions", Safety: "A snapshot has no sessions (hazard A14).";
-    SnapshotForgetsDoubt = "snapshot-forgets-doubt", Safety: "A snapshot has nothing that is in doubt (hazard A14).";
+    SnapshotForgetsSessions = "snapshot-forgets-sessions", Safety: "A snapshot has no sessions.";
+    SnapshotForgetsDoubt = "snapshot-forgets-doubt", Safety: "A snapshot has nothing that is in doubt.";
     // Limits.
     ScanEndUncounted = "scan-end-uncounted", Safety:
         "The key at which a scan continues does not count towards the size of its reply.";
     BudgetWithoutEnd = "budget-without-end", Liveness: "A user's budget in an entry never runs out.";
     // Planning.
     JudgedOnOwnSample = "judged-on-own-sample", Safety:
-        "A reshard plan is judged on the transactions that it was made from (hazard P6).";
-    // Levels.
+        "A reshard plan is judged on the transactions that it was made from.";
+    // Consistency levels.
     SessionBelowToken = "session-below-token", Safety:
-        "A replica reads for a session before it has applied what the session knows (hazard S18).";
+        "A replica reads for a session before it has applied what the session knows.";
     AgeFromAnswer = "age-from-answer", Safety:
-        "The age of a state counts from the leader's answer, not from the question (hazard A3).";
+        "The age of a state counts from the leader's answer, not from the question.";
     AgeUnconfirmed = "age-unconfirmed", Safety:
-        "A leader tells how far the group is without a quorum round (hazard A3).";
+        "A leader tells how far the group is without a quorum round.";
     AllOnMajority = "all-on-majority", Safety: "What is to be on every replica is answered when a majority has it.";
-    // Two-phase transfers.
+    // Holds.
     PostedAfterExpiry = "posted-after-expiry", Safety: "A pending transfer is posted or voided after its time.";
     RestHeld = "rest-held", Crash: "What a posting in part leaves over stays reserved.";
     VoidedTwice = "voided-twice", Crash: "What was voided can be ended once more.";
@@ -268,12 +273,12 @@ bugs! {
         "The coordinator is not told that the time of a pending transfer is over.";
     ExpiredOnOneSide = "expired-on-one-side", Safety:
         "The debit account's group ends a pending transfer whose time is over by itself.";
-    SessionRevived = "session-revived", Safety: "An unknown session is registered again, silently (hazard S17).";
+    SessionRevived = "session-revived", Safety: "An unknown session is registered again, silently.";
     // Rights.
     ClaimedLedgerTrusted = "claimed-ledger-trusted", Safety:
         "Only the ledger that a transfer names is checked, not that of its accounts.";
     KeysUnbounded = "keys-unbounded", Safety: "Every user may use every key.";
-    LedgerKeysOpen = "ledger-keys-open", Safety: "A ledger's chart is governed like any other key (hazard R20).";
+    LedgerKeysOpen = "ledger-keys-open", Safety: "A ledger's chart is governed like any other key.";
     AmountsUnbounded = "amounts-unbounded", Safety: "Every user may move every amount.";
     ParticipantTrusts = "participant-trusts", Safety: "A participant leaves the user's rights to the coordinator.";
     CancelUnchecked = "cancel-unchecked", Safety: "A user may cancel the ids of any ledger.";
@@ -283,185 +288,195 @@ bugs! {
     // Names.
     NameAtFirstAccount = "name-at-first-account", Safety:
         "A named transaction has its identity from its first account, like any other.";
-    NameHomeOpen = "name-home-open", Safety: "A call without the name may use the identity of a name (hazard H19).";
+    NameHomeOpen = "name-home-open", Safety: "A call without the name may use the identity of a name.";
     NamesUnbounded = "names-unbounded", Safety: "Every user may use every name.";
     LabelUnchecked = "label-unchecked", Safety:
-        "An account whose number is derived from a name may be created in any ledger (hazard H20).";
+        "An account whose number is derived from a name may be created in any ledger.";
     AnyOutcomeCommits = "any-outcome-commits", Safety: "A name that was rejected counts as committed in a condition.";
     ReversalUnordered = "reversal-unordered", Safety:
-        "A reversal takes effect although its payment has no outcome yet (hazard B20).";
+        "A reversal takes effect although its payment has no outcome yet.";
     RepeatRedated = "repeat-redated", Safety: "The repeat of a named transaction is told today's date.";
     BlameNotStored = "blame-not-stored", Safety: "The row of a rejection lacks its cause.";
     CancelWithoutRecord = "cancel-without-record", Safety: "A cancelled name gets no record.";
-    AvailableIgnoresHolds = "available-ignores-holds", Safety: "A condition on the available amount compares the balance.";
+    AvailableIgnoresHolds = "available-ignores-holds", Safety:
+        "A condition on the available amount compares the balance.";
     PosterImports = "poster-imports", Safety: "Every poster may set an effective date.";
     // The rules of named payments.
     ReversalIgnoresSlot = "reversal-ignores-slot", Safety:
-        "A reversal counts only the latest of the earlier ones against the payment (hazard H8).";
-    CancelledSlotCounts = "cancelled-slot-counts", Safety: "A slot that a raw client has cancelled counts as a full reversal.";
-    TakenSlotConflicts = "taken-slot-conflicts", Safety: "A taken slot is reported as a reused name (hazard H26).";
-    ReusedNameReplayed = "reused-name-replayed", Safety: "Another request under a used name gets the first one's receipt (hazard H4).";
+        "A reversal counts only the latest of the earlier ones against the payment.";
+    CancelledSlotCounts = "cancelled-slot-counts", Safety:
+        "A slot that a raw client has cancelled counts as a full reversal.";
+    TakenSlotConflicts = "taken-slot-conflicts", Safety: "A taken slot is reported as a reused name.";
+    ReusedNameReplayed = "reused-name-replayed", Safety:
+        "Another request under a used name gets the first one's receipt.";
     SweepReplayConflicts = "sweep-replay-conflicts", Safety:
-        "A repeated sweep that finds another amount takes its own record for a conflict (hazard H10).";
+        "A repeated sweep that finds another amount takes its own record for a conflict.";
     SweepIgnoresHolds = "sweep-ignores-holds", Safety: "A sweep asks for the whole balance, including what is held.";
-    CaptureLeavesRest = "capture-leaves-rest", Safety: "A capture of zero leaves its transfer of the hold open (hazard H11).";
-    HoldReversed = "hold-reversed", Safety: "A hold can be reversed like a payment (hazard H23).";
+    CaptureLeavesRest = "capture-leaves-rest", Safety: "A capture of zero leaves its transfer of the hold open.";
+    HoldReversed = "hold-reversed", Safety: "A hold can be reversed like a payment.";
     // Accounts that change, and closed periods.
-    UpdateUnlocked = "update-unlocked", Safety: "An update neither waits for what is in doubt, nor locks its account (hazard R14).";
+    UpdateUnlocked = "update-unlocked", Safety: "An update neither waits for what is in doubt, nor locks its account.";
     RejectedByOldTerms = "rejected-by-old-terms", Safety:
-        "A limit or a freeze rejects a payment while its update is in doubt (hazard R15).";
-    FloorBindsCredits = "floor-binds-credits", Safety: "An account below its floor refuses even a top-up (hazard R16).";
-    SweepUnguarded = "sweep-unguarded", Safety: "A sweep relies on the account's floor, which a limit lowers (hazard R17).";
-    FreezeByNetEffect = "freeze-by-net-effect", Safety: "A freeze lets a debit pass that a credit makes up for (hazard R25).";
-    ForgedUpdateReplayed = "forged-update-replayed", Safety: "A record without an update answers a request with one (hazard R27).";
-    RecordedUndrained = "recorded-undrained", Safety: "A closing is recorded as soon as all groups have its fence (hazard R9).";
-    FencesStay = "fences-stay", Safety: "A shard arrives without the fences of its source (hazard R10).";
+        "A limit or a freeze rejects a payment while its update is in doubt.";
+    FloorBindsCredits = "floor-binds-credits", Safety: "An account below its floor refuses even a top-up.";
+    SweepUnguarded = "sweep-unguarded", Safety: "A sweep relies on the account's floor, which a limit lowers.";
+    FreezeByNetEffect = "freeze-by-net-effect", Safety: "A freeze lets a debit pass that a credit makes up for.";
+    ForgedUpdateReplayed = "forged-update-replayed", Safety: "A record without an update answers a request with one.";
+    RecordedUndrained = "recorded-undrained", Safety: "A closing is recorded as soon as all groups have its fence.";
+    FencesStay = "fences-stay", Safety: "A shard arrives without the fences of its source.";
     FenceBeforeOutcome = "fence-before-outcome", Safety:
-        "The repeat of a committed transfer is rejected once its period is closed (hazard R11).";
-    HoldPassesFence = "hold-passes-fence", Safety: "A hold hands its effective date to a posting in a closed period (hazard R11).";
-    ClosingReadLast = "closing-read-last", Safety: "A report reads the closing date after its sums (hazard R35).";
+        "The repeat of a committed transfer is rejected once its period is closed.";
+    HoldPassesFence = "hold-passes-fence", Safety: "A hold hands its effective date to a posting in a closed period.";
+    ClosingReadLast = "closing-read-last", Safety: "A report reads the closing date after its sums.";
     // Moves of shards and accounts.
     ServesUndecided = "serves-undecided", Safety:
-        "The target serves a shard as soon as its copy is complete, without the source's decision (hazard G9).";
+        "The target serves a shard as soon as its copy is complete, without the source's decision.";
     FrozenForGood = "frozen-for-good", Liveness:
-        "A shard that an earlier leader has frozen stays frozen (hazard G10).";
+        "A shard that an earlier leader has frozen stays frozen.";
     OlderSealCounted = "older-seal-counted", Safety:
-        "The copy that was complete in an earlier attempt counts for the present one (hazard G11).";
-    FrozenInDoubt = "frozen-in-doubt", Safety: "A shard is frozen before everything in it is decided (hazard G5).";
-    WrittenWhileFrozen = "written-while-frozen", Safety: "A frozen shard takes transfers within its group (hazard G18).";
+        "The copy that was complete in an earlier attempt counts for the present one.";
+    FrozenInDoubt = "frozen-in-doubt", Safety: "A shard is frozen before everything in it is decided.";
+    WrittenWhileFrozen = "written-while-frozen", Safety: "A frozen shard takes transfers within its group.";
     ImportWithoutCursor = "import-without-cursor", Safety:
-        "A piece is imported even if it is not the next one (hazard G19).";
+        "A piece is imported even if it is not the next one.";
     UnequalCopyAccepted = "unequal-copy-accepted", Safety:
         "A copy that lacks a key counts as complete, because it is not compared with its seal.";
-    ChangesLeftOut = "changes-left-out", Safety: "Later rounds only copy new accounts, not changed ones (hazard G20).";
-    DeletionsLeftOut = "deletions-left-out", Safety: "Keys that are deleted during a move stay in the copy (hazard G20).";
-    OutcomesStay = "outcomes-stay", Safety: "Rejections and cancelled ids do not move with their shard (hazard G6).";
+    ChangesLeftOut = "changes-left-out", Safety: "Later rounds only copy new accounts, not changed ones.";
+    DeletionsLeftOut = "deletions-left-out", Safety: "Keys that are deleted during a move stay in the copy.";
+    OutcomesStay = "outcomes-stay", Safety: "Rejections and cancelled ids do not move with their shard.";
     RepliesStay = "replies-stay", Safety: "The replies of transactions do not move with their shard.";
-    ExpiresWhileFrozen = "expires-while-frozen", Safety: "Pending transfers of a frozen shard expire (hazard G23).";
+    ExpiresWhileFrozen = "expires-while-frozen", Safety: "Pending transfers of a frozen shard expire.";
     DepartedRowsCount = "departed-rows-count", Safety:
-        "Lists include the rows that stayed behind when a shard left (hazard G24).";
+        "Lists include the rows that stayed behind when a shard left.";
     PassSkipsSlowExport = "pass-skips-slow-export", Safety:
         "The shared pass over the history goes past a move that has no room for its rows.";
     SweepDropsCredits = "sweep-drops-credits", Safety:
         "The clean-up removes a transfer whose debit account has left, although its credit account is here.";
     SumsNotCarried = "sums-not-carried", Safety:
-        "The money in an arriving shard does not count as sent or received (hazard G26).";
+        "The money in an arriving shard does not count as sent or received.";
     DepartedIsMissing = "departed-is-missing", Safety:
-        "The birth shard takes an account that has left for one that does not exist (rule M1).";
-    HostTermTooLow = "host-term-too-low", Safety: "A host's term need not exceed that of its guest's former shard (rule M2).";
-    AccountOutcomesStay = "account-outcomes-stay", Safety: "Rejections and cancelled ids do not move with their account (rule M3).";
-    AccountRepliesStay = "account-replies-stay", Safety: "The replies of transactions do not move with their account (rule M3).";
+        "The birth shard takes an account that has left for one that does not exist.";
+    HostTermTooLow = "host-term-too-low", Safety: "A host's term need not exceed that of its guest's former shard.";
+    AccountOutcomesStay = "account-outcomes-stay", Safety:
+        "Rejections and cancelled ids do not move with their account.";
+    AccountRepliesStay = "account-replies-stay", Safety: "The replies of transactions do not move with their account.";
     HoldsStay = "holds-stay", Safety:
-        "The creation of an account, and its pending transfers that have ended, do not move with it (rule M3).";
-    RecordStays = "record-stays", Safety: "The outcome of a name moves with its shard, and its record does not (hazard B23).";
-    NamesStay = "names-stay", Safety: "The outcomes and records of names do not move with the account that is their home (rule M3).";
+        "The creation of an account, and its pending transfers that have ended, do not move with it.";
+    RecordStays = "record-stays", Safety: "The outcome of a name moves with its shard, and its record does not.";
+    NamesStay = "names-stay", Safety:
+        "The outcomes and records of names do not move with the account that is their home.";
     HomeAtBirthShard = "home-at-birth-shard", Safety:
-        "The birth shard still answers for the names of an account that has left (rule M1).";
+        "The birth shard still answers for the names of an account that has left.";
     AccountHomeOpen = "account-home-open", Safety:
-        "A call without the name may use the identity of a name that says its home (hazard H19).";
+        "A call without the name may use the identity of a name that says its home.";
     ExpiryWithoutRow = "expiry-without-row", Safety: "A pending transfer that expires leaves no row in the history.";
     ClosingWithoutRow = "closing-without-row", Safety: "Closing or opening an account leaves no row in the history.";
     LateEntriesLeftOut = "late-entries-left-out", Safety:
-        "A statement opens with a stored balance, without the later postings with earlier dates (hazard B3).";
+        "A statement opens with a stored balance, without the later postings with earlier dates.";
     HoldExpiresWhileFrozen = "hold-expires-while-frozen", Safety: "Pending transfers of a frozen account expire.";
     RelocatedUnchecked = "relocated-unchecked", Safety:
-        "A group votes on an attempt that names an account's former shard (rule M4).";
-    StayIgnored = "stay-ignored", Safety: "The rows of a cancelled copy count, if they are late enough (rule M5).";
-    EndedMoveForgotten = "ended-move-forgotten", Liveness: "A late offer of an account move begins another copy (rule M6).";
-    HostMovesAway = "host-moves-away", Safety: "A shard may move while accounts move to or from it (rule M7).";
-    CrossingsIgnored = "crossings-ignored", Safety: "A read of all shards counts although it has one end of a move (rule M8).";
+        "A group votes on an attempt that names an account's former shard.";
+    StayIgnored = "stay-ignored", Safety: "The rows of a cancelled copy count, if they are late enough.";
+    EndedMoveForgotten = "ended-move-forgotten", Liveness: "A late offer of an account move begins another copy.";
+    HostMovesAway = "host-moves-away", Safety: "A shard may move while accounts move to or from it.";
+    CrossingsIgnored = "crossings-ignored", Safety: "A read of all shards counts although it has one end of a move.";
     TokenNamesHost = "token-names-host", Safety: "Session tokens name an account by its present shard.";
     MoveForgottenEarly = "move-forgotten-early", Liveness:
-        "The source deletes the record of a move before the target has acknowledged its end (hazard G31).";
+        "The source deletes the record of a move before the target has acknowledged its end.";
     ClosedWithRecord = "closed-with-record", Safety:
-        "A group closes although another one has not acknowledged one of its decisions (hazard G31).";
+        "A group closes although another one has not acknowledged one of its decisions.";
     // The cut.
-    DatesAsTimestamps = "dates-as-timestamps", Safety: "Changes are ordered by their dates (hazard B1).";
-    DecisionNotRaised = "decision-not-raised", Safety: "A decision does not raise the timestamps of its groups (rule C4).";
-    ReadNotRaised = "read-not-raised", Safety: "A decision does not raise the timestamp of a group that only reads (rule C4).";
+    DatesAsTimestamps = "dates-as-timestamps", Safety: "Changes are ordered by their dates.";
+    DecisionNotRaised = "decision-not-raised", Safety: "A decision does not raise the timestamps of its groups.";
+    ReadNotRaised = "read-not-raised", Safety: "A decision does not raise the timestamp of a group that only reads.";
     VoteStampedOnArrival = "vote-stamped-on-arrival", Safety:
-        "A vote has the timestamp of its prepare's arrival, even after waiting (rule C2).";
-    OutcomeStampedLocally = "outcome-stamped-locally", Safety: "An outcome gets a timestamp of its own (hazard B2).";
+        "A vote has the timestamp of its prepare's arrival, even after waiting.";
+    OutcomeStampedLocally = "outcome-stamped-locally", Safety: "An outcome gets a timestamp of its own.";
     NestedOutcomeAlone = "nested-outcome-alone", Safety:
-        "The outcome of a transfer inside a transaction does not name the transaction (hazard B21).";
-    ArrivalNotRaised = "arrival-not-raised", Safety: "An arriving shard or account does not raise the timestamp (rule C5).";
+        "The outcome of a transfer inside a transaction does not name the transaction.";
+    ArrivalNotRaised = "arrival-not-raised", Safety: "An arriving shard or account does not raise the timestamp.";
     RaisedToFreeze = "raised-to-freeze", Safety:
-        "An arrival raises the timestamp to that of the copied rows, not to that of the commit (hazard B6).";
+        "An arrival raises the timestamp to that of the copied rows, not to that of the commit.";
     KeyChangesStay = "key-changes-stay", Safety: "The recent changes of keys do not move with their shard.";
-    DropNotReported = "drop-not-reported", Safety: "A shard drops changes of keys without remembering it (hazard B9).";
-    MarkPassesVote = "mark-passes-vote", Safety: "The mark ignores prepared transactions (hazard B4).";
+    DropNotReported = "drop-not-reported", Safety: "A shard drops changes of keys without remembering it.";
+    MarkPassesVote = "mark-passes-vote", Safety: "The mark ignores prepared transactions.";
     MarkPassesBundle = "mark-passes-bundle", Safety: "The mark ignores open bundles.";
     MarkFromLeadersClock = "mark-from-leaders-clock", Safety:
-        "A leader takes its clock for the mark, without an entry (hazard B5).";
-    NowFromMarks = "now-from-marks", Safety: "The present cut is derived from the marks, not from the greatest timestamps.";
-    CutByGroups = "cut-by-groups", Safety: "A reader asks each group once, not each shard (hazard B6).";
+        "A leader takes its clock for the mark, without an entry.";
+    NowFromMarks = "now-from-marks", Safety:
+        "The present cut is derived from the marks, not from the greatest timestamps.";
+    CutByGroups = "cut-by-groups", Safety: "A reader asks each group once, not each shard.";
     CompleteInDoubt = "complete-in-doubt", Safety: "A period counts as complete while a transaction of it is in doubt.";
     // Reports.
-    ReportBeyondCut = "report-beyond-cut", Safety: "A report subtracts postings that are not below its cut (hazard R5).";
-    ReportOfAnyEpoch = "report-of-any-epoch", Safety: "A report continues although something has moved (hazard R5).";
+    ReportBeyondCut = "report-beyond-cut", Safety: "A report subtracts postings that are not below its cut.";
+    ReportOfAnyEpoch = "report-of-any-epoch", Safety: "A report continues although something has moved.";
     RunsByPostingDate = "runs-by-posting-date", Safety:
-        "A report by effective dates skips runs of rows by their dates of posting (hazard R6).";
+        "A report by effective dates skips runs of rows by their dates of posting.";
     ReportBeforePeriodEnds = "report-before-period-ends", Safety:
-        "A report calls a period complete that has not ended in every group (hazard R7).";
+        "A report calls a period complete that has not ended in every group.";
     // The change stream.
-    HoldingsIgnored = "holdings-ignored", Safety: "A reader takes marks that do not cover each shard once (hazard B6).";
+    HoldingsIgnored = "holdings-ignored", Safety: "A reader takes marks that do not cover each shard once.";
     RowsBeyondMark = "rows-beyond-mark", Safety: "A replica returns the rows of a window that its mark has not passed.";
-    RowsOfAnyEpoch = "rows-of-any-epoch", Safety: "A replica returns rows although its shards are not those of the mark.";
+    RowsOfAnyEpoch = "rows-of-any-epoch", Safety:
+        "A replica returns rows although its shards are not those of the mark.";
     DepartedRowsRead = "departed-rows-read", Safety: "The stream has the outcomes that a move has left behind.";
-    TrimNotPassedOn = "trim-not-passed-on", Safety: "A page does not say that changes of keys are missing (hazard B9).";
+    TrimNotPassedOn = "trim-not-passed-on", Safety: "A page does not say that changes of keys are missing.";
     BookmarkSkips = "bookmark-skips", Safety: "A reader's bookmark passes rows that belong to a later window.";
     ListByPosition = "list-by-position", Safety:
-        "A list takes the positions of records for their order, and stops at the first older one (hazard R1).";
+        "A list takes the positions of records for their order, and stops at the first older one.";
     OutcomesUnfiltered = "outcomes-unfiltered", Safety:
-        "The stream shows every reader all outcomes, because they have no ledger (hazard B26).";
-    NewerLevelRead = "newer-level-read", Safety: "A reader continues at a format level above its own (hazard B27).";
-    TwinRowsUnpaired = "twin-rows-unpaired", Safety: "A reader pairs the sides of postings by their ids alone (hazard B28).";
+        "The stream shows every reader all outcomes, because they have no ledger.";
+    NewerLevelRead = "newer-level-read", Safety: "A reader continues at a format level above its own.";
+    TwinRowsUnpaired = "twin-rows-unpaired", Safety: "A reader pairs the sides of postings by their ids alone.";
     DerivedIdTaken = "derived-id-taken", Safety:
-        "An operation may have the id that its transaction derives for another one (hazard B28).";
-    DateUnbounded = "date-unbounded", Safety: "Effective dates and expiries may be after 9998 (hazard B29).";
-    // Format levels.
+        "An operation may have the id that its transaction derives for another one.";
+    DateUnbounded = "date-unbounded", Safety: "Effective dates and expiries may be after 9998.";
+    // Format versions.
     LeaderWritesOwnLevel = "leader-writes-own-level", Safety:
-        "A leader writes entries for the level of its build, not of its group (hazard G47).";
+        "A leader writes entries for the level of its build, not of its group.";
     ApplyFollowsBuild = "apply-follows-build", Safety:
-        "A replica applies entries by the level of its build, not of its group (hazard G48).";
+        "A replica applies entries by the level of its build, not of its group.";
     RaisedByMajority = "raised-by-majority", Safety: "A level is raised once a majority of the replicas knows it.";
     MessageOfOwnLevel = "message-of-own-level", Safety:
         "A message to another group is written for the level of its sender.";
     MoveAcrossLevels = "move-across-levels", Safety: "A group takes pieces that are written for another level.";
     // Backup and restore.
     StaleScan = "stale-scan", Safety: "A replica returns a page of keys although its mark is below the backup's end.";
-    ScanKeepsOldKeys = "scan-keeps-old-keys", Safety: "A scan is added to the keys from before the gap (hazard B24).";
-    CutInGap = "cut-in-gap", Safety: "A cut counts as restorable although its keys are not known (hazard B24).";
-    OutcomesUnchecked = "outcomes-unchecked", Safety: "A check of a backup compares sums, but not outcomes (hazard B22).";
+    ScanKeepsOldKeys = "scan-keeps-old-keys", Safety: "A scan is added to the keys from before the gap.";
+    CutInGap = "cut-in-gap", Safety: "A cut counts as restorable although its keys are not known.";
+    OutcomesUnchecked = "outcomes-unchecked", Safety: "A check of a backup compares sums, but not outcomes.";
     BalancesCopied = "balances-copied", Safety:
         "Restored running balances begin with a copy of the totals after their transaction, and are not recomputed.";
     ServedBeforeAllCopies = "served-before-all-copies", Safety:
         "A restored shard serves as soon as its own copy is complete.";
     OldCursorAccepted = "old-cursor-accepted", Safety:
-        "A restored cluster takes a cursor of the old one that is beyond its cut (hazard B15).";
+        "A restored cluster takes a cursor of the old one that is beyond its cut.";
     // Recovery from a lost majority.
     RecoverPresumesAbort = "recover-presumes-abort", Safety:
-        "A recovery aborts what is still in doubt somewhere, although a group has committed it (hazard B17).";
-    RecoverAbortsBundles = "recover-aborts-bundles", Safety: "A recovery aborts the bundles that have both votes (hazard B25).";
+        "A recovery aborts what is still in doubt somewhere, although a group has committed it.";
+    RecoverAbortsBundles = "recover-aborts-bundles", Safety: "A recovery aborts the bundles that have both votes.";
     RecoverIgnoresRecords = "recover-ignores-records", Safety:
-        "A recovery completes transactions only from their postings, not from the records of names (hazard B25).";
-    RecoverKeepsHalf = "recover-keeps-half", Safety: "A recovery keeps a committed transaction although some of its effects are lost.";
-    RecoverSkipsEntry = "recover-skips-entry", Safety: "A recovery leaves out all of an entry that panics (hazard B18).";
+        "A recovery completes transactions only from their postings, not from the records of names.";
+    RecoverKeepsHalf = "recover-keeps-half", Safety:
+        "A recovery keeps a committed transaction although some of its effects are lost.";
+    RecoverSkipsEntry = "recover-skips-entry", Safety: "A recovery leaves out all of an entry that panics.";
     RecoverTrustsTail = "recover-trusts-tail", Safety: "A recovery adopts everything that a survivor has accepted.";
     RecoverStaleKeys = "recover-stale-keys", Safety: "A recovery takes the keys of a shard from its oldest copy.";
     // Erasure.
-    IdleGroupKeepsValues = "idle-group-keeps-values", Safety: "An idle leader logs no entry when an old value is due (hazard R23).";
-    IdleLogKeepsValues = "idle-log-keeps-values", Safety: "A log stays in its segment until that is full (hazard R23).";
+    IdleGroupKeepsValues = "idle-group-keeps-values", Safety: "An idle leader logs no entry when an old value is due.";
+    IdleLogKeepsValues = "idle-log-keeps-values", Safety: "A log stays in its segment until that is full.";
     // The placer.
     OrderedBeforeLogged = "ordered-before-logged", Safety: "The placer orders a step before it is logged.";
     // Creating a cluster.
-    EmptiedFounderVotes = "emptied-founder-votes", Safety: "A founder that was emptied after `init` helps to begin its group.";
-    OutdatedInitObeyed = "outdated-init-obeyed", Safety: "An empty node obeys an order that was meant for its earlier state.";
+    EmptiedFounderVotes = "emptied-founder-votes", Safety:
+        "A founder that was emptied after `init` helps to begin its group.";
+    OutdatedInitObeyed = "outdated-init-obeyed", Safety:
+        "An empty node obeys an order that was meant for its earlier state.";
     InitIgnoresRecord = "init-ignores-record", Safety: "`init` creates a second cluster when all volumes are missing.";
     // The access list.
-    AccessHearsayTaken = "access-hearsay-taken", Safety: "A node takes the access list from any peer (hazard D19).";
+    AccessHearsayTaken = "access-hearsay-taken", Safety: "A node takes the access list from any peer.";
     AccessNumbersCompared = "access-numbers-compared", Liveness:
-        "A node keeps the access list of a replaced placement group, because its number is higher (hazard D21).";
+        "A node keeps the access list of a replaced placement group, because its number is higher.";
 }
 
 impl Bug {

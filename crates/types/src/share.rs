@@ -1,26 +1,27 @@
-//! The rule by which users share every limited resource: places in queues, memory, and what they store.
+//! Fair sharing of limited resources between users: queue capacity, connections, memory and storage.
 //!
-//! A user may hold `2 * free² / limit`, where `free` is what its request leaves. So a user alone gets half, and greedy
-//! users that follow get 19, 9, 5 and 3 percent. The square matters: if each got half of the rest, seven users would
-//! use up 64 places, and thirty would use up a gigabyte. The rule needs no setting and no list of users.
+//! A user may hold `2 * free² / limit`, where `free` is the capacity that remains after its request. So a user alone
+//! gets half, and greedy users that follow get 19, 9, 5 and 3 percent. The square matters: if each got half of the
+//! rest, seven users would fill a queue of 64, and thirty would use up a gigabyte. The rule needs no setting and no
+//! list of users.
 //!
-//! - A user above its share gets no more. Only a place that a client can simply take again is [taken away](gives_way).
-//! - While a place is free, a user that holds none gets it.
+//! - A user above its share gets no more. It only [loses](gives_way) what it can simply acquire again.
+//! - While one unit is free, a user that holds nothing gets it.
 //! - Ordinary requests never exceed the limit. A reserve lies beyond it, for the work that must always get through.
 
 /// A limited resource as one user sees it. All numbers have the same unit, which should be the true cost.
 #[derive(Clone, Copy, Debug)]
 pub struct Pool {
-    /// What all users may hold together.
+    /// The capacity for all users together.
     pub limit: usize,
-    /// What they hold now, including `own`. It may exceed the limit.
+    /// The amount in use, including `own`. It may exceed the limit.
     pub used: usize,
-    /// What this user holds. Callers that cannot be told apart have `None`, and only the limit binds them.
+    /// The amount that this user holds. Anonymous callers have `None`, and are only bound by the limit.
     pub own: Option<usize>,
 }
 
 impl Pool {
-    /// The most that is ever held of a resource with this limit: the reserve adds an eighth.
+    /// The limit plus the reserve, which adds an eighth.
     pub const fn ceiling(limit: usize) -> usize {
         limit.saturating_add(limit.div_ceil(8))
     }
@@ -57,8 +58,8 @@ impl Pool {
     }
 }
 
-/// The holder that loses a place to a user that holds `own` and finds no room: the one with the most, unless the two
-/// would only swap ranks. This is for places that can be kept for long, such as connections.
+/// Chooses whom to evict when a user that holds `own` units finds the resource full: the largest holder, unless the two
+/// would only swap ranks. This is for long-lived resources, such as connections.
 pub fn gives_way<H>(holders: impl IntoIterator<Item = (H, usize)>, own: usize) -> Option<H> {
     let (holder, most) = holders.into_iter().max_by_key(|(_, places)| *places)?;
     (most > own + 1).then_some(holder)

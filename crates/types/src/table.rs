@@ -1,4 +1,4 @@
-//! The hash table of replicated state: seeded, and split into parts so that growth never stalls.
+//! The hash table of replicated state: seeded, and partitioned so that growth never stalls.
 //!
 //! A single table moves all its rows when it grows: 0.4 s at seven million rows. Every replica would stall at the same
 //! slot, so failover would not help. With many parts, each growth moves a thousandth. The constructor takes the seed,

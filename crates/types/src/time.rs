@@ -22,7 +22,7 @@ pub struct LogTime(pub u64);
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Date(pub u64);
 
-/// Which date of a transfer counts.
+/// Selects which of a transfer's two dates a list or report uses.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Dated {
     /// The date of its posting.
@@ -35,17 +35,18 @@ wire_tags!(Dated { 1 => Posted, 2 => Effective });
 
 /// The place of a change in the order of all changes of a cluster: a hybrid logical clock, in nanoseconds since 1970.
 ///
-/// It follows the date of a group, but is raised by each change, and by decisions of groups whose clocks are ahead. So a cause
-/// has a lower timestamp than its effect, whatever the clocks say. Changes with equal timestamps are independent.
+/// It follows the date of a group, but is raised by each change, and by decisions of groups whose clocks are ahead. So
+/// a cause has a lower timestamp than its effect, whatever the clocks say. Changes with equal timestamps are
+/// independent.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Timestamp(pub u64);
 
 /// The date and the timestamp of a change, a vote or a decision.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub struct Moment {
-    /// What users see.
+    /// The date that users see.
     pub date: Date,
-    /// What orders changes.
+    /// The position in the order of all changes.
     pub timestamp: Timestamp,
 }
 
@@ -89,8 +90,8 @@ impl Sub<Span> for Time {
 }
 
 impl Date {
-    /// The latest effective date or expiry that a client may ask for: the end of 9998. The year that is left keeps it within
-    /// RFC 3339 in every time zone.
+    /// The latest effective date or expiry that a client may ask for: the end of 9998. The year that is left keeps it
+    /// within RFC 3339 in every time zone.
     pub const LAST: Date = Date(253_370_764_799_999_999);
 
     /// The duration from `earlier` to this date; zero if `earlier` is later.
@@ -128,7 +129,8 @@ impl Moment {
         Moment { date, timestamp: Timestamp(Timestamp::from(date).0.wrapping_add(lead)) }
     }
 
-    /// How far the timestamp is ahead of the date, in nanoseconds. This is what is stored: it usually takes 1 to 3 bytes, not 9.
+    /// How far the timestamp is ahead of the date, in nanoseconds. This is what is stored: it usually takes 1 to 3
+    /// bytes, not 9.
     pub fn lead(self) -> u64 {
         self.timestamp.0.wrapping_sub(Timestamp::from(self.date).0)
     }

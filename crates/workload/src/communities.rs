@@ -39,13 +39,13 @@ impl Communities {
         let Settings { accounts, size, noise_percent } = self.settings;
         let rng = &mut self.rng;
         let first = size * rng.below(accounts / size);
-        let place = rng.below(size);
+        let offset = rng.below(size);
         let member = |at: u64| self.members[at as usize];
         let credit = if rng.below(100) < noise_percent {
-            member((first + place + 1 + rng.below(accounts - 1)) % accounts)
+            member((first + offset + 1 + rng.below(accounts - 1)) % accounts)
         } else {
-            member(first + (place + 1 + rng.below(size - 1)) % size)
+            member(first + (offset + 1 + rng.below(size - 1)) % size)
         };
-        [member(first + place), credit].map(|id| AccountId(id.into()))
+        [member(first + offset), credit].map(|id| AccountId(id.into()))
     }
 }

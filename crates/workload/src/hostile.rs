@@ -1,8 +1,8 @@
-//! A hostile client: it takes the ids that the engine derives, and sends the extremes of every field.
+//! A hostile client: it reuses the ids that the engine derives, and sends extreme values in every field.
 //!
-//! Whatever the ledger accepts of this, every reader must cope with: the change stream, statements, audits, backups, restores, exports
-//! and recoveries. The simulator, the fuzzer `history` and a test on real processes all play it. It keeps to named accounts of a ledger
-//! of its own, so it fits any cluster, and runs beside any other workload.
+//! Every reader must cope with whatever the ledger accepts: the change stream, statements, audits, backups, restores,
+//! exports and recoveries. The simulator, the fuzzer `history` and a test on real processes all run this client. It
+//! only uses named accounts in a ledger of its own, so it works on any cluster and beside any other workload.
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
 use drachma_types::model::{
@@ -39,13 +39,14 @@ const RULES: [Flags; 9] = [
     Flags::NONE,
     Flags::DEBITS_MUST_NOT_EXCEED_CREDITS.with(Flags::HISTORY),
 ];
-/// Only the accounts from this one on get huge amounts, so that the others always have room for more.
+/// Only the accounts from this index on get huge amounts, so that the totals of the others never overflow.
 const HUGE: usize = 5;
 
-/// What it sends.
+/// A request of the hostile client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Request {
-    /// A payment with a new id, whose transfers have none. It must never get a conflict, even if a client takes their derived ids.
+    /// A payment with a new id, whose transfers have none. It must never get a conflict, even if a client takes their
+    /// derived ids.
     Honest(Transaction),
     /// Any other transaction.
     Transaction(Transaction),
@@ -86,14 +87,20 @@ pub fn accounts() -> [(NewAccount, AccountName); RULES.len()] {
     })
 }
 
-/// Why only a ledger at the test level may commit these operations of `txn`, if there is a reason. It shares no code with the ledger's check.
+/// The limit that these operations of `txn` break, if any. Only a ledger at the test format version may commit them
+/// then. This shares no code with the ledger's own check.
 pub fn excess(txn: TxnId, operations: &[Operation]) -> Option<&'static str> {
-    let posts = |it: &Operation| matches!(it, Operation::Transfer(_) | Operation::Post(_)) && it.named().is_none();
-    let is_derived = |id| operations.iter().enumerate().any(|(index, it)| posts(it) && txn.posting(index) == id);
+    let posts = |operation: &Operation| {
+        matches!(operation, Operation::Transfer(_) | Operation::Post(_)) && operation.named().is_none()
+    };
+    let is_derived =
+        |id| operations.iter().enumerate().any(|(index, operation)| posts(operation) && txn.posting(index) == id);
     operations.iter().find_map(|operation| match operation {
         _ if operation.named().is_some_and(|own| is_derived(own.id)) => Some("two operations with one derived id"),
         Operation::Pend(pend) if pend.timeout > Some(LONGEST) => Some("a hold that expires beyond the calendar"),
-        Operation::Transfer(it) | Operation::Pend(Pend { transfer: it, .. }) if it.effective_at > Date::LAST => {
+        Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. })
+            if transfer.effective_at > Date::LAST =>
+        {
             Some("an effective date beyond the calendar")
         }
         _ => None,
@@ -193,16 +200,18 @@ impl<'a> Hostile<'a> {
         }
     }
 
-    /// What follows the commit of some operations: the end of their hold, or the theft of the id under which it expires. That needs
-    /// the date of the commit.
+    /// The requests that follow a committed hold: its capture or release, or a theft of the id under which it will
+    /// expire. The theft needs `at`, the date of the commit.
     pub fn sequel(&mut self, operations: &[Operation], at: Option<Date>) -> Vec<Request> {
-        let hold = operations.iter().find_map(|it| if let Operation::Pend(pend) = it { Some(*pend) } else { None });
+        let hold = operations.iter().find_map(|operation| {
+            if let Operation::Pend(hold_operation) = operation { Some(*hold_operation) } else { None }
+        });
         let Some(Pend { transfer, timeout }) = hold else { return Vec::new() };
         let Transfer { id: pending, debit, credit, amount, .. } = transfer;
         if let Some(at) = at.filter(|_| timeout == Some(SHORT)) {
             return vec![self.theft(Transfer { id: TxnId::from(&transfer).expiry(at + SHORT), ..transfer })];
         }
-        let post = PostPending {
+        let posting = PostPending {
             pending,
             debit,
             credit,
@@ -211,22 +220,22 @@ impl<'a> Hostile<'a> {
             user_data_128: self.pick(&[None, Some(u128::MAX)]),
             ..PostPending::default()
         };
-        let void = Operation::Void(VoidPending { id: TransferId(0), pending, debit, credit });
+        let release = Operation::Void(VoidPending { id: TransferId(0), pending, debit, credit });
         match self.below(6) {
             0 => Vec::new(),
             1 => {
-                let capture = self.transaction(vec![Operation::Post(post)]);
+                let capture = self.transaction(vec![Operation::Post(posting)]);
                 let id = capture.txn(self.map).posting(0);
-                let theft = self.theft(Transfer { id, ..post.posted(&transfer) });
+                let theft = self.theft(Transfer { id, ..posting.posted(&transfer) });
                 self.in_any_order(Request::Honest(capture), theft)
             }
-            2 => vec![self.twins(Operation::Post(post), post.posted(&transfer))],
+            2 => vec![self.twins(Operation::Post(posting), posting.posted(&transfer))],
             3 => {
                 let id = self.id();
                 let again = self.hold(Transfer { id, ..transfer });
-                vec![Request::Transaction(self.transaction(vec![void, again]))]
+                vec![Request::Transaction(self.transaction(vec![release, again]))]
             }
-            _ => vec![Request::Transaction(self.transaction(vec![void]))],
+            _ => vec![Request::Transaction(self.transaction(vec![release]))],
         }
     }
 
@@ -280,7 +289,8 @@ impl<'a> Hostile<'a> {
         name.parse().expect("a valid name")
     }
 
-    /// The note of a payment that its client has doomed. That has no operations, so the engine bounds nothing that the note claims.
+    /// The note of a payment that its client has doomed. That has no operations, so the engine bounds nothing that the
+    /// note claims.
     fn forged_note(&mut self) -> Vec<u8> {
         let text = self.pick(&["", "\0", "\\.\r\n\"", "=1+1\u{1b}[2K\u{202e}"]).repeat(self.pick(&[1, 300]));
         let seconds = self.pick(&[None, Some(0), Some(u32::MAX)]);
@@ -314,7 +324,8 @@ impl<'a> Hostile<'a> {
             return transaction;
         }
         let name = self.name();
-        // Nothing, a null character, no UTF-8, the beginning of a payment's note, and an array that claims 2^32 - 1 items.
+        // Nothing, a null character, no UTF-8, the beginning of a payment's note, and an array that claims 2^32 - 1
+        // items.
         let note: &'static [u8] =
             self.pick(&[&[][..], &[0], &[0xff; 2_000], &[0x9b, 1], &[0xdd, 0xff, 0xff, 0xff, 0xff]]);
         let ledgers = self.pick(&[&[LEDGER][..], &[LEDGER], &[0, LEDGER, LEDGER]]).to_vec();
@@ -351,13 +362,14 @@ impl<'a> Hostile<'a> {
 
     /// A transaction of an operation without an id, which posts `victim`, and of another one with its derived id.
     fn twins(&mut self, operation: Operation, victim: Transfer) -> Request {
-        let twin = if self.once_in(5) { self.transfer() } else { self.imitation(victim) };
+        let duplicate = if self.once_in(5) { self.transfer() } else { self.imitation(victim) };
         let mut operations = vec![operation];
-        let place = self.below(2);
-        operations.insert(place, Operation::Transfer(twin));
+        let index = self.below(2);
+        operations.insert(index, Operation::Transfer(duplicate));
         let mut transaction = self.transaction(operations);
-        let twin = Transfer { id: transaction.txn(self.map).posting(1 - place), ..twin };
-        transaction.operations[place] = if self.once_in(4) { self.hold(twin) } else { Operation::Transfer(twin) };
+        let duplicate = Transfer { id: transaction.txn(self.map).posting(1 - index), ..duplicate };
+        transaction.operations[index] =
+            if self.once_in(4) { self.hold(duplicate) } else { Operation::Transfer(duplicate) };
         Request::Transaction(transaction)
     }
 

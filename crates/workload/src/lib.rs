@@ -14,13 +14,11 @@
 //! | [`tpcb`] | TPC-B: account, teller, branch and history together | the four sums are equal |
 //! | [`smallbank`] | SmallBank, conserving: two accounts per customer | all accounts add up to zero, no savings below it |
 //!
-//! [`hostile`] aims at derived ids and at the extremes of every field, to test the readers of the history.
+//! The last four generate [`jobs`]: transactions, and reads of several things at once. [`play`] wraps all seven in one
+//! interface, from the setup to the final check.
 //!
-//! [`communities`] draws the partners of transfers for measurements of resharding.
-//!
-//! [`play`] has each of them as a whole, from the setup to the final check.
-//!
-//! The last four are streams of [`jobs`]: transactions, and reads of several things at once.
+//! [`hostile`] attacks derived ids and the extremes of every field, to test the readers of the history. [`communities`]
+//! draws the accounts of transfers for measurements of resharding.
 
 pub mod bank;
 pub mod communities;

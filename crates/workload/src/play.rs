@@ -153,7 +153,7 @@ impl Play {
         matches!(self, Play::Bank(_) | Play::Ledger(_) | Play::Smallbank(_)) && map.owner_of(AccountId(OWN)).is_none()
     }
 
-    /// A client.
+    /// The generator of one client's operations.
     pub fn player(&self, map: &ShardMap, seed: u64) -> Player {
         match self.clone() {
             Play::Transfer(settings) => {
@@ -221,29 +221,29 @@ impl Play {
     ///
     /// # Errors
     /// What is wrong.
-    pub fn check_end(&self, closing: &Closing) -> Result<(), String> {
+    pub fn check_end(&self, data: &Closing) -> Result<(), String> {
         match self {
             Play::Transfer(_) | Play::Ycsb(_) => Ok(()), // Covered by the ledger's own sums and the checks of each read.
             Play::Bank(bank) => {
-                let found = bank.accounts.iter().map(|id| (*id, closing.accounts.get(id).copied()));
+                let found = bank.accounts.iter().map(|id| (*id, data.accounts.get(id).copied()));
                 bank::check(bank, &found.collect::<Vec<_>>())
             }
             Play::Ledger(ledger) => {
-                ledger::check(ledger, closing.transfers.iter().map(|(transfer, outcome)| (transfer, *outcome)))
+                ledger::check(ledger, data.transfers.iter().map(|(transfer, outcome)| (transfer, *outcome)))
             }
             Play::Cycle(ring) => {
-                let reply = |node| Reply::Value(closing.keys.get(&ring.key(node)).cloned());
+                let reply = |node| Reply::Value(data.keys.get(&ring.key(node)).cloned());
                 cycle::check(ring, &(0..ring.length).map(reply).collect::<Vec<_>>())
             }
             Play::Tpcb(branches) => {
                 let parts: Vec<Key> = (0..branches.branches).map(|branch| branches.part(branch)).collect();
                 let mut sums = tpcb::Sums::default();
                 let own = |key: &Key| parts.iter().any(|part| part.part() == key.part());
-                closing.keys.iter().filter(|(key, _)| own(key)).try_for_each(|(key, value)| sums.add(key, value))?;
+                data.keys.iter().filter(|(key, _)| own(key)).try_for_each(|(key, value)| sums.add(key, value))?;
                 sums.check()
             }
             Play::Smallbank(bank) => {
-                let found = bank.opening().into_iter().filter_map(|account| closing.accounts.get(&account.id).copied());
+                let found = bank.opening().into_iter().filter_map(|account| data.accounts.get(&account.id).copied());
                 smallbank::check(bank, found)
             }
         }

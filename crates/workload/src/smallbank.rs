@@ -85,8 +85,8 @@ impl Settings {
         Settings { customers: 100_000, hot: 4_000, hot_percent: 90, first, ledger: 1, code: 1 }
     }
 
-    fn at(&self, place: u64) -> AccountId {
-        AccountId(self.first.0 + u128::from(place))
+    fn at(&self, offset: u64) -> AccountId {
+        AccountId(self.first.0 + u128::from(offset))
     }
 
     /// The source and destination of all money.
@@ -302,8 +302,8 @@ pub fn check(settings: &Settings, accounts: impl IntoIterator<Item = Account>) -
     let mut total = 0i128;
     for account in accounts {
         let balance = signed(account.balance());
-        let place = account.id.0.wrapping_sub(settings.first.0);
-        if place >= 2 && place.is_multiple_of(2) && balance < 0 {
+        let offset = account.id.0.wrapping_sub(settings.first.0);
+        if offset >= 2 && offset.is_multiple_of(2) && balance < 0 {
             return Err(format!("savings account {} is below zero: {balance}", account.id));
         }
         total = total.saturating_add(balance);

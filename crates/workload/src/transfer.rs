@@ -313,13 +313,11 @@ pub fn check<'a>(
             ("debits", before.debits_posted, after.debits_posted, debits),
             ("credits", before.credits_posted, after.credits_posted, credits),
         ];
-        for (side, before_it, after_it, (least, most)) in sides {
-            let grown = after_it.checked_sub(before_it);
+        for (side, initial, last, (least, most)) in sides {
+            let grown = last.checked_sub(initial);
             if !grown.is_some_and(|grown| (least..=most).contains(&grown)) {
                 let id = before.id;
-                return Err(format!(
-                    "{side} of account {id}: {before_it}, then {after_it}; {least} to {most} more expected"
-                ));
+                return Err(format!("{side} of account {id}: {initial}, then {last}; {least} to {most} more expected"));
             }
         }
     }

@@ -206,11 +206,11 @@ pub fn check(settings: &Settings, reply: &Reply) -> Result<(), String> {
     }
     for (index, (key, value)) in rows.iter().enumerate() {
         let text = std::str::from_utf8(value.as_bytes()).unwrap_or_default();
-        let says = text.split_once(' ').and_then(|(name, _)| name.split_once('.'));
-        let record = says.and_then(|(record, _)| record.parse::<u64>().ok());
+        let label = text.split_once(' ').and_then(|(name, _)| name.split_once('.'));
+        let record = label.and_then(|(record, _)| record.parse::<u64>().ok());
         let field = index as u64 % FIELDS;
         let right = record.is_some_and(|record| settings.key(record, field) == *key) && text.len() == FIELD_BYTES;
-        if !right || says.map(|(_, field)| field) != Some(field.to_string().as_str()) {
+        if !right || label.map(|(_, field)| field) != Some(field.to_string().as_str()) {
             return Err(format!("{key:?} has the wrong value {value:?}"));
         }
     }

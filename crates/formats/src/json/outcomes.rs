@@ -11,8 +11,8 @@ use super::{Cell, Data, Field, Optional};
 row! {
     /// An outcome with its reason.
     Verdict {
-        /// `committed`, `rejected`, `id_conflict`, `accepted`, `denied`, `unavailable` or `unknown`; in a [`Lookup`] also
-        /// `not_found`.
+        /// `committed`, `rejected`, `id_conflict`, `accepted`, `denied`, `unavailable` or `unknown`; in a [`Lookup`]
+        /// also `not_found`.
         outcome: &'static str,
         /// Why it was rejected.
         code: Option<Reason>,
@@ -141,13 +141,14 @@ row! {
     Found {
         /// Its id.
         id: TransferId,
-        /// The debited account, or a transaction's first account; none if the transaction has a name or begins with a key.
+        /// The debited account, or a transaction's first account; none if the transaction has a name or begins with a
+        /// key.
         debit: Option<AccountId>,
         /// The credited account of a transfer.
         credit: Option<AccountId>,
         /// The amount of a transfer.
         amount: Option<u128>,
-        /// Its outcome, or the state of a pending transfer.
+        /// Its outcome, or the state of a hold.
         outcome: String,
         /// Why it was rejected.
         code: Option<Reason>,

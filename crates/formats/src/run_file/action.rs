@@ -16,9 +16,9 @@ const HOLD_VERBS: [&str; 3] = ["PEND", "POST", "VOID"];
 const NO_HOLDS: &str = "no holds in a scenario (use `drachma pay --hold`, then `drachma txn capture` or `release`)";
 const NO_CHAINS: &str = "no chains in a scenario (`drachma txn run` takes transactions with several transfers)";
 
-/// Parses a transaction in the scenario format; `usual` has the ledger and code of its transfers. Positions in errors
-/// are relative to the start of `text`.
-pub(super) fn transaction(text: &str, usual: &Transfer) -> Result<(Action, Level), Wrong> {
+/// Parses a transaction in the scenario format; `defaults` has the ledger and code of its transfers. Positions in
+/// errors are relative to the start of `text`.
+pub(super) fn transaction(text: &str, defaults: &Transfer) -> Result<(Action, Level), Wrong> {
     if text.eq_ignore_ascii_case("LF") {
         return Ok((Action::FailLeader, Level::default()));
     }
@@ -26,7 +26,7 @@ pub(super) fn transaction(text: &str, usual: &Transfer) -> Result<(Action, Level
         return Err(Wrong::new(0, NO_CHAINS, text));
     }
     match call(text)? {
-        ("", inner) => money(&inner, usual),
+        ("", inner) => money(&inner, defaults),
         ("F" | "f", inner) => Ok((Action::Fail(inner.node()?), Level::default())),
         ("R" | "r", inner) => Ok((Action::Recover(inner.node()?), Level::default())),
         (verb, _) if is_hold(verb) => Err(Wrong::new(0, NO_HOLDS, text)),
@@ -64,10 +64,10 @@ pub(super) fn require_cells(cells: &[Range<usize>], layout: &Layout) -> Result<(
 }
 
 /// Parses a line that has one transfer in its columns.
-pub(super) fn transfer(text: &str, layout: &Layout, usual: &Transfer) -> Result<(Action, Level), Wrong> {
+pub(super) fn transfer(text: &str, layout: &Layout, defaults: &Transfer) -> Result<(Action, Level), Wrong> {
     let mut cells = Vec::with_capacity(3);
     record(text, 0, layout.separator, Brackets::Group, &mut cells)?;
-    let mut transfer = *usual;
+    let mut transfer = *defaults;
     for (index, range) in cells.iter().enumerate() {
         let cell = Span::new(text, range);
         match layout.column(index) {
@@ -112,7 +112,7 @@ pub(super) fn nodes(text: &str) -> Result<Vec<NodeId>, Wrong> {
     list.split(',').iter().map(Span::node).collect()
 }
 
-fn money(inner: &Span<'_>, usual: &Transfer) -> Result<(Action, Level), Wrong> {
+fn money(inner: &Span<'_>, defaults: &Transfer) -> Result<(Action, Level), Wrong> {
     let elements = inner.split(',');
     match elements.as_slice() {
         [account] => Ok((Action::Balance(account.read()?), Level::default())),
@@ -122,7 +122,7 @@ fn money(inner: &Span<'_>, usual: &Transfer) -> Result<(Action, Level), Wrong> {
             let credit = credit.read()?;
             let amount = amount.amount()?;
             let level = rest.first().map_or(Ok(Level::default()), Span::level)?;
-            Ok((Action::Transfer(Transfer { debit, credit, amount, ..*usual }), level))
+            Ok((Action::Transfer(Transfer { debit, credit, amount, ..*defaults }), level))
         }
         [_, _, _, _, fifth, ..] => Err(Wrong::new(fifth.trimmed().start, "a closing parenthesis", fifth.get())),
         _ => Err(Wrong::new(inner.start, FORMS, inner.get())),

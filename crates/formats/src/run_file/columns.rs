@@ -100,8 +100,8 @@ fn metadata_key(name: &str) -> Option<&str> {
     name.strip_prefix("metadata.").filter(|key| !key.is_empty())
 }
 
-/// Says what a column of payments contains. As text: `from=Payer`, `amount=3` for the third column, `metadata.memo=Memo`, or
-/// `ignore=Notes`.
+/// Says what a column of payments contains. As text: `from=Payer`, `amount=3` for the third column,
+/// `metadata.memo=Memo`, or `ignore=Notes`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Mapping {
     column: Column,
@@ -172,8 +172,8 @@ impl Layout {
         Layout { separator, columns: columns.iter().copied().map(Some).collect(), keys: Vec::new(), is_named: false }
     }
 
-    /// Parses a header; without one, `cells` are empty. A column that is not understood may be the payee or the amount, so it is
-    /// only ignored if a mapping says so.
+    /// Parses a header; without one, `cells` are empty. A column that is not understood may be the payee or the amount,
+    /// so it is only ignored if a mapping says so.
     pub(super) fn header(
         separator: u8,
         text: &str,
@@ -182,7 +182,8 @@ impl Layout {
     ) -> Result<Layout, Wrong> {
         let mut layout =
             Layout { separator, columns: Vec::with_capacity(cells.len()), keys: Vec::new(), is_named: true };
-        let mut form = None;
+        // Whether the file has scenarios or payments. Its first named column decides, and all others must agree.
+        let mut is_scenario = None;
         let mut used = vec![false; mappings.len()];
         for (index, cell) in cells.iter().enumerate() {
             let name = &text[cell.clone()];
@@ -191,33 +192,37 @@ impl Layout {
                 layout.columns.push(None);
                 continue;
             }
-            for at in mapping {
+            if let Some(at) = mapping {
                 used[at] = true;
             }
             let mapping = mapping.map(|at| &mappings[at]);
-            let wrong = |expected: &str| Wrong::new(cell.start, expected, name);
-            let allowed = form.map_or(PAYMENTS, |of_scenarios| if of_scenarios { SCENARIOS } else { PAYMENTS });
-            let column = mapping.map(|it| it.column).or_else(|| Column::named(name)).ok_or_else(|| wrong(allowed))?;
-            if *form.get_or_insert(column.is_of_scenarios()) != column.is_of_scenarios() {
-                return Err(wrong(allowed));
+            let invalid = |expected: &str| Wrong::new(cell.start, expected, name);
+            let allowed = is_scenario.map_or(PAYMENTS, |of_scenarios| if of_scenarios { SCENARIOS } else { PAYMENTS });
+            let column = mapping
+                .map(|mapping| mapping.column)
+                .or_else(|| Column::named(name))
+                .ok_or_else(|| invalid(allowed))?;
+            if *is_scenario.get_or_insert(column.is_of_scenarios()) != column.is_of_scenarios() {
+                return Err(invalid(allowed));
             }
             let key = metadata_key(mapping.map_or(name, |mapping| &mapping.field));
             if let Some(twice) = layout.same_as(column, key) {
                 let first = &text[cells[twice].clone()];
                 let first = if first.is_empty() { format!("column {}", twice + 1) } else { format!("`{first}`") };
-                return Err(wrong(&format!("each column once, and {first} means the same")));
+                return Err(invalid(&format!("each column once, and {first} means the same")));
             }
             layout.keys.extend(key.map(|key| (index, key.to_owned())));
             if layout.keys.len() > METADATA_LIMIT {
-                return Err(wrong(&format!("at most {METADATA_LIMIT} columns of metadata")));
+                return Err(invalid(&format!("at most {METADATA_LIMIT} columns of metadata")));
             }
             layout.columns.push(Some(column));
         }
+
         let end = cells.last().map_or(0, |cell| cell.end);
         if let Some((Mapping { field, source, .. }, _)) = mappings.iter().zip(used).find(|(_, used)| !used) {
             return Err(Wrong::new(end, format!("a column of its own for `--column {field}={source}`"), ""));
         }
-        let needed: &[(Column, &str)] = match form {
+        let needed: &[(Column, &str)] = match is_scenario {
             Some(true) => &[(Column::Transactions, "transactions")],
             _ => &[(Column::Debit, "from"), (Column::Credit, "to"), (Column::Amount, "amount")],
         };

@@ -288,8 +288,8 @@ impl Scenario {
 }
 
 impl Source {
-    fn locate(&self, wrong: csv::Wrong) -> FileError {
-        self.error(wrong.at, wrong.expected, wrong.found)
+    fn locate(&self, error: csv::Wrong) -> FileError {
+        self.error(error.at, error.expected, error.found)
     }
 
     fn error(&self, at: usize, expected: String, found: String) -> FileError {

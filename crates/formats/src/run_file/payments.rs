@@ -64,7 +64,7 @@ impl PaymentFile {
     pub fn new(name: &str, text: String, options: &PaymentOptions) -> Result<PaymentFile, FileError> {
         let source = Source { name: name.to_owned(), text, layout: Layout::payments(b',') };
         let mut file = PaymentFile { source, options: options.clone(), body: 0 };
-        file.read_header().map_err(|wrong| file.source.locate(wrong))?;
+        file.read_header().map_err(|error| file.source.locate(error))?;
         Ok(file)
     }
 
@@ -108,9 +108,9 @@ impl PaymentFile {
                 let line = next_line;
                 let end = match record(text, start, layout.separator, Brackets::AreText, &mut cells) {
                     Ok(end) => end,
-                    Err(wrong) => {
+                    Err(error) => {
                         start = text.len();
-                        return Some(Err(wrong));
+                        return Some(Err(error));
                     }
                 };
                 next_line += text[start..end].matches('\n').count();
@@ -121,7 +121,7 @@ impl PaymentFile {
             }
             None
         });
-        rows.map(|row| row.map_err(|wrong| self.source.locate(wrong)))
+        rows.map(|row| row.map_err(|error| self.source.locate(error)))
     }
 
     fn row(&self, line: usize, cells: &[Range<usize>]) -> Result<PaymentRow, Wrong> {

@@ -19,7 +19,7 @@ pub(super) fn read(scenario: &mut Scenario, name: &str, text: String) -> Result<
             scenario.sources.push(source);
             Ok(())
         }
-        Err(wrong) => Err(reader.source.locate(wrong)),
+        Err(error) => Err(reader.source.locate(error)),
     }
 }
 
@@ -159,7 +159,7 @@ impl<'a> Reader<'a> {
         if text.is_empty() {
             return Ok(None);
         }
-        action::nodes(text).map(Some).map_err(|wrong| Wrong { at: wrong.at + cell.start, ..wrong })
+        action::nodes(text).map(Some).map_err(|error| Wrong { at: error.at + cell.start, ..error })
     }
 
     fn transactions(&mut self, cell: Range<usize>) -> Result<(), Wrong> {
@@ -177,7 +177,7 @@ impl<'a> Reader<'a> {
     }
 
     fn push(&mut self, part: Range<usize>, read: Result<(Action, Level), Wrong>) -> Result<(), Wrong> {
-        let (action, level) = read.map_err(|wrong| Wrong { at: wrong.at + part.start, ..wrong })?;
+        let (action, level) = read.map_err(|error| Wrong { at: error.at + part.start, ..error })?;
         self.scenario.controls |= action.is_control();
         self.scenario.levels |= level != Level::Linearizable;
         // Both fit, because the size of the file was checked.

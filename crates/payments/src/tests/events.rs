@@ -105,7 +105,8 @@ fn the_id_of_an_event_follows_from_its_content() {
 
 #[test]
 fn an_update_is_an_event_of_its_own_but_forcing_only_marks_the_transfer() {
-    let updated = |it: Update| Changed::Transition(Box::new(Transition::Updated(it.applied_to(Terms::default()))));
+    let updated =
+        |update: Update| Changed::Transition(Box::new(Transition::Updated(update.applied_to(Terms::default()))));
     let forced = Update { forced: true, ..Update::of(AccountId(1), 978) };
     let all = events(7, RAW, vec![posted(1, 100), updated(forced)]);
     assert!(matches!(&all[..], [Event { what: Happened::Raw { transfers, .. }, .. }] if transfers[0].forced));
@@ -185,7 +186,10 @@ fn a_filter_selects_a_record_by_the_transfers_that_its_event_shows() {
     assert_eq!(count(&of("bob"), &Grant::UNRESTRICTED, &[outcome(named(0), &forged)]), 0);
     // The stream is wider than the filter, also for other rows.
     let raw = [created(2), posted(1, 100)];
-    assert_eq!([euros.clone(), of("bob"), of("eve")].map(|it| count(&it, &Grant::UNRESTRICTED, &raw)), [2, 1, 0]);
+    assert_eq!(
+        [euros.clone(), of("bob"), of("eve")].map(|filter| count(&filter, &Grant::UNRESTRICTED, &raw)),
+        [2, 1, 0]
+    );
 }
 
 #[test]

@@ -56,8 +56,8 @@ fn nodes_find_what_a_note_says_and_the_reader_only_believes_a_true_one() {
         in_euros(Some("-zero"), Some("0.00")),
     ];
     let by_record = [text("-auth"), text("-AUTH@978:dana"), in_euros(Some("hotel"), Some("87.5"))];
-    for it in by_note.iter().chain(&by_record) {
-        assert_eq!(finds(it, &auth), (true, true), "{it:?}");
+    for filter in by_note.iter().chain(&by_record) {
+        assert_eq!(finds(filter, &auth), (true, true), "{filter:?}");
     }
     for near in
         [text("-auth@978:eve"), reference("stay-30"), pair("other", "Hotel Aurora"), pair("merchant", "Stay-30")]
@@ -73,8 +73,8 @@ fn nodes_find_what_a_note_says_and_the_reader_only_believes_a_true_one() {
     }
     let forged =
         Stored::from(Record { note: auth.record.note.clone(), ..made("f", &pay("eve bob 0.01"), None).record });
-    for it in by_note.iter() {
-        assert_eq!(finds(it, &forged), (true, false), "{it:?}");
+    for filter in by_note.iter() {
+        assert_eq!(finds(filter, &forged), (true, false), "{filter:?}");
     }
 }
 
@@ -98,13 +98,15 @@ fn answer(records: &[ListedRecord], (group, question): (GroupId, stream::Questio
         }
     };
     let mut own: Vec<_> = records.iter().skip(usize::from(group == GROUPS[1])).step_by(2).rev().collect();
-    own.chunks_mut(3).for_each(<[_]>::reverse);
-    let next = position.map_or(0, |it| usize::from(it.as_bytes()[0]));
-    let mut left = own.into_iter().enumerate().skip(next).filter(|(_, it)| (since..until).contains(&it.timestamp));
+    for chunk in own.chunks_mut(3) {
+        chunk.reverse();
+    }
+    let next = position.map_or(0, |cursor| usize::from(cursor.as_bytes()[0]));
+    let mut left = own.into_iter().enumerate().skip(next).filter(|(_, row)| (since..until).contains(&row.timestamp));
     let found = left.next();
-    let rest = left.map(|(_, it)| it.timestamp.next()).max();
+    let rest = left.map(|(_, row)| row.timestamp.next()).max();
     let position = rest.and(found).and_then(|(index, _)| model::Cursor::new(&[index as u8 + 1]));
-    let rows: Vec<_> = found.map(|(_, it)| it.clone()).into_iter().collect();
+    let rows: Vec<_> = found.map(|(_, row)| row.clone()).into_iter().collect();
     Response::Changes(ChangesAnswer::Records(RecordsPage { rows, searched: rest.unwrap_or(since), position }))
 }
 
@@ -179,7 +181,8 @@ fn a_short_page_asks_for_more_candidates_after_false_ones() {
         if let Some((_, stream::Question::Replica(ChangesCall::Records(question)))) = questions.first() {
             limits.push(question.limit);
         }
-        step = short.on_answers(questions.into_iter().map(|it| Some(answer(&records, it))).collect()).unwrap();
+        step =
+            short.on_answers(questions.into_iter().map(|question| Some(answer(&records, question))).collect()).unwrap();
     }
     assert_eq!(limits, [1, 3, 5, 7]);
 }

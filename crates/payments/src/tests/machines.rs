@@ -235,8 +235,8 @@ fn a_mistaken_date_is_refused_unless_the_name_has_an_outcome() {
         Stored::from(Record { decision: Decision { at: Date(90 * DAY), ..paid.record.decision }, ..paid.record });
     let start = |payment: &Payment, original: Option<&Stored>| {
         let mut payer = Payer::new(&parse("n"), Cow::Owned(payment.clone()), Date(100 * DAY)).unwrap();
-        for it in original.map(found).into_iter().chain([euros()]) {
-            assert_eq!(payer.on_answer(Ok(it)), None);
+        for answer in original.map(found).into_iter().chain([euros()]) {
+            assert_eq!(payer.on_answer(Ok(answer)), None);
         }
         payer
     };

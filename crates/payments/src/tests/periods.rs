@@ -142,11 +142,11 @@ fn a_report_between_two_closings_reads_their_totals_unless_these_are_missing_or_
     let keys = PeriodQuestion::Keys(vec![end.key.clone(), start.key.clone()]);
     assert_eq!(after(&mut october(false), [closed(50), chart()]), Continue(keys));
     let with = |values: [Option<&Value>; 2]| {
-        after(&mut october(false), [closed(50), chart(), PeriodAnswer::Keys(values.map(|it| it.cloned()).into())])
+        after(&mut october(false), [closed(50), chart(), PeriodAnswer::Keys(values.map(|value| value.cloned()).into())])
     };
     let found = report(with([Some(&end.value), Some(&start.value)]));
     let cash = found.lines[0].figures;
-    let amounts = [cash.opening, Some(cash.change), cash.closing].map(|it| it.unwrap().to_string());
+    let amounts = [cash.opening, Some(cash.change), cash.closing].map(|sum| sum.unwrap().to_string());
     assert_eq!((found.complete, amounts.join(" ")), (true, "3.00 7.00 10.00".to_owned()));
 
     let nonsense = Value::from(7);

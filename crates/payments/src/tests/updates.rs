@@ -48,7 +48,7 @@ fn an_account_has_one_update_and_its_metadata_stays_out_of_the_record() {
         Update { metadata: true, ..of("carol") },
         Update { forced: true, ..of("dana") },
     ];
-    assert_eq!(transaction.updates().copied().into_iter().collect::<Vec<_>>(), expected);
+    assert_eq!(transaction.updates().copied().collect::<Vec<_>>(), expected);
     let key = |name| Key::of_account(978, id(name), "address").unwrap();
     assert!(matches!(&transaction.operations[7..], [Operation::Put(put), Operation::Delete(gone)]
         if put.key == key("bob") && *gone == key("carol")));
@@ -113,7 +113,7 @@ fn a_sweep_needs_what_it_has_read_and_fails_for_lack_of_funds() {
     let failing = |cents, held| {
         let mut account = account("bob", Rule::NoOverdraft, cents, held).unwrap();
         account.terms.overdraft_limit = 10_000;
-        transaction.conditions.iter().position(|it| !it.holds_for(&account))
+        transaction.conditions.iter().position(|condition| !condition.holds_for(&account))
     };
     assert_eq!([failing(500, 0), failing(499, 0), failing(500, 1), failing(0, 900)], [None, Some(3), Some(3), Some(3)]);
     let rejected = |index| decided(&transaction, Outcome::Rejected(Reason::Condition), Some(Blame::Condition(index)));

@@ -33,8 +33,8 @@ pub struct AccessPage {
     pub serial: String,
 }
 
-/// Replaces the list. The response is that of a [`CatalogCall`](super::placer::CatalogCall): `Submitted` with the new number, or
-/// `Invalid` if `after` is stale. Or it is an [`AccessRefusal`].
+/// Replaces the list. The response is that of a [`CatalogCall`](super::placer::CatalogCall): `Submitted` with the new
+/// number, or `Invalid` if `after` is stale. Or it is an [`AccessRefusal`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct SetAccessCall {
     /// The number of the list that it replaces; 0 if the placement group has none.

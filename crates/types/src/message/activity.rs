@@ -1,5 +1,5 @@
-//! A node's recent outcomes and latencies, for charts. Unlike `Performance`, reading them resets nothing, so any number of
-//! operators can watch.
+//! A node's recent outcomes and latencies, for charts. Unlike `Performance`, reading them resets nothing, so any number
+//! of operators can watch.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -40,8 +40,8 @@ pub struct Period {
     pub committed: u64,
     /// Those that were rejected.
     pub rejected: u64,
-    /// A histogram of the requests' latencies: each bucket that is not empty with its count, sorted. Bucket `8 e + m` ends before
-    /// `2^e (9 + m) / 8` microseconds.
+    /// A histogram of the requests' latencies: each bucket that is not empty with its count, sorted. Bucket `8 e + m`
+    /// ends before `2^e (9 + m) / 8` microseconds.
     #[serde(with = "strict")]
     pub latencies: Vec<(u8, u64)>,
 }
@@ -70,8 +70,8 @@ impl Period {
         }
     }
 
-    /// Adds up the pages of several nodes, which were asked at `now`. Returns the last `periods` complete periods, the oldest
-    /// first. The page of a node whose clock is wrong is shifted to `now`.
+    /// Adds up the pages of several nodes, which were asked at `now`. Returns the last `periods` complete periods, the
+    /// oldest first. The page of a node whose clock is wrong is shifted to `now`.
     pub fn sum(pages: impl IntoIterator<Item = ActivityPage>, now: Date, periods: u32) -> Vec<Period> {
         let current = now.0 / PERIOD.0;
         let numbers = current.saturating_sub(periods.min(PERIODS_LIMIT).into())..current;
@@ -139,8 +139,8 @@ mod tests {
         for micros in [1, 7, 8, 9, 100, 1_023, 1_024, 250_000, u64::from(u32::MAX)] {
             let mut activity = Activity::default();
             activity.record(at(1), Span(micros), 1, 0);
-            let told = activity.page(at(1), ALL).periods[0].percentile(99).unwrap().0;
-            assert!((micros..=micros + micros / 8).contains(&told), "{micros} became {told}");
+            let reported = activity.page(at(1), ALL).periods[0].percentile(99).unwrap().0;
+            assert!((micros..=micros + micros / 8).contains(&reported), "{micros} became {reported}");
         }
     }
 
@@ -156,7 +156,7 @@ mod tests {
         }
         slow.record(at(10), Span(1), 1, 1);
         let sums = Period::sum([fast.page(at(510), ALL), slow.page(at(10), ALL)], at(100), 3);
-        let counts: Vec<_> = sums.iter().map(|it| (it.number, it.committed, it.rejected)).collect();
+        let counts: Vec<_> = sums.iter().map(|sum| (sum.number, sum.committed, sum.rejected)).collect();
         assert_eq!(counts, [(97, 0, 0), (98, 196, 2), (99, 0, 0)]);
         assert_eq!([50, 99].map(|percent| sums[1].percentile(percent)), [Some(Span(1_024)), Some(Span(65_536))]);
         assert_eq!(sums[0].percentile(50), None);

@@ -1,8 +1,8 @@
 //! Bundles of transactions: many steps of two-phase commit in one command or message.
 //!
-//! A bundle has the steps that need no values: small prepares, yes votes, commits and acknowledgements. Each step means exactly
-//! what it would mean alone, so every transaction keeps its own record, vote and decision. See "Bundles of transactions" in
-//! `protocol/src/txn/mod.rs`.
+//! A bundle has the steps that need no values: small prepares, yes votes, commits and acknowledgements. Each step means
+//! exactly what it would mean alone, so every transaction keeps its own record, vote and decision. See "Bundles of
+//! transactions" in `protocol/src/txn/mod.rs`.
 
 use bytes::Bytes;
 
@@ -29,7 +29,8 @@ const COMMIT: u8 = 2;
 pub struct TxnBundle {
     /// The group that coordinates them.
     pub home: GroupId,
-    /// The group that logs the bundle. If that is the home, the steps are `Begin` and `Decide`, otherwise `Prepare` and `Resolve`.
+    /// The group that logs the bundle. If that is the home, the steps are `Begin` and `Decide`, otherwise `Prepare` and
+    /// `Resolve`.
     pub target: GroupId,
     /// The steps one after the other, opaque until they are applied.
     pub body: Bytes,
@@ -100,7 +101,7 @@ impl Iterator for Steps {
         let mut reader = Reader::sharing(&self.bundle.body, self.at);
         let step = self.decode(&mut reader).ok()?;
         self.at = self.bundle.body.len() - reader.remaining();
-        self.index = self.index + 1;
+        self.index += 1;
         Some(step)
     }
 }
@@ -164,7 +165,7 @@ impl Packer {
             _ => unreachable!("only steps of transactions are bundled"),
         }
         self.between = between;
-        self.count = self.count + 1;
+        self.count += 1;
         true
     }
 
@@ -178,7 +179,7 @@ impl Packer {
         }
     }
 
-    /// Removes the steps: one as itself, several as a bundle.
+    /// Empties the builder. Returns a single step as a plain command, and several as a bundle.
     pub fn take(&mut self) -> Option<Command> {
         let Packer { between: (home, target), count, body, by } = std::mem::take(self);
         let bundle = TxnBundle { home, target, body: body.into(), by };
@@ -186,42 +187,44 @@ impl Packer {
     }
 }
 
-/// Bundles the consecutive steps among the proposals of `group`. Their order stays.
+/// Bundles the consecutive steps among the proposals of `group`, and keeps their order.
 pub fn bundled(proposals: impl IntoIterator<Item = Command>, group: GroupId) -> Vec<Command> {
     let proposals = proposals.into_iter();
     if proposals.size_hint().1 == Some(1) {
         return proposals.collect();
     }
     let mut commands = Vec::new();
-    let mut packer = Packer::default();
+    let mut builder = Packer::default();
     for command in proposals {
         match command.bundled_between(group) {
-            Some(between) if packer.push(between, &command) => {}
+            Some(between) if builder.push(between, &command) => {}
             Some(between) => {
-                commands.extend(packer.take());
-                assert!(packer.push(between, &command), "an empty bundle has room for a step");
+                commands.extend(builder.take());
+                assert!(builder.push(between, &command), "an empty bundle has room for a step");
             }
-            None => commands.extend(packer.take().into_iter().chain([command])),
+            None => commands.extend(builder.take().into_iter().chain([command])),
         }
     }
-    commands.extend(packer.take());
+    commands.extend(builder.take());
     commands
 }
 
-/// What a participant has to say about many attempts of one home, from applied state. Any other vote travels alone.
+/// A participant's yes votes and acknowledgements for many attempts of one home, from applied state. All other votes
+/// are sent separately.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct TxnBundleReply {
     /// The participant's group.
     pub group: GroupId,
     /// Its age counter.
     pub counter: u64,
-    /// The latest date and the greatest timestamp of the votes. No decision on any of them is below these (rule C3).
+    /// The latest date and the greatest timestamp of the votes. No decision on any of them is below these.
     pub at: Moment,
     /// The attempts on which it votes yes, without values.
     pub yes: Vec<(TxnId, Attempt)>,
     /// The attempts whose decisions are applied.
     pub resolved: Vec<(TxnId, Attempt)>,
-    /// The attempts that wait for an account or a lock. Only a hint, so that other transactions of their requests need not wait.
+    /// The attempts that wait for an account or a lock. Only a hint, so that other transactions of their requests need
+    /// not wait.
     pub waiting: Vec<(TxnId, Attempt)>,
 }
 wire_struct!(TxnBundleReply { group, counter, at, yes, resolved, waiting });
@@ -232,12 +235,13 @@ impl TxnBundleReply {
         self.yes.len() + self.resolved.len() + self.waiting.len()
     }
 
-    /// Adds a message of a participant. Returns false if that has to travel alone.
+    /// Adds a participant's message. Returns false if it must be sent separately.
     pub fn push(&mut self, message: &TxnMessage) -> bool {
         match message {
             TxnMessage::Vote(Vote { txn, attempt, vote, counter, at, values, .. })
                 if values.is_empty() && planted!(Bug::BundledVotesAllYes => true, else *vote == VoteKind::Yes) =>
             {
+                // The votes share their latest moment, so that no commit can be earlier than one of its votes.
                 let is_later = planted!(Bug::BundledVotesAtFirst => self.yes.is_empty(), else true);
                 self.counter = self.counter.max(*counter);
                 self.at = if is_later { self.at.latest(*at) } else { self.at };
@@ -262,7 +266,7 @@ impl TxnBundleReply {
         self.yes.iter().map(move |&(txn, attempt)| Vote { txn, attempt, group, vote, counter, at, values: Vec::new() })
     }
 
-    /// Removes the content: one vote or acknowledgement as itself, more as a bundle.
+    /// Empties the reply. Returns a single vote or acknowledgement as a plain message, and several as a bundle.
     pub fn take(&mut self) -> Option<TxnMessage> {
         let reply = std::mem::take(self);
         match (reply.count(), &reply.yes[..], &reply.resolved[..]) {

@@ -1,5 +1,5 @@
-//! The calls of the change stream. Any replica with a state answers them from what it has applied, and keeps nothing for the reader.
-//! [`stream::Reader`](crate::stream::Reader) turns the answers into one sequence.
+//! The calls of the change stream. Any replica with a state answers them from what it has applied, and keeps nothing
+//! for the reader. [`stream::Reader`](crate::stream::Reader) turns the answers into one sequence.
 
 use bytes::Bytes;
 
@@ -13,16 +13,18 @@ use crate::wire::codec::{Nothing, wire_enum, wire_struct};
 /// The size of the rows in a page, in bytes of memory. Its last row may exceed that.
 pub const PAGE_BYTES: usize = 512 * 1024;
 
-/// A question to any replica.
+/// A request to any replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ChangesCall {
-    /// What the stream begins with.
+    /// The initial state of the stream.
     Origin(Nothing),
-    /// How far the replica is.
+    /// The replica's watermark.
     Mark(Nothing),
-    /// Rows. `Moved` if the replica has a later epoch, `Lagging` if it has an earlier one or its mark is below `until`.
+    /// Rows. `Moved` if the replica has a later epoch, `Lagging` if it has an earlier one or its watermark is below
+    /// `until`.
     Rows(RowsQuestion),
-    /// The keys of a shard, for a reader of everything. `Moved` if the shard is not here, `Lagging` if the mark is too low.
+    /// The keys of a shard, for a reader of everything. `Moved` if the shard is not here, `Lagging` if the watermark is
+    /// too low.
     Keys(KeysQuestion),
     /// The candidates of a list of transactions. Refused like `Rows`.
     Records(RecordsQuestion),
@@ -32,9 +34,9 @@ wire_enum!(ChangesCall { 1 => Origin, 2 => Mark, 3 => Rows, 4 => Keys, 5 => Reco
 /// The answer to the [`ChangesCall`] of the same name.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ChangesAnswer {
-    /// What the stream begins with.
+    /// The initial state of the stream.
     Origin(StreamOrigin),
-    /// How far the replica is.
+    /// The replica's watermark.
     Mark(ReplicaMark),
     /// Some rows.
     Rows(RowsPage),
@@ -54,7 +56,7 @@ pub struct StreamOrigin {
     pub accounts: u64,
     /// The opening balance of each.
     pub initial_balance: u128,
-    /// The clusters from whose backups this one descends, each with the cut below which they have the same changes (hazard B15).
+    /// The clusters from whose backups this one descends, each with the cut below which they have the same changes.
     pub ancestors: Vec<(ClusterId, Timestamp)>,
 }
 wire_struct!(StreamOrigin { layout, accounts, initial_balance, ancestors });
@@ -63,7 +65,7 @@ impl StreamOrigin {
     /// The maximum number of opening accounts.
     pub const ACCOUNTS_LIMIT: u64 = 1_000_000_000;
 
-    /// Whether a cluster can be founded with it. Check an origin from outside before any other use.
+    /// Whether a cluster can be bootstrapped with it. Check an origin from outside before any other use.
     pub fn is_possible(&self) -> bool {
         self.layout.check().is_ok()
             && self.accounts <= StreamOrigin::ACCOUNTS_LIMIT
@@ -71,10 +73,10 @@ impl StreamOrigin {
     }
 }
 
-/// How far a replica is.
+/// A replica's watermark: the moment before which its history is complete.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ReplicaMark {
-    /// The format level of its rows. A reader stops at one above its own (hazard B27).
+    /// The format version of its rows. A reader stops at one above its own.
     pub level: u8,
     /// Changes whenever its group gets or loses a shard or an account.
     pub epoch: Epoch,
@@ -87,10 +89,13 @@ pub struct ReplicaMark {
 }
 wire_struct!(ReplicaMark { level, epoch, holdings, mark, last });
 
-/// The sum, modulo 2^64, of each shard's crossings and the XXH3 hash of its number as two big-endian bytes. Replicas have each shard
-/// and each account exactly once if their holdings add up to [those of the layout](all_holdings) (hazard B6, rule M8).
+/// A checksum of the data that some shards own: the sum, modulo 2^64, of each shard's crossings and the XXH3 hash of
+/// its number as two big-endian bytes.
+///
+/// Groups answer at different times, so a reader could miss data that is moving, or see it twice. It has each shard and
+/// each account exactly once if their checksums add up to [that of the layout](all_holdings).
 pub fn holdings(shards: impl IntoIterator<Item = Ownership>) -> u64 {
-    shards.into_iter().fold(0, |sum, it| sum.wrapping_add(hash(it.shard)).wrapping_add(it.guests.crossings))
+    shards.into_iter().fold(0, |sum, owned| sum.wrapping_add(hash(owned.shard)).wrapping_add(owned.guests.crossings))
 }
 
 /// The [`holdings`] of a whole cluster.
@@ -113,15 +118,18 @@ pub struct RowsQuestion {
     pub until: Timestamp,
     /// The rows that are wanted.
     pub filter: ChangeFilter,
-    /// The `position` of the group's last page, of this window or an earlier one; `None` at first. Valid on all its replicas.
+    /// The `position` of the group's last page, of this window or an earlier one; `None` at first. Valid on all its
+    /// replicas.
     pub position: Option<Cursor>,
-    /// Asks for `Denied` unless the user may read everything. Otherwise the page silently lacks what the user may not read.
+    /// Asks for `Denied` unless the user may read everything. Otherwise the page silently lacks what the user may not
+    /// read.
     pub needs_all_rights: bool,
 }
 wire_struct!(RowsQuestion { epoch, since, until, filter, position, needs_all_rights });
 
 impl RowsQuestion {
-    /// Tells a node that a reader cannot get past a row with this timestamp. It asks for nothing, so nodes of any version take it.
+    /// Tells a node that a reader cannot get past a row with this timestamp. It asks for nothing, so nodes of any
+    /// version take it.
     pub fn report(unreadable: Timestamp) -> RowsQuestion {
         let epoch = Epoch(0);
         let until = Timestamp(0);
@@ -144,11 +152,12 @@ pub struct RowsPage {
     pub position: Cursor,
     /// Whether it is the last page.
     pub is_last: bool,
-    /// The greatest timestamp of a dropped change of a key, if that is not below `since`. Changes of keys are then missing. Keys
-    /// that the filter does not select, or that the user may not read, do not count as far as the replica can tell.
+    /// The greatest timestamp of a dropped change of a key, if that is not below `since`. Changes of keys are then
+    /// missing. Keys that the filter does not select, or that the user may not read, do not count as far as the replica
+    /// can tell.
     pub trimmed: Option<Timestamp>,
-    /// The greatest timestamp of a permanent row in the window that was examined for this page, whether the filter selects it and the
-    /// user may read it or not; 0 if there is none.
+    /// The greatest timestamp of a permanent row in the window that was examined for this page, whether the filter
+    /// selects it and the user may read it or not; 0 if there is none.
     pub examined: Timestamp,
     /// With `trimmed`: the keys whose changes are missing. Only a reader of everything gets parts.
     pub lost: KeyParts,
@@ -179,7 +188,8 @@ pub struct ShardKeys {
 }
 wire_struct!(ShardKeys { rows, next, last });
 
-/// Asks for the records of names with `since <= timestamp < until` that a filter selects, from the newest timestamp down.
+/// Asks for the records of names with `since <= timestamp < until` that a filter selects, from the newest timestamp
+/// down.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RecordsQuestion {
     /// From the group's [`ReplicaMark`].
@@ -200,8 +210,8 @@ wire_struct!(RecordsQuestion { epoch, since, until, filter, limit, position });
 /// Some of the records that a [`RecordsQuestion`] asks for.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RecordsPage {
-    /// Those that are [listed for the user](crate::model::Record::is_listed_for), in no particular order. Some may be below
-    /// `searched`, and one may come twice.
+    /// Those that are [listed for the user](crate::model::Record::is_listed_for), in no particular order. Some may be
+    /// below `searched`, and one may come twice.
     pub rows: Vec<ListedRecord>,
     /// This page and the earlier ones have all records from this timestamp on.
     pub searched: Timestamp,

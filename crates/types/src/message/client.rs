@@ -23,7 +23,8 @@ use super::level::{
 use super::operator::{OperatorAnswer, OperatorCall};
 use super::report::{ReportAnswer, ReportCall};
 
-/// The longest time for which a node keeps a request waiting. A longer deadline counts as this one; the client then retries.
+/// The longest time for which a node keeps a request waiting. A longer deadline counts as this one; the client then
+/// retries.
 pub const DEADLINE_LIMIT: Span = Span::from_millis(60_000);
 
 /// The same for a transaction across groups, which holds its locks while it waits for another group.
@@ -84,8 +85,8 @@ wire_enum!(Call {
 });
 
 impl Call {
-    /// The role without which a node does not admit this call; `None` if every caller may make it. Ledgers, keys, and the
-    /// operations of a transaction are checked later, against the state.
+    /// The role without which a node does not admit this call; `None` if every caller may make it. Ledgers, keys, and
+    /// the operations of a transaction are checked later, against the state.
     pub fn role(&self) -> Option<UserRole> {
         Some(match self {
             Call::Map(_) | Call::Ping(_) | Call::Grant(_) | Call::Operator(OperatorCall::Access(_)) => return None,
@@ -172,13 +173,13 @@ pub struct CancelCall {
     pub txn: TxnId,
     /// The client's remaining time.
     pub deadline: Span,
-    /// The name, if `txn` is [the identity of one](TxnName::txn). Rights are checked against it (hazard H19).
+    /// The name, if `txn` is [the identity of one](TxnName::txn). Rights are checked against it.
     pub name: Option<TxnName>,
 }
 wire_struct!(CancelCall { txn, deadline; name });
 
-/// Asks a node whether it still works on a request. A client that has waited for long sends this instead of a copy of the
-/// request, which would cost as much as the request itself.
+/// Asks a node whether it still works on a request. A client that has waited for long sends this instead of a copy of
+/// the request, which would cost as much as the request itself.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PingCall {
     /// The correlation id of an earlier request on the same connection.
@@ -196,8 +197,8 @@ pub struct PingDone {
 }
 wire_struct!(PingDone { request, waiting });
 
-/// Asks a node for the leader of its group, because another node is silent. If that one is the leader, or there is none, the
-/// response waits for the next heartbeat or election.
+/// Asks a node for the leader of its group, because another node is silent. If that one is the leader, or there is
+/// none, the response waits for the next heartbeat or election.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LeaderCall {
     /// The node that does not respond to the client.
@@ -218,9 +219,9 @@ wire_struct!(LeaderDone { leader });
 pub struct MapCall {
     /// The client's current version.
     pub epoch: Epoch,
-    /// Accounts to locate: those of a request with the result `Moved`. The first
-    /// [`LOCATE_LIMIT`](crate::placement::guests::LOCATE_LIMIT) count. A node without a group of accounts knows no guests, and
-    /// refuses with [`Why::WrongNode`] if the cluster has any.
+    /// Accounts to locate: those of a request with the result `Moved`. Only the first
+    /// [`LOCATE_LIMIT`](crate::placement::guests::LOCATE_LIMIT) are looked up. A node without a data group knows no
+    /// account locations, and refuses with [`Why::WrongNode`] if any account has moved.
     #[serde(default)]
     pub accounts: Vec<AccountId>,
 }
@@ -234,7 +235,7 @@ pub enum Response {
     Transfers(TransfersDone),
     /// The results of a batch of new accounts, one each.
     Created(CreatedDone),
-    /// What was read.
+    /// The result of reading an account.
     Read(ReadDone),
     /// The outcome of an id.
     Outcome(OutcomeDone),
@@ -273,8 +274,8 @@ pub enum Response {
 }
 wire_enum!(Response {
     1 => Registered, 2 => Transfers, 3 => Created, 4 => Read, 5 => Outcome, 6 => Map, 7 => Refused, 8 => Operator,
-    9 => Transaction, 10 => Queried, 11 => Transactions, 12 => Ping, 13 => Late, 14 => Grant, 16 => Written, 17 => Position,
-    18 => ReplicaRead, 19 => Cut, 20 => Changes, 21 => Leader, 22 => Report,
+    9 => Transaction, 10 => Queried, 11 => Transactions, 12 => Ping, 13 => Late, 14 => Grant, 16 => Written,
+    17 => Position, 18 => ReplicaRead, 19 => Cut, 20 => Changes, 21 => Leader, 22 => Report,
 });
 
 /// The results of a batch.
@@ -351,7 +352,7 @@ pub struct CreatedDone {
 }
 wire_struct!(CreatedDone { results });
 
-/// What was read.
+/// The result of reading an account.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReadDone {
     /// The account, if it exists.
@@ -390,13 +391,14 @@ pub struct MapDone {
     /// The open placement group. Only operators' requests go to it.
     #[serde(default)]
     pub placement: Option<GroupNodes>,
-    /// The guests among the accounts of the request. The others are in their birth shards, as far as the node knows.
+    /// The moved accounts among the accounts of the request. The others are in their birth shards, as far as the node
+    /// knows.
     #[serde(default, with = "strict")]
     pub located: Vec<Location>,
 }
 
 impl MapDone {
-    /// What a node tells clients about its cluster map. `map` is the founding shard map, or a later one.
+    /// The clients' view of a cluster map. `map` is the initial shard map, or a later one.
     pub fn of(cluster: &ClusterMap, mut map: ShardMap, name: String) -> MapDone {
         map.learn(cluster.owners.iter().copied());
         let address = |fact: &NodeFact| NodeAddress { node: fact.node, address: fact.address.clone() };
@@ -502,7 +504,8 @@ pub enum Why {
     Level,
     /// The user may not do this. A retry does not help until its rights change.
     Denied,
-    /// This node took the command, and then stopped leading. Unlike after all other refusals, this very copy may take effect.
+    /// This node took the command, and then stopped leading. Unlike after all other refusals, this very copy may take
+    /// effect.
     Deposed,
 }
 wire_tags!(Why {

@@ -20,15 +20,19 @@ use crate::wire::tolerant::strict_field;
 
 pub use crate::format::FORMAT;
 
+// The tags of `Content`, for the functions that inspect an entry without decoding all of it.
+const LEADER_START_TAG: u64 = 1;
+const COMMANDS_TAG: u64 = 2;
+const MEMBERS_TAG: u64 = 3;
+
 /// The entry at one slot.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
-    /// The [format level](crate::format) of the group, after this entry.
+    /// The [format version](crate::format) of the group, after this entry.
     pub format: u8,
-    /// The leader's log time. The group's time becomes the greater of this and the last applied one (hazard S26).
+    /// The leader's log time. The group's time becomes the greater of this and the last applied one.
     pub time: LogTime,
-    /// The date proposed by the leader. The group's date becomes the greater of this and the last applied one (hazard
-    /// S26).
+    /// The date proposed by the leader. The group's date becomes the greater of this and the last applied one.
     pub date: Date,
     /// The content.
     pub content: Content,
@@ -52,14 +56,15 @@ impl Entry {
     /// The new members of the group, if this entry changes them. Does not decode commands.
     pub fn members(bytes: &[u8]) -> Option<Members> {
         let mut reader = Reader::new(bytes);
-        match entry::head(&mut reader).ok()?.2 {
-            1 => LeaderStart::decode(&mut reader).ok()?.first_members(Entry::level(bytes)?),
-            3 => Members::decode(&mut reader).ok(),
+        let (_, _, tag) = entry::head(&mut reader).ok()?;
+        match tag {
+            LEADER_START_TAG => LeaderStart::decode(&mut reader).ok()?.first_members(Entry::level(bytes)?),
+            MEMBERS_TAG => Members::decode(&mut reader).ok(),
             _ => None,
         }
     }
 
-    /// Its format level, even if this build does not know that level.
+    /// Its format version, even if this build does not support it.
     pub fn level(bytes: &[u8]) -> Option<u8> {
         entry::level(bytes)
     }
@@ -74,24 +79,30 @@ impl Entry {
         entry::leader(bytes)
     }
 
-    /// Whether a node that knows the levels up to `known` can apply the entry; does not check the bodies of clients' commands.
-    /// Entries from peers are checked before they are accepted, because every replica must apply them once they are chosen.
+    /// Whether a node that supports the format versions up to `known` can apply the entry; does not check the bodies of
+    /// clients' commands. Entries from peers are checked before they are accepted, because every replica must apply
+    /// them once they are chosen.
     pub fn is_well_formed(bytes: &[u8], known: u8) -> bool {
-        let Some(level) = Entry::level(bytes).filter(|level| (OLDEST..=known).contains(level)) else { return false };
+        let Some(version) = Entry::level(bytes).filter(|version| (OLDEST..=known).contains(version)) else {
+            return false;
+        };
         let mut reader = Reader::new(bytes);
-        Entry::check(&mut reader, level).and_then(|()| reader.finish()).is_ok()
+        Entry::check(&mut reader, version).and_then(|()| reader.finish()).is_ok()
     }
 
-    fn check(reader: &mut Reader<'_>, level: u8) -> Result<(), DecodeError> {
-        match entry::head(reader)?.2 {
-            1 => LeaderStart::decode(reader)?.first_members(level).map_or(Ok(()), |members| members.check()),
-            // A raise has the new level itself, so that no node accepts it without knowing that level.
-            3 => match Members::decode(reader)? {
-                members if members.level == level => members.check(),
+    fn check(reader: &mut Reader<'_>, version: u8) -> Result<(), DecodeError> {
+        let (_, _, tag) = entry::head(reader)?;
+        match tag {
+            LEADER_START_TAG => {
+                LeaderStart::decode(reader)?.first_members(version).map_or(Ok(()), |members| members.check())
+            }
+            // The entry that finalizes an upgrade has the new version itself, so only nodes that support it accept it.
+            MEMBERS_TAG => match Members::decode(reader)? {
+                members if members.level == version => members.check(),
                 _ => Err(DecodeError::Expected("members at the level of their entry")),
             },
             // Decode one at a time: an entry is large, a single command usually is not.
-            2 => (0..reader.array_len()?).try_for_each(|_| Command::decode(reader).map(drop)),
+            COMMANDS_TAG => (0..reader.array_len()?).try_for_each(|_| Command::decode(reader).map(drop)),
             tag => Err(DecodeError::Tag(tag)),
         }
     }
@@ -104,12 +115,13 @@ pub enum Content {
     LeaderStart(LeaderStart),
     /// A batch of commands.
     Commands(Vec<Command>),
-    /// The group's members and format level from here on. Proposed alone: nothing follows until it is chosen (hazard S24).
+    /// The group's members and format version from here on. Nothing else is proposed until it is chosen, so that the
+    /// old and the new members cannot decide independently.
     Members(Members),
 }
 wire_enum!(Content { 1 => LeaderStart, 2 => Commands, 3 => Members });
 
-/// A leader's first entry. Records of lower ballots have no effect after it (hazard S35).
+/// A leader's first entry. Records of lower ballots have no effect after it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LeaderStart {
     /// The leader's ballot.
@@ -122,9 +134,9 @@ pub struct LeaderStart {
 wire_struct!(LeaderStart { ballot, members, capacity });
 
 impl LeaderStart {
-    /// The members in a group's first entry. The group begins at the `level` of that entry.
-    pub fn first_members(self, level: u8) -> Option<Members> {
-        self.members.map(|voters| Members { level, ..Members::first(voters) })
+    /// The members in a group's first entry. The group starts with the format version of that entry.
+    pub fn first_members(self, version: u8) -> Option<Members> {
+        self.members.map(|voters| Members { level: version, ..Members::first(voters) })
     }
 }
 
@@ -196,7 +208,7 @@ pub enum Command {
     Move(MoveCommand),
     /// Placer: changes the catalog. The number identifies the command at the leader.
     Catalog(Box<(u64, CatalogCommand)>),
-    /// Makes all later timestamps greater than this one, so that the mark of an idle group reaches a reader's cut (hazard B8).
+    /// Makes all later timestamps greater than this one, so that the watermark of an idle group reaches a reader's cut.
     Advance(Timestamp),
     /// Any group of a transaction: many `Begin` and `Decide`, or many `Prepare` and `Resolve` commands.
     TxnBundle(TxnBundle),
@@ -273,17 +285,18 @@ pub enum CommandKind {
     Transaction,
     /// One transaction across groups, sent to its coordinator. Never logged as such.
     TransactionAcross,
-    /// As [`CommandKind::Transfers`], but with a response at once: a transfer that has to wait is `Waiting` there, and its
-    /// result follows in a separate response.
+    /// As [`CommandKind::Transfers`], but with a response at once: a transfer that has to wait is `Waiting` there, and
+    /// its result follows in a separate response.
     TransfersAtOnce,
     /// Independent transactions, each as in [`CommandKind::Transaction`], with a response at once as for
     /// [`CommandKind::TransfersAtOnce`]. The body is an array of them.
     TransactionsAtOnce,
-    /// As [`CommandKind::TransfersAcross`], but the response only waits for the transfers that are bundled: one that needs a
-    /// transaction of its own is `Waiting` there, and its result follows in a separate response.
+    /// As [`CommandKind::TransfersAcross`], but the response only waits for the transfers that are bundled: one that
+    /// needs a transaction of its own is `Waiting` there, and its result follows in a separate response.
     TransfersAcrossAtOnce,
-    /// Independent [small](crate::model::Transaction::is_small) transactions, each as in [`CommandKind::TransactionAcross`]. The body
-    /// is an array of them. One that has to wait is `Waiting` in the response, and its result follows separately.
+    /// Independent [small](crate::model::Transaction::is_small) transactions, each as in
+    /// [`CommandKind::TransactionAcross`]. The body is an array of them. One that has to wait is `Waiting` in the
+    /// response, and its result follows separately.
     TransactionsAcrossAtOnce,
 }
 wire_tags!(CommandKind {
@@ -336,8 +349,7 @@ pub struct Submission {
 }
 wire_struct!(Submission { command, by });
 
-/// Begins a transaction. Has no effect after the attempt was aborted, or after the first entry of a newer leader
-/// (hazards S7, S35).
+/// Begins a transaction. Has no effect after the attempt was aborted, or after the first entry of a newer leader.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Begin {
     /// The transaction.
@@ -366,7 +378,7 @@ pub struct Prepare {
     pub attempt: Attempt,
     /// Its age.
     pub age: Age,
-    /// All participating groups, the coordinator's first (hazard S14).
+    /// All participating groups, the coordinator's first.
     pub participants: Participants,
     /// The operations. Each participant applies those on its own data.
     pub action: EncodedAction,
@@ -394,7 +406,7 @@ impl Verdict {
         if let Verdict::Reject(rejection) = self { Some(rejection) } else { None }
     }
 
-    /// What the client is told; `None` for an abort.
+    /// The outcome for the client; `None` for an abort.
     pub fn outcome(self) -> Option<Outcome> {
         match self {
             Verdict::Commit => Some(Outcome::Committed),
@@ -403,7 +415,8 @@ impl Verdict {
         }
     }
 
-    /// Whether it gives the id an outcome. A conflict concerns one content only, so the id stays free, as after an abort.
+    /// Whether it gives the id an outcome. A conflict concerns one content only, so the id stays free, as after an
+    /// abort.
     pub fn is_final(self) -> bool {
         self.outcome().is_some_and(|outcome| TransferResult::Done(outcome).is_outcome())
     }
@@ -418,9 +431,10 @@ pub struct Decide {
     pub attempt: Attempt,
     /// The decision.
     pub verdict: Verdict,
-    /// The latest date and the greatest timestamp in the votes. Those of the decision are not below them (rule C3).
+    /// The latest date and the greatest timestamp in the votes. Those of the decision are not below them.
     pub at: Moment,
-    /// For a commit: the reply to each operation, in order. Empty for a single transfer, and may be empty if all are `Done`.
+    /// For a commit: the reply to each operation, in order. Empty for a single transfer, and may be empty if all are
+    /// `Done`.
     pub replies: Vec<Reply>,
 }
 wire_struct!(Decide { txn, attempt, verdict, at, replies });
@@ -434,9 +448,9 @@ pub struct Resolve {
     pub attempt: Attempt,
     /// The decision.
     pub verdict: Verdict,
-    /// For a commit or a rejection: its date and timestamp, which are the same in all groups (rule C4).
+    /// For a commit or a rejection: its date and timestamp, which are the same in all groups.
     pub at: Moment,
-    /// For a commit: the previous values of its swaps' keys that other groups write (hazard S5).
+    /// For a commit: the previous values of its swaps' keys that other groups write.
     pub values: Vec<OperationReply>,
 }
 wire_struct!(Resolve { txn, attempt, verdict, at, values });
@@ -454,7 +468,8 @@ wire_struct!(Forget { ended, bundles });
 /// Maximum number of transfers in a bundle.
 pub const BUNDLE_LIMIT: usize = 4096;
 
-/// Maximum number of bundles from one group to another that are in progress (hazard L14).
+/// Maximum number of bundles in progress from one group to another, so that a group that is down cannot fill the others
+/// with open transfers.
 pub const BUNDLES_PER_TARGET: usize = 16;
 
 /// Plain transfers from accounts of one group to accounts of another. Neither group lets any of them wait.
@@ -484,17 +499,18 @@ pub struct BundleGrants {
 wire_struct!(BundleGrants { grants, changes });
 
 impl BundleGrants {
-    /// Sets the grant of the transfers from `index` on. Returns false, and changes nothing, if there is no room for it.
+    /// Sets the grant of the transfers from `index` on. Returns false, and changes nothing, if there is no capacity for
+    /// it.
     pub fn set(&mut self, index: u32, grant: &Grant) -> bool {
-        let place = self.grants.iter().position(|known| known == grant).unwrap_or(self.grants.len());
-        if place >= GRANTS_PER_BUNDLE {
+        let position = self.grants.iter().position(|known| known == grant).unwrap_or(self.grants.len());
+        if position >= GRANTS_PER_BUNDLE {
             return false;
         }
-        if place == self.grants.len() {
+        if position == self.grants.len() {
             self.grants.push(grant.clone());
         }
-        if place != self.place(index) {
-            self.changes.push((index, place as u8));
+        if position != self.place(index) {
+            self.changes.push((index, position as u8));
         }
         true
     }
@@ -512,7 +528,7 @@ impl BundleGrants {
     /// The position of a transfer's grant among [all](Self::all).
     pub fn place(&self, index: u32) -> usize {
         let before = self.changes.partition_point(|(first, _)| *first <= index);
-        self.changes[..before].last().map_or(0, |(_, place)| usize::from(*place))
+        self.changes[..before].last().map_or(0, |(_, position)| usize::from(*position))
     }
 }
 
@@ -523,7 +539,7 @@ pub struct BundleEnd {
     pub id: BundleId,
     /// The number of its transfers.
     pub count: u32,
-    /// The date and timestamp of its outcomes, the same in both groups: the latest of the two votes (rule C3). `None` if the
+    /// The date and timestamp of its outcomes, the same in both groups: the latest of the two votes. `None` if the
     /// bundle never took effect at its home, so that none commits.
     pub at: Option<Moment>,
     /// The transfers that do not commit, by their index, in ascending order.

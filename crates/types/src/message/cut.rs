@@ -1,8 +1,8 @@
 //! Reads at a *cut*: the state after exactly those changes of all groups whose timestamps are below one number.
 //!
-//! A trial balance takes two rounds. The client first asks each group for its [`GroupNow`], and [derives](cut_after) a cut above
-//! everything that they have applied. Each group then waits until its mark has reached the cut, and returns its sums without the
-//! changes from the cut on. No writer waits for any of this.
+//! A trial balance takes two rounds. The client first asks each group for its [`GroupNow`], and [derives](cut_after) a
+//! cut above everything that they have applied. Each group then waits until its watermark has reached the cut, and
+//! returns its sums without the changes from the cut on. No writer waits for any of this.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Span, Timestamp};
 use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, Reader, wire_enum, wire_struct, wire_tags};
 
-/// A question to a group's leader, which answers it after a quorum has confirmed it.
+/// A request to a group's leader, which responds once a quorum has confirmed its leadership.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CutCall {
     /// The question.
@@ -23,24 +23,24 @@ pub struct CutCall {
 }
 wire_struct!(CutCall { question, deadline });
 
-/// What a client wants to know about the order of changes.
+/// The requests that a `CutCall` can make.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum CutQuestion {
-    /// How far the group is.
+    /// The group's current position.
     Now(Nothing),
-    /// The group's part of a trial balance. `Moved` if it has got or lost a shard or an account since the bookmark, or has
-    /// written more than a million rows.
+    /// The group's part of a trial balance. `Moved` if it has got or lost a shard or an account since the bookmark, or
+    /// has written more than a million rows.
     Sums(SumsQuestion),
     /// Whether an account has all its rows of a period.
     Complete(CompleteQuestion),
-    /// As `Now`, once the group's mark has reached this timestamp and this date.
+    /// As `Now`, once the group's watermark has reached this timestamp and this date.
     Reach(Moment),
     /// The group's part of a check, for a reader of everything. `Moved` as for `Sums`.
     Check(CheckQuestion),
     /// Whether the group still waits for a shard from a backup.
     AwaitsRestore(Nothing),
-    /// As `Now`, once the group has this fence, and will pass it on with all its shards. It waits for the date, and needs a manager
-    /// of the ledger. With the date 0, it only tells whether the group would take a fence.
+    /// As `Now`, once the group has this fence, and will pass it on with all its shards. It waits for the date, and
+    /// needs a manager of the ledger. With the date 0, it only tells whether the group would take a fence.
     Fence(Fence),
 }
 wire_enum!(CutQuestion { 1 => Now, 2 => Sums, 3 => Complete, 4 => Reach, 5 => Check, 6 => AwaitsRestore, 7 => Fence });
@@ -58,7 +58,8 @@ wire_struct!(CheckQuestion { cut, bookmark });
 /// The maximum size of the keys that a group's [`KeysCheck`] leaves out, in bytes.
 pub const CHANGED_KEYS_BYTES: usize = 1024 * 1024;
 
-/// The digests of the live state at a cut. They do not come from the change stream, so they prove that a replay of it is whole.
+/// The digests of the live state at a cut. They do not come from the change stream, so they prove that a replay of it
+/// is whole.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Check {
     /// The state has all changes with a lower timestamp, and no others.
@@ -120,7 +121,7 @@ wire_struct!(CompleteQuestion { account, until });
 /// The answer to the [`CutQuestion`] of the same name.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum CutAnswer {
-    /// How far the group is.
+    /// The group's current position.
     Now(GroupNow),
     /// The sums over the group's accounts.
     Sums(TrialBalance),
@@ -143,7 +144,7 @@ pub enum Unfenced {
 }
 wire_tags!(Unfenced { 2 => Full });
 
-/// How far a group is.
+/// The current position of a group's history.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GroupNow {
     /// The greatest timestamp that it has given or applied.
@@ -155,13 +156,14 @@ pub struct GroupNow {
 }
 wire_struct!(GroupNow { last, shards, bookmark });
 
-/// The lowest cut that includes every change that was acknowledged before these groups were asked. `None` unless together they have
-/// each of the cluster's `shards`, and each account, exactly once: then something was on its way (hazard B6, rule M8).
+/// The lowest cut that includes every change that was acknowledged before these groups were asked. Returns `None`
+/// unless together they own each of the cluster's `shards`, and each account, exactly once. Otherwise data was moving
+/// between them, and a read would miss it or count it twice.
 pub fn cut_after<'a>(groups: impl Iterator<Item = &'a GroupNow> + Clone, shards: usize) -> Option<Timestamp> {
     let owned = groups.clone().flat_map(|group| &group.shards);
-    let mut ids: Vec<usize> = owned.clone().map(|it| it.shard.0.into()).collect();
+    let mut ids: Vec<usize> = owned.clone().map(|ownership| ownership.shard.0.into()).collect();
     ids.sort_unstable();
-    let crossings = owned.fold(0, |sum: u64, it| sum.wrapping_add(it.guests.crossings));
+    let crossings = owned.fold(0, |sum: u64, ownership| sum.wrapping_add(ownership.guests.crossings));
     let is_whole = planted!(Bug::CutByGroups => true, else ids.into_iter().eq(0..shards) && crossings == 0);
     groups.map(|group| group.last.next()).max().filter(|_| is_whole)
 }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of holes that a [`DamageStatus`] lists.
 pub const HOLES_LIMIT: usize = 32;
 
-/// The damage of a replica, or of the files that a node's replicas share. The counters count files, and begin at 0 in each
-/// process.
+/// The damage of a replica, or of the files that a node's replicas share. The counters count files, and begin at 0 in
+/// each process.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct DamageStatus {
     /// The files that were found damaged or missing. A file counts once, however many of its pages are bad.
@@ -31,7 +31,7 @@ pub struct Hole {
     pub what: String,
     /// The position of the first missing row or entry.
     pub start: u64,
-    /// The position after the last one; equal to `start` if the hole is no range.
+    /// The position after the last one; equal to `start` if the damage is not a range.
     pub end: u64,
     /// Whether no replica has a good copy.
     pub is_lost: bool,
@@ -50,7 +50,7 @@ impl Hole {
         Hole::range(what, 0..0)
     }
 
-    /// A file whose contents the node also has in memory, or in a twin.
+    /// A file whose contents the node also has in memory, or in a mirror.
     pub fn covered(what: impl Into<String>) -> Hole {
         Hole { is_covered: true, ..Hole::whole(what) }
     }

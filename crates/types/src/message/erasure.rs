@@ -11,7 +11,8 @@ pub struct RetentionStatus {
     pub period: Option<Span>,
     /// The date of its state.
     pub date: Date,
-    /// Its state and its snapshot have no value that was replaced before this date. `None` if they have no replaced value at all.
+    /// Its state and its snapshot have no value that was replaced before this date. `None` if they have no replaced
+    /// value at all.
     pub since: Option<Date>,
     /// What has that date, such as `a change of a key`.
     pub cause: String,

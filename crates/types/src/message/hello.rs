@@ -40,7 +40,8 @@ pub struct Hello {
     /// The process of the calling node, if it is a peer.
     #[serde(default)]
     pub process: Option<ProcessId>,
-    /// The bearer token of the user for whom a node's HTTP API calls. The connection then has that user's rights, and no others.
+    /// The bearer token of the user for whom a node's HTTP API calls. The connection then has that user's rights, and
+    /// no others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! The lines of a recorded history: JSON objects, in the format of `docs/reference/histories.md`.
+//! The lines of a recorded history: JSON objects, in the format of `docs/reference/file-formats.md#histories`.
 
 use serde::{Deserialize, Serialize};
 
@@ -106,7 +106,7 @@ pub struct RecordedAnswer {
 /// An outcome as a history has it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[allow(missing_docs, reason = "docs/reference/histories.md explains them")]
+#[allow(missing_docs, reason = "docs/reference/file-formats.md#histories explains them")]
 pub enum RecordedOutcome {
     Ok,
     Committed,

@@ -1,8 +1,17 @@
 //! Requests with a consistency level other than linearizable.
 //!
 //! [`WriteCall`] writes at level `any` or `session` within one group, [`ReplicaReadCall`] reads from any replica, and
-//! [`PositionCall`] returns the position of a group's log, and whether every replica has reached it. `docs/reference/wire-protocol.md`
-//! describes how clients implement the levels with them.
+//! [`PositionCall`] returns the position of a group's log, and whether every replica has reached it.
+//!
+//! A client builds the levels from these calls:
+//!
+//! - A write across groups is sent as a plain command, and cannot have the level `any`. After the response, the client
+//!   asks every affected group for its position.
+//! - A read at level `session` names the greatest slot that the session has seen in that group, and sets `settled`. If
+//!   every replica refuses it as lagging, the client sends the leader a confirmed query.
+//! - A read at level `any` names slot 0, and does not set `settled`.
+//! - A read at level `all` is a confirmed query, followed by a read at that slot from every voter except witnesses.
+//!   Values with the same version must be equal everywhere.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! Load reports: a node's measurements for the placer, and the placer's conclusions for operators. They are in no log.
+//! Load reports: a node's measurements for the placer, and the placer's conclusions for operators. Neither is logged.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub struct NodeReport {
     pub disk: Option<DiskUse>,
     /// The groups that it leads.
     pub groups: Vec<GroupReport>,
-    /// The highest format level that it knows.
+    /// The highest format version that it knows.
     #[serde(default)]
     pub known_level: u8,
     /// Whether its disk keeps damaging files.
@@ -29,8 +29,8 @@ pub struct NodeReport {
     pub is_disk_failing: bool,
 }
 
-/// The disk space of a node. The files of other programs do not count, so a shared disk that they have filled to 85 % is an empty,
-/// smaller one.
+/// The disk space of a node. The files of other programs do not count, so a shared disk that they have filled to 85 %
+/// is an empty, smaller one.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct DiskUse {
     /// The free bytes.
@@ -63,8 +63,8 @@ pub struct GroupReport {
 }
 
 impl GroupReport {
-    /// The report of a node whose thread has `worked` for this long during the measurement; `None` unless the node serves as the
-    /// leader. `host` locates accounts that have moved.
+    /// The report of a node whose thread has `worked` for this long during the measurement; `None` unless the node
+    /// serves as the leader. `host` locates accounts that have moved.
     pub fn of(
         group: GroupId,
         leader: &LeaderStatus,
@@ -77,7 +77,8 @@ impl GroupReport {
                 pair.1 = shard;
             }
         }
-        let silent = leader.followers.iter().filter(|it| !it.is_heard).map(|it| it.node).collect();
+        let silent =
+            leader.followers.iter().filter(|follower| !follower.is_heard).map(|follower| follower.node).collect();
         let busy = worked.0.saturating_mul(100).checked_div(load.span.0).unwrap_or_default().min(100) as u8;
         (leader.phase == LeaderPhase::Serving).then_some(GroupReport {
             group,
@@ -92,7 +93,8 @@ impl GroupReport {
 /// A replica's part of a report.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Measurement {
-    /// Its load. The pairs have the birth shards of other groups' accounts, because only the node knows where those have moved.
+    /// Its load. The pairs have the birth shards of other groups' accounts, because only the node knows where those
+    /// have moved.
     pub load: GroupLoad,
     /// These accounts, each with the index of its pair.
     #[serde(with = "strict")]
@@ -106,8 +108,8 @@ pub struct GroupLoad {
     pub span: Span,
     /// The number of transfers, rejections, key writes and reads at the leader in that time.
     pub operations: u64,
-    /// A uniform sample of them, at most [`PAIRS_LIMIT`]: a shard of this group, and that of a transfer's other account. Other
-    /// operations name their shard twice.
+    /// A uniform sample of them, at most [`PAIRS_LIMIT`]: a shard of this group, and that of a transfer's other
+    /// account. Other operations name their shard twice.
     #[serde(with = "strict")]
     pub pairs: Vec<(ShardId, ShardId)>,
     /// The group's most frequent account in the sample, with the number of its operations there.
@@ -122,7 +124,7 @@ pub struct GroupLoad {
 pub struct ShardSize {
     /// The shard.
     pub shard: ShardId,
-    /// Its term.
+    /// Its generation.
     pub term: Term,
     /// The estimated bytes that it takes on the disk of each replica.
     pub bytes: u64,

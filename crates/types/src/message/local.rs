@@ -49,7 +49,7 @@ pub enum LocalMessage {
     Lineage(Lineage),
     /// Replica to coordinator and mover: the owners of shards that have moved, according to the applied entries.
     Owners(Vec<Ownership>),
-    /// Replica to coordinator: the guests of the group's own shards, before the owners with their terms.
+    /// Replica to coordinator: the moved accounts of the group's own shards, before the owners with their generations.
     Guests(Vec<GuestList>),
     /// Replica to leader: whether it has just started, and other groups have yet to say what they remember of this one.
     AwaitsGroups(bool),
@@ -117,7 +117,7 @@ pub struct HeartbeatSeen {
     pub ballot: Ballot,
     /// The leader's node.
     pub node: NodeId,
-    /// The order in which replicas should stand for election if the leader fails.
+    /// The order in which replicas should campaign if the leader fails.
     pub succession: Vec<ReplicaId>,
 }
 
@@ -141,7 +141,7 @@ pub struct Serve {
     pub time: LogTime,
     /// The group's date.
     pub date: Date,
-    /// The group's format level.
+    /// The group's format version.
     pub level: u8,
     /// The group's age counter.
     pub counter: u64,
@@ -225,7 +225,7 @@ pub enum Read {
     Account(ReadTicket),
     /// Several keys and accounts: answered at once, possibly with "in doubt".
     Query(QueryTicket),
-    /// A question about a cut: then also waits for the group's mark.
+    /// A request about a cut: then also waits for the group's watermark.
     Cut(Box<CutTicket>),
 }
 
@@ -261,7 +261,7 @@ impl Read {
 /// Reads that arrived before the leader was confirmed.
 #[derive(Clone, Debug)]
 pub struct ConfirmedReads {
-    /// The chosen length when the last of them arrived: they must wait until it is applied (hazard S23).
+    /// The chosen length when the last of them arrived: they must wait until it is applied.
     pub at: Slot,
     /// The reads.
     pub reads: Vec<Read>,

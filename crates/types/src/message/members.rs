@@ -1,4 +1,4 @@
-//! Operator requests that change a cluster's members, nodes, groups and format levels.
+//! Operator requests that change a cluster's members, nodes, groups and format versions.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,7 @@ pub struct ClaimsCall {
 /// continues it, until [`Members::is_settled`].
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MembersCall {
-    /// The [`Members::last`] for which the order was made (hazard G38).
+    /// The [`Members::last`] for which the order was made. The order is refused if the members have changed since.
     pub after: ReplicaId,
     /// Nodes that become voters with a full replica; they may be read-only members now.
     pub add: Vec<NodeId>,
@@ -46,7 +46,8 @@ pub struct MembersCall {
 }
 
 impl MembersCall {
-    /// Whether every node that it adds to a group has room for the replica. Only a node's map can tell, not the group's leader.
+    /// Whether every node that it adds to a group has capacity for the replica. Only a node's map can tell, not the
+    /// group's leader.
     pub fn fits(&self, group: GroupId, map: &ClusterMap) -> bool {
         // The leader refuses an order that names more.
         let added = self.add.iter().chain(&self.add_witnesses).chain(&self.add_read_only);
@@ -77,7 +78,7 @@ pub enum MembersResult {
     NoState,
     /// Too few of the voters that would be left can be reached.
     NoQuorum,
-    /// A remaining voter has a hole, and the order removes a running replica without adding a full one (hazard D16).
+    /// A remaining voter has a hole, and the order removes a running replica without adding a full one.
     HasHole,
 }
 wire_tags!(MembersResult {
@@ -94,25 +95,26 @@ pub struct MembersDone {
     pub members: Box<Members>,
 }
 
-/// Raises a group's format level by one, unless it has `level` already. The response comes when the raise is applied.
+/// Finalizes an upgrade: advances a group's format version by one, unless it already has the requested one. The
+/// response comes when the change is applied.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct RaiseCall {
-    /// The wanted level.
+    /// The wanted version.
     pub level: u8,
 }
 
 /// The result of a [`RaiseCall`]. Only `Raised` may have changed anything.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum RaiseResult {
-    /// The level is raised, now or before.
+    /// The upgrade is finalized, now or earlier.
     Raised,
-    /// The members are changing, or another raise is in progress.
+    /// The members are changing, or another upgrade is being finalized.
     Busy,
     /// A replica has not responded since the order.
     Down,
-    /// A replica's node does not know the next level.
+    /// A replica's node does not know the next version.
     OldBuild,
-    /// A replica has no snapshot since the previous raise yet.
+    /// A replica has not written a snapshot since the previous upgrade.
     NoSnapshot,
 }
 wire_tags!(RaiseResult { 1 => Raised, 2 => Busy, 3 => Down, 4 => OldBuild, 5 => NoSnapshot });
@@ -122,7 +124,7 @@ wire_tags!(RaiseResult { 1 => Raised, 2 => Busy, 3 => Down, 4 => OldBuild, 5 => 
 pub struct RaiseDone {
     /// The result.
     pub result: RaiseResult,
-    /// The group's present level.
+    /// The group's present version.
     pub level: u8,
     /// The node that is in the way, if one is.
     pub node: Option<NodeId>,
@@ -168,7 +170,7 @@ pub struct ClusterDone {
     pub result: ClusterResult,
 }
 
-/// The result of an order to close a group (hazard G31).
+/// The result of an order to close a group.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum CloseResult {
     /// The group is closed, now or before.

@@ -1,4 +1,4 @@
-//! What leaders and operators learn about the room that a node and its groups have left.
+//! Memory and disk pressure of nodes and groups, as reported to leaders and operators.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,10 +8,10 @@ use crate::wire::codec::wire_tags;
 /// How short a node or a group is of memory or disk space.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Pressure {
-    /// It has room.
+    /// It has enough of both.
     #[default]
     None,
-    /// It takes no new work, but still takes the writes that make room.
+    /// It refuses new work, but still accepts the writes that free space.
     Full,
     /// Even those would use up a disk. The rest is kept for elections, backups, operators and freezes.
     Exhausted,
@@ -24,7 +24,7 @@ impl Pressure {
         self >= Pressure::Full
     }
 
-    /// Whether a transaction must wait until there is room.
+    /// Whether a transaction must wait until there is capacity.
     pub fn refuses(self, transaction: &Transaction) -> bool {
         match self {
             Pressure::None => false,

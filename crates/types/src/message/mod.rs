@@ -1,9 +1,17 @@
 //! All messages: one file per protocol, one struct per message.
 //!
-//! [`client`], [`cut`], [`level`], [`report`] and [`token`] are the public protocol, described in `docs/reference/wire-protocol.md`. [`operator`] serves
-//! the command line, [`health`] and [`damage`] report problems, [`members`] and [`placer`] change the shape of a cluster, and [`faults`] injects faults for tests of whole clusters. [`paxos`] is for the replicas of a
-//! group, [`txn`] and [`bundle`] for transactions across groups, [`moves`] for shards that change their group, and [`local`] for the roles of one group on one node. [`command`] has
-//! the contents of the log.
+//! | modules | contents |
+//! |---|---|
+//! | [`client`], [`cut`], [`level`], [`report`], [`token`] | the public protocol; see `docs/reference/wire-protocol.md` |
+//! | [`operator`] | requests of the command line |
+//! | [`health`], [`damage`] | problem reports |
+//! | [`members`], [`placer`] | changes to the shape of a cluster |
+//! | [`faults`] | fault injection, for tests of whole clusters |
+//! | [`paxos`] | replication within a group |
+//! | [`txn`], [`bundle`] | transactions across groups |
+//! | [`moves`] | moves of shards and accounts between groups |
+//! | [`local`] | messages between the roles of one group on one node |
+//! | [`command`] | the contents of the log |
 
 pub mod access;
 pub mod activity;

@@ -1,5 +1,5 @@
-//! Moves of shards and accounts: operator orders, the commands in the logs of source and target, and the messages between the
-//! two. `protocol/src/txn/mover` explains the protocol.
+//! Moves of shards and accounts: operator orders, the commands in the logs of source and target, and the messages
+//! between the two. `protocol/src/txn/mover` explains the protocol.
 
 use bytes::Bytes;
 
@@ -18,8 +18,8 @@ pub use crate::placement::guests::{AccountMove, MOVED_ACCOUNTS_LIMIT};
 /// Maximum number of shards that a group copies to others at a time.
 pub const MOVES_LIMIT: usize = 64;
 
-/// Maximum number of open pending transfers that the accounts of a move have together. They are copied while the accounts are
-/// frozen. One between two of these accounts counts twice.
+/// Maximum number of open pending transfers that the accounts of a move have together. They are copied while the
+/// accounts are frozen. One between two of these accounts counts twice.
 pub const MOVED_HOLDS_LIMIT: usize = 2048;
 /// Number of finished account orders that a group remembers.
 pub const REMEMBERED_ORDERS: usize = 256;
@@ -29,7 +29,7 @@ pub const REMEMBERED_ORDERS: usize = 256;
 pub struct MoveOrder {
     /// The shard.
     pub shard: ShardId,
-    /// Its term, as the operator saw it. An order for an older state changes nothing (hazard G38).
+    /// Its generation, as the operator saw it. An order for an older state changes nothing.
     pub term: Term,
     /// What to do.
     pub action: MoveAction,
@@ -39,8 +39,8 @@ wire_struct!(MoveOrder { shard, term, action });
 /// An operator's order to move accounts from one group to another.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AccountOrder {
-    /// Identifies the order at the source; choose it at random. A group starts one move for each number: a repeated `Start`
-    /// resumes that move, and does nothing once it is committed or cancelled.
+    /// Identifies the order at the source; choose it at random. A group starts one move for each number: a repeated
+    /// `Start` resumes that move, and does nothing once it is committed or cancelled.
     pub number: u64,
     /// What to do.
     pub action: MoveAction,
@@ -50,9 +50,9 @@ pub struct AccountOrder {
 wire_struct!(AccountOrder { number, action, accounts });
 
 impl AccountOrder {
-    /// Whether the cluster of `map` has room for the guests that it adds.
+    /// Whether the cluster of `map` has capacity for the moved accounts that it adds.
     pub fn fits(&self, map: &ShardMap) -> bool {
-        let is_new = |it: &&AccountMove| map.shard_of(it.account) == Some(it.from);
+        let is_new = |moved: &&AccountMove| map.shard_of(moved.account) == Some(moved.from);
         let new = self.accounts.iter().filter(is_new).count() as u64;
         !matches!(self.action, MoveAction::Start(_))
             || new == 0
@@ -60,7 +60,7 @@ impl AccountOrder {
     }
 }
 
-/// Why an account of an order stays. The others move.
+/// The reason why one account of an order is not moved.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum Skip {
     /// It does not exist.
@@ -73,28 +73,28 @@ pub enum Skip {
     Moving,
     /// It has more than [`MOVED_HOLDS_LIMIT`] open pending transfers.
     TooManyHolds,
-    /// The other accounts have left no room for its pending transfers. It fits another order.
+    /// The other accounts have left no capacity for its pending transfers. It fits another order.
     OrderFull,
     /// The target does not have its host.
     NoHost,
     /// Its host is leaving the target.
     HostMoving,
-    /// Its host has [`GUESTS_LIMIT`](crate::placement::guests::GUESTS_LIMIT) guests.
+    /// Its host has [`GUESTS_LIMIT`](crate::placement::guests::GUESTS_LIMIT) moved accounts.
     HostFull,
 }
 wire_tags!(Skip {
-    1 => Missing, 2 => NotHere, 3 => Reserved, 4 => Moving, 5 => TooManyHolds, 6 => OrderFull, 7 => NoHost, 8 => HostMoving,
-    9 => HostFull,
+    1 => Missing, 2 => NotHere, 3 => Reserved, 4 => Moving, 5 => TooManyHolds, 6 => OrderFull, 7 => NoHost,
+    8 => HostMoving, 9 => HostFull,
 });
 
-/// Says that the target cannot take all accounts for a host.
+/// The target's refusal of some or all accounts for a *host*: the shard that they should move into.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct HostRefusal {
     /// The host.
     pub host: ShardId,
-    /// Why not.
+    /// The reason.
     pub why: Skip,
-    /// For [`Skip::HostFull`]: the number of guests that it still takes.
+    /// For [`Skip::HostFull`]: the number of moved accounts that it still takes.
     pub room: u32,
 }
 wire_struct!(HostRefusal { host, why, room });
@@ -111,12 +111,13 @@ pub enum MoveAction {
 }
 wire_enum!(MoveAction { 1 => Start, 2 => Pause, 3 => Cancel });
 
-/// Where a shard moves, and how much it may disturb.
+/// The target of a move, and the limits on its impact.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Destination {
     /// The group that gets it.
     pub target: GroupId,
-    /// Maximum rate of copying. All moves out of a group share the highest of their rates. It is exceeded while writes wait, and if the copy could not catch up otherwise.
+    /// Maximum rate of copying. All moves out of a group share the highest of their rates. It is exceeded while writes
+    /// wait, and if the copy could not catch up otherwise.
     pub bytes_per_second: u64,
     /// The longest time for draining the shard in one attempt, and again for the last round of copying.
     pub longest_pause: Span,
@@ -145,7 +146,7 @@ impl Destination {
 pub enum OrderResult {
     /// It is in the log, and takes effect whatever happens to the operator or the leader.
     Accepted,
-    /// The shard is not in this group at this term: it has moved since.
+    /// The shard is not in this group at this generation: it has moved since.
     Outdated,
     /// The target owns the shard already.
     SameGroup,
@@ -153,7 +154,8 @@ pub enum OrderResult {
     NoSuchGroup,
     /// The shard is on its way to another group.
     OtherTarget,
-    /// The group has [`MOVES_LIMIT`] moves already, or accounts are moving to or from the shard (rule M7). Repeat the order later.
+    /// The group has [`MOVES_LIMIT`] moves already, or accounts are moving to or from the shard. Repeat the order
+    /// later.
     TooMany,
     /// There is no move to pause or cancel.
     NotMoving,
@@ -161,7 +163,7 @@ pub enum OrderResult {
     Invalid,
     /// The source reaches no majority of the target. Only for accounts.
     TargetDown,
-    /// The cluster would have more than [`CLUSTER_GUESTS_LIMIT`] guests.
+    /// The cluster would have more than [`CLUSTER_GUESTS_LIMIT`] moved accounts.
     TooManyGuests,
 }
 wire_tags!(OrderResult {
@@ -186,11 +188,11 @@ pub enum MoveCommand {
     Forget(MoveId),
     /// Begins a copy, or reports how far it is.
     Expect(Offer),
-    /// Adds a piece to the copy, if it is the next one (hazard G19).
+    /// Adds a piece to the copy, if it is the next one.
     Import(Piece),
     /// Makes the copy a shard of this group, or drops it.
     End(MoveEnd),
-    /// Ends a group that has nothing left (hazard G31). The number identifies the request at the leader.
+    /// Ends a group that has nothing left. The number identifies the request at the leader.
     Close(u64),
     /// Carries out an order for accounts. The number identifies the request at the leader.
     OrderAccounts((u64, AccountOrder)),
@@ -207,12 +209,12 @@ wire_enum!(MoveCommand {
 pub struct Handover {
     /// The move.
     pub id: MoveId,
-    /// Distinguishes the attempts of a leader. None outlives its leader (hazard G10).
+    /// Distinguishes the attempts of a leader. None outlives its leader.
     pub number: u64,
 }
 wire_struct!(Handover { id, number });
 
-/// The source's record of a move, from the order until the target has acknowledged the end (hazard G31).
+/// The source's record of a move, from the order until the target has acknowledged the end.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Departure {
     /// The move.
@@ -221,14 +223,14 @@ pub struct Departure {
     pub to: Destination,
     /// The accounts and bytes of keys that the shard had when the move was ordered.
     pub size: Capacity,
-    /// How far it is.
+    /// Its current phase.
     pub phase: DeparturePhase,
-    /// Once a move of accounts is committed: the greatest term of their former shards (rule M2). Otherwise 0.
+    /// Once a move of accounts is committed: the greatest generation of their former shards. Otherwise 0.
     pub term: Term,
 }
 wire_struct!(Departure { id, to, size, phase, term });
 
-/// How far a move is at its source.
+/// The phase of a move at its source.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum DeparturePhase {
     /// The shard serves as usual, and is copied.
@@ -239,7 +241,7 @@ pub enum DeparturePhase {
     Draining(u64),
     /// In the attempt with this number, nothing in the shard is in doubt, and nothing changes it.
     Frozen(u64),
-    /// The shard has belonged to the target since this moment (rule C5).
+    /// The shard has belonged to the target since this moment.
     Committed(Moment),
     /// The shard stays.
     Cancelled(CancelReason),
@@ -290,7 +292,7 @@ pub struct StreamId {
     pub ballot: Ballot,
     /// Distinguishes the streams of a leader.
     pub number: u64,
-    /// The format level of the source, for which all its pieces are written. Only a group at that level takes them.
+    /// The format version of the source, for which all its pieces are written. Only a group at that version takes them.
     pub level: u8,
 }
 wire_struct!(StreamId { id, ballot, number, level });
@@ -345,7 +347,7 @@ impl HistoryCursor {
 pub struct Offer {
     /// The stream.
     pub stream: StreamId,
-    /// The room that the shard needs.
+    /// The capacity that the shard needs.
     pub size: Capacity,
 }
 wire_struct!(Offer { stream, size });
@@ -369,7 +371,8 @@ wire_struct!(Piece { stream, number, rows, history, seal });
 /// Says that a copy is complete, and what it must contain.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Seal {
-    /// The number of the attempt in which the shard is frozen (hazard G11).
+    /// The attempt in which the shard is frozen. A vote on an earlier attempt must not count, because its copy lacks
+    /// the writes since then.
     pub attempt: u64,
     /// The source's date.
     pub date: Date,
@@ -392,7 +395,7 @@ pub struct ShardSummary {
     /// The order-independent digest of all of them.
     pub digest: u128,
     /// Debits less credits posted, modulo 2^128, for each ledger in which they differ: the money that has crossed the
-    /// shard's border (hazard G26).
+    /// shard's border.
     pub differences: Vec<(u32, u128)>,
 }
 wire_struct!(ShardSummary { accounts, keys, pending, digest, differences });
@@ -422,15 +425,16 @@ pub enum CopyState {
     Partial,
     /// It matches the seal of its last piece: the target's yes vote.
     Complete,
-    /// It matches, but the source's date is too far ahead of the target's (hazard G23).
+    /// It matches, but the source's date is too far ahead of the target's, so that the shard's dates would go back.
     DatesDiffer,
     /// It contradicts itself or its seal.
     Differs,
-    /// The target has no room for the shard.
+    /// The target has no capacity for the shard.
     NoRoom,
-    /// A disk of the target has too little free space. Disks are not replicated, so its leader says this without the log.
+    /// A disk of the target has too little free space. Disks are not replicated, so its leader says this without the
+    /// log.
     DiskFull,
-    /// The target has another format level than the stream. The move waits until the lower of the two groups is raised.
+    /// The target and the stream have different format versions. The move waits until the older group is upgraded.
     LevelsDiffer,
 }
 wire_tags!(CopyState {
@@ -466,7 +470,7 @@ pub enum MoveMessage {
 wire_enum!(MoveMessage { 1 => Offer, 2 => Piece, 3 => End, 4 => Progress, 5 => Ended });
 
 impl MoveMessage {
-    /// The group for which the message speaks.
+    /// The group on whose behalf the message is sent.
     pub fn speaks_for(&self) -> GroupId {
         match self {
             MoveMessage::Offer(Offer { stream, .. }) | MoveMessage::Piece(Piece { stream, .. }) => stream.id.source,
@@ -493,7 +497,7 @@ pub enum MoveOutput {
     Ended(MoveId),
     /// The result of the order to close the group with this number.
     Closed(u64, CloseResult),
-    /// The group has a new format level, so its streams must begin again.
+    /// The group has a new format version, so its streams must begin again.
     Raised(u8),
 }
 

@@ -71,7 +71,7 @@ pub enum OperatorCall {
     ReplaceDisk(ReplaceDiskCall),
     /// Begin or end fault injection. To [`GroupId::NONE`].
     Faults(FaultsCall),
-    /// What was decided when the cluster was founded. To [`GroupId::NONE`].
+    /// The cluster's bootstrap configuration. To [`GroupId::NONE`].
     Founding(NoArguments),
     /// The shards of a group, according to this replica.
     Shards(NoArguments),
@@ -83,7 +83,7 @@ pub enum OperatorCall {
     ChangeMembers(MembersCall),
     /// The node's cluster map. To [`GroupId::NONE`].
     Cluster(NoArguments),
-    /// Add or remove a node, or found a group. To [`GroupId::NONE`].
+    /// Add or remove a node, or bootstrap a group. To [`GroupId::NONE`].
     ChangeCluster(ClusterCall),
     /// End a group that has given away all its shards. Only for the leader.
     Close(NoArguments),
@@ -93,7 +93,8 @@ pub enum OperatorCall {
     Claims(ClaimsCall),
     /// End the quarantine of this node's replica.
     Resume(NoArguments),
-    /// Submit or control an event, or change settings or marks. Only for the leader of the placement group, like the next three.
+    /// Submit or control an event, or change settings or marks. Only for the leader of the placement group, like the
+    /// next three.
     Catalog(CatalogCall),
     /// The events, without their steps.
     Events(EventsCall),
@@ -111,13 +112,13 @@ pub enum OperatorCall {
     MoveAccounts(MoveAccountsCall),
     /// The state of an order for accounts, with those that were skipped, according to a replica of the source.
     AccountOrder(AccountOrderCall),
-    /// A page of the guests of a group's shards.
+    /// A page of the moved accounts of a group's shards.
     Guests(GuestsCall),
     /// Where some accounts are in a group, and whether they can move.
     Whereabouts(WhereaboutsCall),
     /// Copy a shard from a backup. Only for the leader of the group that waits for it.
     Restore(RestoreCall),
-    /// Raise the format level of a group. Only for the leader.
+    /// Finalize a group's upgrade to the next format version. Only for the leader.
     Raise(RaiseCall),
     /// The node's access list. To [`GroupId::NONE`].
     Access(AccessCall),
@@ -161,8 +162,8 @@ impl OperatorCall {
         )
     }
 
-    /// Whether a caller with the certificate of this node may make it. A node only changes what concerns itself: otherwise any
-    /// join file could make its holder a member of every group.
+    /// Whether a caller with the certificate of this node may make it. A node only changes what concerns itself:
+    /// otherwise any join file could make its holder a member of every group.
     pub fn is_open_to(&self, node: NodeId) -> bool {
         match self {
             OperatorCall::ChangeCluster(ClusterCall { order: ClusterOrder::Join((joining, ..)) }) => *joining == node,
@@ -282,10 +283,10 @@ tolerant! {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct NoArguments {}
 
-/// What was decided when the cluster was founded, and never changes.
+/// The configuration with which the cluster was bootstrapped, and the settings that a joining node needs.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Founding {
-    /// The configuration, without what may change.
+    /// The immutable part of the configuration.
     pub configuration: String,
     /// The node's whole configuration, from which a joining node without one takes its timers and limits.
     #[serde(default)]
@@ -408,7 +409,8 @@ pub struct ReplicaStatus {
     pub applied: Slot,
     /// Whether its log may be truncated; if so, it does not vote.
     pub maybe_truncated: bool,
-    /// Whether it is not a voter of the group, as far as it knows. Never set for a witness, which does not know the members.
+    /// Whether it is not a voter of the group, as far as it knows. Never set for a witness, which does not know the
+    /// members.
     pub foreign: bool,
     /// The memory limits of the group.
     pub capacity: Box<Capacity>,
@@ -435,16 +437,17 @@ pub struct ReplicaStatus {
     /// The last leaders among its applied entries.
     #[serde(default)]
     pub lineage: Box<Lineage>,
-    /// The slot of an entry that panics, if the replica is quarantined: it accepts entries, but applies none from there on.
+    /// The slot of an entry that panics, if the replica is quarantined: it accepts entries, but applies none from there
+    /// on.
     #[serde(default)]
     pub quarantined: Option<Slot>,
     /// Its disk space, and the work on its history.
     #[serde(default)]
     pub history: Box<HistoryStatus>,
-    /// The highest format level that its node knows. It abstains while its group has a higher one.
+    /// The highest format version that its node knows. It abstains while its group has a higher one.
     #[serde(default)]
     pub known_level: u8,
-    /// The format level of the snapshot at which its log begins. A witness has none, and repeats `known_level`.
+    /// The format version of the snapshot at which its log begins. A witness has none, and repeats `known_level`.
     #[serde(default)]
     pub stored_level: u8,
     /// The damage of its history, its snapshot and its entries.
@@ -464,12 +467,12 @@ pub struct ReplicaStatus {
 /// A replica's disk space, and the work on its history.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct HistoryStatus {
-    /// The bytes of its history files, its snapshot, and its entries since. The snapshot's size is estimated until the replica has
-    /// written one since it started.
+    /// The bytes of its history files, its snapshot, and its entries since. The snapshot's size is estimated until the
+    /// replica has written one since it started.
     pub disk_bytes: u64,
     /// The rows that it has read for moves since it started.
     pub rows_read: u64,
-    /// Whether it has yet to give back disk space after a move.
+    /// Whether garbage collection has yet to free disk space after a move.
     pub is_cleaning: bool,
 }
 
@@ -489,7 +492,7 @@ pub struct NodeStatus {
     /// The version of its program, such as `0.4.0`.
     #[serde(default)]
     pub version: String,
-    /// The highest format level that it knows.
+    /// The highest format version that it knows.
     #[serde(default)]
     pub known_level: u8,
     /// Its memory.
@@ -573,7 +576,8 @@ pub struct PostedPage {
     /// The position at which the next page begins.
     #[serde(default)]
     pub next: u64,
-    /// Changes whenever a shard or an account moves to or from the group. Pages with different epochs do not belong together.
+    /// Changes whenever a shard or an account moves to or from the group. Pages with different epochs do not belong
+    /// together.
     #[serde(default)]
     pub epoch: Epoch,
 }
@@ -796,7 +800,8 @@ pub struct ReplaceDiskCall {
 /// The result of replacing a disk.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum ReplaceDiskEnd {
-    /// The node's directory is now a member, and enough replicas know that for the group to survive the loss of another disk.
+    /// The node's directory is now a member, and enough replicas know that for the group to survive the loss of another
+    /// disk.
     Admitted,
     /// The node's directory was already a member.
     Already,

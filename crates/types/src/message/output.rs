@@ -154,7 +154,8 @@ pub enum TxnOutput {
     },
     /// The votes of this group on a bundle. Repeated when the `Bundle` is repeated.
     BundleVoted(BundleVote),
-    /// The end of a bundle is applied here, now or earlier. Contains the transfers, for a target that has no record of them.
+    /// The end of a bundle is applied here, now or earlier. Contains the transfers, for a target that has no record of
+    /// them.
     BundleEnded(BundleEnd),
     /// A step of a shard's move.
     Move(MoveOutput),
@@ -201,7 +202,7 @@ pub struct Coordinated {
 wire_struct!(Coordinated { txn, attempt, age, participants, action, deadline, vote, values, verdict, at, swapped, by });
 
 /// A transaction that is prepared here and decided by another group. It holds what it needs until the decision arrives,
-/// however long that takes (hazard S10).
+/// however long that takes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct InDoubt {
     /// The transaction.

@@ -54,8 +54,8 @@ pub enum PaxosMessage {
     ReadIndex(ReadIndex),
     /// The response to [`ReadIndex`], after a quorum has confirmed the leader.
     ReadIndexReply(ReadIndexReply),
-    /// The response to a witness's [`FetchChosen`], if only a snapshot has the requested entries. A witness passes it on to
-    /// those who request entries that it has skipped.
+    /// The response to a witness's [`FetchChosen`], if only a snapshot has the requested entries. A witness passes it
+    /// on to those who request entries that it has skipped.
     LogStart(LogStart),
     /// Replica to replica: requests rows of the history that the sender cannot read.
     FetchRows(FetchRows),
@@ -67,8 +67,8 @@ pub enum PaxosMessage {
 wire_enum!(PaxosMessage {
     1 => PreVoteRequest, 2 => PreVoteReply, 3 => Prepare, 4 => Promise, 5 => Synchronise, 6 => Accept, 7 => Accepted,
     8 => Commit, 9 => Heartbeat, 10 => HeartbeatAck, 11 => Refused, 12 => Missing, 13 => FetchChosen,
-    14 => ChosenEntries, 15 => StartElection, 16 => FetchSnapshot, 17 => SnapshotPiece, 18 => ReadIndex, 19 => ReadIndexReply,
-    20 => LogStart, 21 => FetchRows, 22 => HistoryRows, 23 => Claims,
+    14 => ChosenEntries, 15 => StartElection, 16 => FetchSnapshot, 17 => SnapshotPiece, 18 => ReadIndex,
+    19 => ReadIndexReply, 20 => LogStart, 21 => FetchRows, 22 => HistoryRows, 23 => Claims,
 });
 
 impl PaxosMessage {
@@ -177,7 +177,7 @@ pub struct Promise {
     /// Whether this is the last part.
     pub last: bool,
     /// Whether this replica's log may be truncated. If so, the promise counts only together with those of all other
-    /// replicas (hazard S28).
+    /// replicas.
     pub maybe_truncated: bool,
     /// The id of this replica.
     pub incarnation: Incarnation,
@@ -186,15 +186,16 @@ pub struct Promise {
     /// The greatest length at which this replica's log was accepted under that ballot. Entries that were only learned
     /// do not count.
     pub reached: Slot,
-    /// The `question` of the [`Prepare`].
+    /// The request number of the [`Prepare`].
     pub question: u64,
     /// Random number that identifies the replica's process.
     pub life: u64,
     /// The promise on its disk when its process started.
     pub recovered: Ballot,
-    /// What reveals old copies of disks.
+    /// Evidence by which the candidate detects disks that were restored from an old copy.
     pub evidence: Box<Evidence>,
-    /// Whether this replica's log has provably lost its end. Such replicas must be no majority (hazard D12).
+    /// Whether this replica's log has provably lost its end. If a majority has, chosen entries may be gone, so no
+    /// leader is elected.
     pub lost_tail: bool,
 }
 wire_struct!(Promise {
@@ -216,7 +217,7 @@ wire_struct!(Promise {
     lost_tail
 });
 
-/// What a replica knows about its group's past. See `paxos/memory.rs` and `paxos/leader/past.rs`.
+/// A replica's memory of its group's history. A disk that was rolled back to an old copy contradicts it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Evidence {
     /// Whether no leader has checked its disk since its process started.
@@ -289,7 +290,8 @@ pub struct Accepted {
 }
 wire_struct!(Accepted { ballot, length, life });
 
-/// The chosen length. Only valid for a replica that was synchronised under this ballot (hazard S20).
+/// The chosen length. Only valid for a replica that was synchronised under this ballot: any other may have different
+/// entries at these slots.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Commit {
     /// The leader's ballot.
@@ -304,13 +306,13 @@ wire_struct!(Commit { ballot, chosen });
 pub struct Heartbeat {
     /// The leader's ballot.
     pub ballot: Ballot,
-    /// The number of the leader's round. A read is confirmed by a round that began after it arrived (hazard S23).
+    /// The number of the leader's round. A read is confirmed by a round that began after it arrived.
     pub round: u64,
     /// The leader's log length.
     pub length: Slot,
     /// The leader's chosen length.
     pub chosen: Slot,
-    /// The order in which replicas should stand for election if the leader fails.
+    /// The order in which replicas should campaign if the leader fails.
     pub succession: Vec<ReplicaId>,
     /// The acknowledged length of each replica, so that others notice, too, if a replica returns with less.
     pub acknowledged: Vec<Acknowledged>,
@@ -340,7 +342,7 @@ pub struct HeartbeatAck {
     pub round: u64,
     /// The chosen length on this replica's disk.
     pub chosen: Slot,
-    /// The version of the last members that it has applied, and would find again after a restart (hazard G36).
+    /// The version of the last members that it has applied, and would find again after a restart.
     pub members: ReplicaId,
     /// Random number that identifies the replica's process.
     pub life: u64,
@@ -350,9 +352,9 @@ pub struct HeartbeatAck {
     pub digest: Option<StateDigest>,
     /// The bytes that copies of shards may take on its disk.
     pub room: u64,
-    /// The highest format level that its process knows.
+    /// The highest format version that its process knows.
     pub known_level: u8,
-    /// The format level of the snapshot at which its log begins. A witness has none, and repeats `known_level`.
+    /// The format version of the snapshot at which its log begins. A witness has none, and repeats `known_level`.
     pub stored_level: u8,
     /// Whether its node has used up its memory.
     pub is_memory_full: bool,
@@ -361,7 +363,10 @@ pub struct HeartbeatAck {
     /// How short its node is of disk space.
     pub disk: Pressure,
 }
-wire_struct!(HeartbeatAck { ballot, round, chosen, members, life, clock, digest, room, known_level, stored_level; is_memory_full, has_hole, disk });
+wire_struct!(HeartbeatAck {
+    ballot, round, chosen, members, life, clock, digest, room, known_level, stored_level;
+    is_memory_full, has_hole, disk
+});
 
 /// A digest of a replica's whole state. Equal on all replicas at the same slot.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -428,7 +433,7 @@ wire_struct!(ChosenEntries { start, entries, chosen });
 
 /// Asks a replica to take over leadership: to start an election at once, without a pre-vote. By now all proposed
 /// entries are chosen, the receiver has accepted them, and the sender proposes nothing more until the receiver leads or
-/// the transfer has failed. The receiver runs phase 1 like every candidate (hazard A7).
+/// the transfer has failed. The receiver runs phase 1 like every candidate.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct StartElection {
     /// The leader's ballot. Ignored if a newer leader is known.
@@ -459,12 +464,14 @@ pub struct SnapshotPiece {
     pub piece: Bytes,
     /// In an announcement: the estimated size of the state and its history on a disk, in bytes.
     pub size: u64,
-    /// Distinguishes snapshots of the same slot, whose pieces must not be mixed: they differ in the rows that were swept.
+    /// Distinguishes snapshots of the same slot. Their pieces must not be mixed, because garbage collection may have
+    /// removed different rows.
     pub version: u64,
 }
 wire_struct!(SnapshotPiece { slot, offset, piece, size, version });
 
-/// Requests a chunk of the history. Position p of a log has the same row on every replica, or a gap that a sweep has left.
+/// Requests a chunk of the history. Each position of a log has the same row on every replica, or a gap that garbage
+/// collection has left.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct FetchRows {
     /// The log: 0 postings, 1 outcomes, 2 balances, 3 transitions, 4 records.
@@ -473,7 +480,8 @@ pub struct FetchRows {
     pub first: u64,
     /// As in [`FetchChosen`].
     pub mark: Option<LogMark>,
-    /// Also requests the offer of a snapshot of at least this slot: the sender needs rows that the receiver has swept (hazard D3).
+    /// Also requests the offer of a snapshot of at least this slot, because the sender needs rows that the receiver has
+    /// garbage-collected.
     pub snapshot: Option<Slot>,
 }
 wire_struct!(FetchRows { log, first, mark, snapshot });
@@ -485,10 +493,10 @@ pub struct HistoryRows {
     pub log: u8,
     /// The request's position.
     pub first: u64,
-    /// Its pages of 64 rows, as in a file before compression. One that the sender cannot read is empty. They end early if the
-    /// sender's rows do.
+    /// Its pages of 64 rows, as in a file before compression. One that the sender cannot read is empty. They end early
+    /// if the sender's rows do.
     pub pages: Vec<Bytes>,
-    /// An applied length at which the rows of all gaps no longer counted.
+    /// An applied length at which all rows in the gaps were already garbage.
     pub swept: Slot,
 }
 wire_struct!(HistoryRows { log, first, pages, swept });
@@ -498,7 +506,7 @@ wire_struct!(HistoryRows { log, first, pages, swept });
 pub struct ReadIndex {
     /// A random number of the replica's process, which reveals responses to an earlier process.
     pub nonce: u64,
-    /// The time of the request by the replica's clock. Ages count from here (hazard A3).
+    /// The time of the request by the replica's clock. Ages count from here.
     pub asked: Time,
 }
 wire_struct!(ReadIndex { nonce, asked });

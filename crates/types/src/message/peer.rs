@@ -1,8 +1,8 @@
 //! Frames between nodes: a message and its address.
 //!
 //! `Paxos`: `[group, sending role, receiving role, message]`. `Txn`: `[receiving group, sending group, sending role,
-//! receiving role, message]`. Roles are replica 1, leader 2, coordinator 3, participant 4, mover 5, placer 6. The sending node is
-//! known from Hello.
+//! receiving role, message]`. Roles are replica 1, leader 2, coordinator 3, participant 4, mover 5, placer 6. The
+//! sending node is known from Hello.
 
 use crate::ids::{GroupId, NodeId};
 use crate::message::address::{Address, RoleKind};
@@ -83,21 +83,16 @@ pub fn encode(out: &mut Vec<u8>, version: u8, from: Address, to: Address, messag
 /// If it is malformed, or not a frame between nodes.
 pub fn decode(frame: Frame<'_>, sender: NodeId, own: NodeId) -> Result<(Address, Address, Message), DecodeError> {
     let mut reader = Reader::new(frame.body);
-    let (group, from_group);
     let paxos = match frame.kind {
         Kind::Paxos => true,
         Kind::Txn => false,
         _ => return Err(DecodeError::Expected("a message between nodes")),
     };
-    if paxos {
-        reader.array_of(4)?;
-        group = GroupId::decode(&mut reader)?;
-        from_group = group;
-    } else {
-        reader.array_of(5)?;
-        group = GroupId::decode(&mut reader)?;
-        from_group = GroupId::decode(&mut reader)?;
-    }
+
+    // A Paxos message stays within its group, so its frame omits the sending group.
+    reader.array_of(if paxos { 4 } else { 5 })?;
+    let group = GroupId::decode(&mut reader)?;
+    let from_group = if paxos { group } else { GroupId::decode(&mut reader)? };
     let from = Address { node: sender, group: from_group, role: decode_role(&mut reader)? };
     let to = Address { node: own, group, role: decode_role(&mut reader)? };
     let message = if paxos {

@@ -74,7 +74,7 @@ pub struct EventSummary {
     pub done: u32,
     /// Those that were skipped.
     pub skipped: u32,
-    /// What it waits for, or why it has skipped steps (hazard P16).
+    /// What it waits for, or why it has skipped steps.
     pub detail: String,
     /// When it was submitted.
     pub submitted: Date,
@@ -146,7 +146,8 @@ pub struct PlacementPage {
     pub outlook: Outlook,
 }
 
-/// An operator's request that a placer sends over the links between nodes. The receiving node handles it like a client's.
+/// An operator's request that a placer sends over the links between nodes. The receiving node handles it like a
+/// client's.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlacerCall {
     /// The placement group.
@@ -194,6 +195,7 @@ impl PlacerCall {
         let fact = map.placement_group().filter(|fact| fact.group == self.group)?;
         // A map may lag behind the promotion of a learner.
         let may_lead = (fact.voters.contains(&from) || fact.joining.contains(&from)) && !fact.witnesses.contains(&from);
+        // The origin encodes the return address, so the node keeps no state for the call.
         let connection = PLACER | u64::from(from.0) << 32 | u64::from(self.group.0) << 16 | u64::from(target.0);
         (is_needed && may_lead).then_some(Origin { connection, correlation: self.number })
     }

@@ -1,5 +1,5 @@
-//! The calls of reports and of sorted lists of accounts. Any replica with a state answers them, a page at a time, and keeps no job: each
-//! page may come from another replica. [`Reporter`](crate::stream::report::Reporter) adds them up.
+//! The calls of reports and of sorted lists of accounts. Any replica with a state answers them, a page at a time, and
+//! keeps no job: each page may come from another replica. [`Reporter`](crate::stream::report::Reporter) adds them up.
 
 use crate::ids::AccountId;
 use crate::model::{Account, AccountName, Cursor, Grouping, LineKey, Selector, Turnover};
@@ -9,13 +9,14 @@ use crate::wire::codec::{Nothing, wire_enum, wire_struct};
 /// The maximum number of accounts in a [`SortedPage`]: those of a list's page, and one that tells whether more follow.
 pub const SORTED_LIMIT: u32 = 1_001;
 
-/// A question to any replica, from a reader of the ledger. At a hole in the history, the replica refuses with `Lagging`.
+/// A question to any replica, from a reader of the ledger. At a hole in the history, the replica refuses with
+/// `Lagging`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ReportCall {
     /// Loads some more names of this ledger's accounts into memory.
     Names(u32),
-    /// A page. `Moved` if the group has got or lost a shard or an account since the bookmark, `Lagging` if the replica has not reached
-    /// the bookmark or the cut.
+    /// A page. `Moved` if the group has got or lost a shard or an account since the bookmark, `Lagging` if the replica
+    /// has not reached the bookmark or the cut.
     Page(Box<ReportQuestion>),
 }
 wire_enum!(ReportCall { 1 => Names, 2 => Page });
@@ -122,9 +123,9 @@ pub enum ReportAnswer {
     Lines(LinesPage),
     /// Accounts.
     Sorted(SortedPage),
-    /// Its node has no memory for the names (hazard R34). Another replica may have.
+    /// Its node lacks the memory to load the names. Another replica may have enough.
     NoMemory(Nothing),
-    /// The replica lacks this account or its name, so its money has no line (hazard R32).
+    /// The replica lacks this account or its name, so its money has no line.
     Missing(AccountId),
 }
 wire_enum!(ReportAnswer { 1 => Loaded, 2 => Loading, 3 => Lines, 4 => Sorted, 5 => NoMemory, 6 => Missing });
@@ -141,12 +142,12 @@ pub struct LinesPage {
 }
 wire_struct!(LinesPage { lines, next, posted });
 
-/// What a page has found for a line.
+/// The sums of one line within a page.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PageLine {
     /// The line.
     pub key: LineKey,
-    /// Everything.
+    /// The sum of everything that the page has read.
     pub all: Turnover,
     /// The part of it that lies in the period of a [`PostingsPass`].
     pub during: Turnover,

@@ -1,9 +1,9 @@
 //! Session tokens: the positions that a session has seen in each group, as text that clients can store.
 //!
-//! A position says nothing about a shard that the session has used in another group: a lagging replica may still have the
-//! shard from before it moved there (hazard G13). So a token also has the groups in which it has seen each shard. If there is
-//! another one, a read first gets the current position of its group. A replica that has reached it either has the shard with
-//! everything that the session has seen, or says that it has moved.
+//! A position says nothing about a shard that the session has used in another group: a lagging replica may still have
+//! the shard from before it moved there. So a token also has the groups in which it has seen each shard. If there is
+//! another one, a read first gets the current position of its group. A replica that has reached it either has the shard
+//! with everything that the session has seen, or says that it has moved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -94,8 +94,8 @@ impl SessionToken {
         self.others(shard, group).next().is_some()
     }
 
-    /// Records that such a read has found the shard in `group`. `before` is the token from before the position was requested:
-    /// what the session has seen elsewhere since then is not covered.
+    /// Records that such a read has found the shard in `group`. `before` is the token from before the position was
+    /// requested: what the session has seen elsewhere since then is not covered.
     pub fn settle(&mut self, shard: ShardId, group: GroupId, before: &SessionToken) {
         for other in before.others(shard, group) {
             if self.slot(other) == before.slot(other) {

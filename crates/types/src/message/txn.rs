@@ -1,8 +1,9 @@
-//! Two-phase commit messages between groups. They contain the sending group; the shell adds the sending node.
+//! Two-phase commit messages between groups. They contain the sending group; the transport adds the sending node.
 //!
-//! Coordinator to participant: `Prepare`, `Resolve`, `Probe`, `Bundle`, `BundleEnd`, `TxnBundle`. Participant to coordinator: `Vote`,
-//! `Resolved`, `Inquire`, `ProbeReply`, `BundleVote`, `BundleEnded`, `TxnBundleReply`. In both directions: `Redirect`, from a node that does
-//! not lead the target group. Between any two roles: `Ping` and `Relay`, which get around a broken link.
+//! Coordinator to participant: `Prepare`, `Resolve`, `Probe`, `Bundle`, `BundleEnd`, `TxnBundle`. Participant to
+//! coordinator: `Vote`, `Resolved`, `Inquire`, `ProbeReply`, `BundleVote`, `BundleEnded`, `TxnBundleReply`. In both
+//! directions: `Redirect`, from a node that does not lead the target group. Between any two roles: `Ping` and `Relay`,
+//! which get around a broken link.
 
 use bytes::Bytes;
 
@@ -42,7 +43,8 @@ pub enum TxnMessage {
     Bundle(Bundle),
     /// Participant: the votes, from applied state. Repeated while the bundle is in doubt, which is an inquiry.
     BundleVote(BundleVote),
-    /// Coordinator: the end of a bundle, applied at its home (hazard S36).
+    /// Coordinator: the end of a bundle. It is only sent once it is applied at the home, because the target then
+    /// forgets its votes.
     BundleEnd(BundleEnd),
     /// Participant: the end of a bundle is applied here.
     BundleEnded(BundleEnded),
@@ -52,7 +54,8 @@ pub enum TxnMessage {
     Ping(Ping),
     /// Any role: another message on its way through a third node.
     Relay(Relay),
-    /// The leader's replica, to the replicas of all other groups: how far its log has come. Sent every second while it grows.
+    /// The leader's replica, to the replicas of all other groups: how far its log has come. Sent every second while it
+    /// grows.
     LogPosition(LogPosition),
     /// Between any two replicas: how far the receiver's group had come, as the sender remembers it.
     Reminder(Reminder),
@@ -60,9 +63,10 @@ pub enum TxnMessage {
     Call(Box<PlacerCall>),
     /// That node, to the placer: the response.
     Answer(Box<PlacerAnswer>),
-    /// Coordinator, whether it leads or not, to another one: asks for the guests of shards. Repeated until they have arrived.
+    /// Coordinator, whether it leads or not, to another one: asks for the moved accounts of shards. Repeated until they
+    /// have arrived.
     AskGuests(AskGuests),
-    /// Coordinator: the guests of a shard of its group.
+    /// Coordinator: the moved accounts of a shard of its group.
     Guests(GuestList),
     /// Coordinator: many `Prepare` and `Resolve` messages.
     TxnBundle(TxnBundle),
@@ -77,7 +81,7 @@ wire_enum!(TxnMessage {
 });
 
 impl TxnMessage {
-    /// The group for which the message speaks. Only the home of an attempt asks for votes, and decides.
+    /// The group on whose behalf the message is sent. Only the home of an attempt asks for votes, and decides.
     pub fn speaks_for(&self) -> GroupId {
         match self {
             TxnMessage::Prepare(message) => message.attempt.home,
@@ -174,12 +178,12 @@ wire_struct!(Reminder { group, mark, is_question });
 /// Maximum number of shards in an [`AskGuests`].
 pub const ASKED_LISTS_LIMIT: usize = 16;
 
-/// Asks a node of their owner for the guests of some shards.
+/// Asks a node of their owner for the moved accounts of some shards.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AskGuests {
     /// The group that asks.
     pub group: GroupId,
-    /// The shards, each with the least term that is of use.
+    /// The shards, each with the minimum generation that the sender needs.
     pub shards: Vec<(ShardId, Term)>,
 }
 wire_struct!(AskGuests { group, shards });
@@ -192,7 +196,7 @@ pub enum VoteKind {
     Yes,
     /// The current state does not allow the transaction; the rejection is final.
     No(Rejection),
-    /// A younger transaction may not wait for older ones here: abort, and retry with the same age.
+    /// Wait-die: a younger transaction may not wait for older ones. Abort, and retry with the same age.
     Die,
     /// The prepare waited until its deadline, or the queue was full: abort. The id has no outcome.
     Expired,
@@ -217,9 +221,9 @@ pub struct Vote {
     pub vote: VoteKind,
     /// The participant's age counter. The coordinator raises its own to it.
     pub counter: u64,
-    /// When the vote was given (rule C2). The decision has neither an earlier date nor a lower timestamp.
+    /// When the vote was given. The decision has neither an earlier date nor a lower timestamp.
     pub at: Moment,
-    /// For a yes vote: the replies to operations on this group's data, read under its locks (hazard S5).
+    /// For a yes vote: the replies to operations on this group's data, read under its locks.
     pub values: Vec<OperationReply>,
 }
 wire_struct!(Vote { txn, attempt, group, vote, counter, at, values });
@@ -285,7 +289,7 @@ pub type Refusals = Vec<(u32, Refusal)>;
 pub struct BundleVote {
     /// The bundle.
     pub id: BundleId,
-    /// When the votes were given (rule C2).
+    /// When the votes were given.
     pub at: Moment,
     /// The transfers that it has not prepared. It holds what all others need until the home decides.
     pub refused: Refusals,
@@ -303,8 +307,9 @@ wire_struct!(BundleEnded { id });
 /// Maximum number of attempts and bundles in a [`Probe`].
 pub const PROBE_LIMIT: usize = 512;
 
-/// Asks a participant which messages it lacks. A copy of a message costs as much as the message itself, so a coordinator
-/// sends one only if it is missing. Without attempts, the response still shows that the participant is at work.
+/// Asks a participant which messages it lacks. A copy of a message costs as much as the message itself, so a
+/// coordinator sends one only if it is missing. Without attempts, the response still shows that the participant is at
+/// work.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Probe {
     /// The group that asks.

@@ -8,8 +8,8 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct, wire_
 
 use super::terms::Terms;
 
-/// The maximum number of ledgers in which a group ever has accounts. Its totals, and the seal of a shard that moves, have a
-/// row for each, and must fit a frame.
+/// The maximum number of ledgers in which a group ever has accounts. Its totals, and the seal of a shard that moves,
+/// have a row for each, and must fit a frame.
 pub const LEDGERS_LIMIT: usize = 16_384;
 
 /// The ledger and the code of the opening accounts.
@@ -26,7 +26,7 @@ impl Flags {
     pub const DEBITS_MUST_NOT_EXCEED_CREDITS: Flags = Flags(1);
     /// The balance never rises above zero.
     pub const CREDITS_MUST_NOT_EXCEED_DEBITS: Flags = Flags(2);
-    /// Accepts no transfers; pending transfers can only be voided.
+    /// Accepts no transfers; its holds can only be released.
     pub const CLOSED: Flags = Flags(4);
     /// Stores its balances after each change.
     pub const HISTORY: Flags = Flags(8);
@@ -48,8 +48,8 @@ impl Flags {
         self.0 & other.0 == other.0
     }
 
-    /// Whether an account with these rules may have an [overdraft limit](Terms::overdraft_limit): it has a floor, and no ceiling.
-    /// One with both rules must stay at zero.
+    /// Whether an account with these rules may have an [overdraft limit](Terms::overdraft_limit): it has a floor, and
+    /// no ceiling. One with both rules must stay at zero.
     pub const fn allows_limit(self) -> bool {
         self.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) && !self.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS)
     }
@@ -224,12 +224,11 @@ impl Account {
     pub fn available(&self) -> Balance {
         let mut debits = self.debits_posted;
         let mut credits = self.credits_posted;
-        let limited = if self.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS) {
-            (&mut credits, self.credits_pending)
+        if self.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS) {
+            credits = credits.saturating_add(self.credits_pending);
         } else {
-            (&mut debits, self.debits_pending)
-        };
-        *limited.0 = limited.0.saturating_add(limited.1);
+            debits = debits.saturating_add(self.debits_pending);
+        }
         Balance::of(credits, debits)
     }
 
@@ -239,13 +238,14 @@ impl Account {
         if self.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) { excess } else { 0 }
     }
 
-    /// The greatest [overdraft](Account::overdraft) that the next transaction may leave without force. An account that is below
-    /// its floor may stay there, but not sink (hazard R16).
+    /// The greatest [overdraft](Account::overdraft) that the next transaction may leave without force. An account that
+    /// is below its floor may stay there, but not sink.
     pub fn greatest_overdraft(&self) -> u128 {
         self.overdraft().max(self.terms.overdraft_limit)
     }
 
-    /// The [available](Account::available) amount plus the overdraft limit. Below zero if the account is below its floor.
+    /// The [available](Account::available) amount plus the overdraft limit. Below zero if the account is below its
+    /// floor.
     pub fn spendable(&self) -> Balance {
         let Balance { negative, magnitude } = self.available();
         let limit = self.terms.overdraft_limit;

@@ -50,7 +50,8 @@ impl Action {
     }
 }
 
-/// An [`Action`] in a command or message. It is decoded only where it takes effect, not where it is forwarded or stored.
+/// An [`Action`] in a command or message. It is decoded only where it takes effect, not where it is forwarded or
+/// stored.
 #[derive(Clone, Eq, PartialEq)]
 pub struct EncodedAction {
     kind: ActionKind,

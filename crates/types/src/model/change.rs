@@ -19,14 +19,15 @@ use super::transition::Transition;
 /// A row of a transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Change {
-    /// The same in all rows of the transaction, in every group (rule C4).
+    /// The same in all rows of the transaction, in every group.
     pub at: Moment,
-    /// The transaction. For a single transfer, its own id; an account that is created outside a transaction has the id 0.
+    /// The transaction. For a single transfer, its own id; an account that is created outside a transaction has the
+    /// id 0.
     pub txn: TxnId,
     /// The user who asked for it. Only a [reader of everything](super::Grant::reads_everything) gets it; for an
     /// update, [the ledger's managers](super::Updated::shows_author_to) do, too.
     pub by: Option<UserName>,
-    /// What the row says.
+    /// The content of the row.
     pub what: Changed,
 }
 wire_struct!(Change { at, txn, by, what });
@@ -76,7 +77,7 @@ pub struct Decided {
     pub id: TxnId,
     /// The outcome; never `IdConflict`.
     pub outcome: Outcome,
-    /// The digest of the content; `None` if the outcome answers every content, as a cancellation does.
+    /// The digest of the content; `None` if the outcome applies to any content, as a cancellation does.
     pub digest: Option<ContentDigest>,
     /// For a rejection: its cause, unless it has no single one.
     pub blame: Option<Blame>,
@@ -98,9 +99,11 @@ impl Change {
         size_of::<Change>()
             + match &self.what {
                 Changed::Posted(_) => 0,
-                Changed::Outcome(it) => size_of::<Decided>() + it.record.as_ref().map_or(0, Bytes::len),
+                Changed::Outcome(decided) => size_of::<Decided>() + decided.record.as_ref().map_or(0, Bytes::len),
                 Changed::Transition(_) => size_of::<Transition>(),
-                Changed::Key((key, value)) => key.as_bytes().len() + value.as_ref().map_or(0, |it| it.as_bytes().len()),
+                Changed::Key((key, value)) => {
+                    key.as_bytes().len() + value.as_ref().map_or(0, |value| value.as_bytes().len())
+                }
             }
     }
 }
@@ -140,8 +143,8 @@ impl Changed {
     }
 }
 
-/// Selects rows of the change stream. A row of the ledger must match all of `ledger`, `account` and `code` that are given.
-/// A transaction with a selected row also has its outcome, and with it its name.
+/// Selects rows of the change stream. A row of the ledger must match all of `ledger`, `account` and `code` that are
+/// given. A transaction with a selected row also has its outcome, and with it its name.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ChangeFilter {
     /// Whether to select rows of the ledger at all: accounts, postings, holds and rejections.
@@ -178,19 +181,19 @@ impl ChangeFilter {
     /// Whether it selects something of this ledger, these accounts and this code.
     pub fn has(&self, ledger: Option<u32>, accounts: &[AccountId], code: Option<u16>) -> bool {
         self.of_ledger
-            && self.ledger.is_none_or(|it| Some(it) == ledger)
-            && self.account.is_none_or(|it| accounts.contains(&it))
-            && self.code.is_none_or(|it| Some(it) == code)
+            && self.ledger.is_none_or(|wanted| Some(wanted) == ledger)
+            && self.account.is_none_or(|wanted| accounts.contains(&wanted))
+            && self.code.is_none_or(|wanted| Some(wanted) == code)
     }
 
-    /// Whether it selects a row for its own sake. Only a record says what a rejected transaction was about, so a rejected id
-    /// has no ledger and no code, and only its first account.
+    /// Whether it selects a row for its own sake. Only a record says what a rejected transaction was about, so a
+    /// rejected id has no ledger and no code, and only its first account.
     pub fn selects(&self, row: &Changed) -> bool {
         match row {
             Changed::Key((key, _)) => self.keys.as_ref().is_some_and(|prefix| key.as_bytes().starts_with(prefix)),
             _ if self.has_whole_ledger() => true,
-            Changed::Posted(Posting { transfer: it, .. }) => {
-                self.has(Some(it.ledger), &[it.debit, it.credit], Some(it.code))
+            Changed::Posted(Posting { transfer, .. }) => {
+                self.has(Some(transfer.ledger), &[transfer.debit, transfer.credit], Some(transfer.code))
             }
             Changed::Transition(transition) => {
                 let code = match &**transition {
@@ -206,7 +209,7 @@ impl ChangeFilter {
                     return self.has(None, &[decided.id.first], None);
                 };
                 let subjects = operations.iter().flat_map(|(_, operation)| operation.subjects()).flatten();
-                let accounts: Vec<_> = subjects.filter_map(|subject| subject.account()).into_iter().collect();
+                let accounts: Vec<_> = subjects.filter_map(|subject| subject.account()).collect();
                 ledgers.into_iter().any(|ledger| self.has(Some(ledger), &accounts, None))
             }
         }

@@ -30,8 +30,8 @@ pub const UNASSIGNED: &str = "unassigned";
 /// The first field of a stored chart.
 const VERSION: u8 = 1;
 
-/// A name of an account, in which one `*` may stand for any text: `customer:*`, `*:fees` or `bank`. The text may be empty, and
-/// may contain `:`.
+/// A name of an account, in which one `*` may stand for any text: `customer:*`, `*:fees` or `bank`. The text may be
+/// empty, and may contain `:`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Pattern {
     text: String,
@@ -52,7 +52,7 @@ impl Pattern {
     /// Whether an account with this name matches.
     pub fn matches(&self, name: &str) -> bool {
         name.strip_prefix(self.prefix())
-            .is_some_and(|rest| self.suffix().map_or(rest.is_empty(), |it| rest.ends_with(it)))
+            .is_some_and(|rest| self.suffix().map_or(rest.is_empty(), |suffix| rest.ends_with(suffix)))
     }
 
     /// Whether it matches every name that another one matches.
@@ -94,7 +94,7 @@ impl Decode for Pattern {
     }
 }
 
-/// Selects the accounts that have all of its given parts.
+/// Selects accounts by name and code. An account must match each criterion that is set.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Selector {
     /// A matching name. An account without a name matches no pattern.
@@ -111,11 +111,11 @@ fn has_name(pattern: Option<&Pattern>, name: Option<&str>) -> bool {
 impl Selector {
     /// Whether it selects an account with this name and this code.
     pub fn selects(&self, name: Option<&str>, code: u16) -> bool {
-        self.code.is_none_or(|it| it == code) && has_name(self.pattern.as_ref(), name)
+        self.code.is_none_or(|wanted| wanted == code) && has_name(self.pattern.as_ref(), name)
     }
 
     fn covers(&self, other: &Selector) -> bool {
-        let covers = |own: &Pattern| other.pattern.as_ref().is_some_and(|it| own.covers(it));
+        let covers = |own: &Pattern| other.pattern.as_ref().is_some_and(|pattern| own.covers(pattern));
         (self.code.is_none() || self.code == other.code) && self.pattern.as_ref().is_none_or(covers)
     }
 }
@@ -167,19 +167,19 @@ pub struct ChartLine {
 wire_struct!(ChartLine { label, kind, selector });
 
 impl ChartLine {
-    /// The member that is wrong, and why.
+    /// The invalid field and its problem, if there is one.
     fn fault(&self, earlier: &[ChartLine]) -> Option<(&'static str, String)> {
         let ChartLine { label, selector, .. } = self;
         Some(if label.trim().is_empty() || label.len() > LABEL_LIMIT || label.contains(char::is_control) {
             ("label", format!("a label has 1 to {LABEL_LIMIT} bytes, and no control characters"))
         } else if label == UNASSIGNED {
             ("label", format!("`{UNASSIGNED}` is the label of the accounts that match no line; choose another one"))
-        } else if earlier.iter().any(|it| it.label == *label) {
+        } else if earlier.iter().any(|line| line.label == *label) {
             ("label", format!("an earlier line has the label `{label}`, too"))
         } else if *selector == Selector::default() {
             ("match", format!("`{label}` needs `match` or `code`; `*` matches every name"))
         } else {
-            let first = &earlier.iter().find(|it| it.selector.covers(selector))?.label;
+            let first = &earlier.iter().find(|line| line.selector.covers(selector))?.label;
             let member = if selector.pattern.is_some() { "match" } else { "code" };
             (
                 member,
@@ -189,7 +189,7 @@ impl ChartLine {
     }
 }
 
-/// Why some lines are no chart.
+/// The reason why a chart is invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{field}: {problem}")]
 pub struct ChartError {
@@ -236,7 +236,7 @@ impl Chart {
         Value::new(to_vec(&(VERSION, &self.0))).expect("the largest chart has 73 KB")
     }
 
-    /// The chart in a value. Any manager of the ledger can write the key, so it may have none.
+    /// Decodes a stored chart. Any manager of the ledger can write the key, so the value may be invalid.
     pub fn from_value(value: &Value) -> Option<Chart> {
         let (version, lines): (u8, Vec<ChartLine>) = from_slice(value.as_bytes()).ok()?;
         Chart::new(lines).ok().filter(|_| version == VERSION)
@@ -252,15 +252,15 @@ impl Chart {
     }
 }
 
-/// What the lines of a report are.
+/// How a report groups accounts into lines.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum By {
     /// The lines of the ledger's chart.
     Chart,
     /// The codes of accounts.
     Code,
-    /// The names of accounts, cut after this many segments: 1 makes `customer` of `customer:alice`. It is at least 1, and 255 cuts
-    /// no name.
+    /// The names of accounts, cut after this many segments: 1 makes `customer` of `customer:alice`. It is at least 1,
+    /// and 255 cuts no name.
     Name(u8),
 }
 
@@ -338,7 +338,7 @@ impl Decode for LineKey {
 /// Which accounts a report has, and in which lines. It has no labels and no types: replicas do not need them.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Grouping {
-    /// What the lines are.
+    /// How accounts are grouped into lines.
     pub by: By,
     /// Only the accounts with a matching name.
     pub pattern: Option<Pattern>,
@@ -357,7 +357,8 @@ impl Encode for Grouping {
 impl Decode for Grouping {
     fn decode(reader: &mut Reader<'_>) -> Result<Grouping, DecodeError> {
         let ((by, pattern), (chart, only)) = Decode::decode(reader)?;
-        let grouping = Some(Grouping { by, pattern, chart, only }).filter(|it| it.chart.len() <= CHART_LIMIT);
+        let grouping =
+            Some(Grouping { by, pattern, chart, only }).filter(|grouping| grouping.chart.len() <= CHART_LIMIT);
         grouping.ok_or(DecodeError::Expected("a chart of at most 200 lines"))
     }
 }
@@ -365,7 +366,9 @@ impl Decode for Grouping {
 impl Grouping {
     /// Whether the line of an account may depend on its name.
     pub fn needs_names(&self) -> bool {
-        matches!(self.by, By::Name(_)) || self.pattern.is_some() || self.chart.iter().any(|it| it.pattern.is_some())
+        matches!(self.by, By::Name(_))
+            || self.pattern.is_some()
+            || self.chart.iter().any(|selector| selector.pattern.is_some())
     }
 
     /// Whether every account has a line. Debits then equal credits.
@@ -378,7 +381,7 @@ impl Grouping {
         if !has_name(self.pattern.as_ref(), name) {
             return None;
         }
-        let index = self.chart.iter().position(|it| it.selects(name, code));
+        let index = self.chart.iter().position(|selector| selector.selects(name, code));
         if self.only.is_some_and(|only| usize::from(only) != index.unwrap_or(self.chart.len())) {
             return None;
         }
@@ -512,7 +515,7 @@ mod tests {
         assert_eq!(Chart::key(978).as_bytes(), b"\xffdrachma:978/chart");
         assert_eq!(Chart::from_value(&Value::from(7)), None);
         let texts: Vec<_> =
-            (0..=CHART_LIMIT).map(|it| (format!("{it:LABEL_LIMIT$}"), format!("{it:0255}*#999"))).collect();
+            (0..=CHART_LIMIT).map(|index| (format!("{index:LABEL_LIMIT$}"), format!("{index:0255}*#999"))).collect();
         let lines: Vec<_> = texts.iter().map(|(label, text)| (label.as_str(), text.as_str())).collect();
         let largest = chart(&lines[1..]).unwrap();
         assert_eq!(Chart::from_value(&largest.to_value()), Some(largest));

@@ -1,7 +1,8 @@
-//! The digests that compare a replayed change stream with a cluster's live state (hazards B12, B22).
+//! The digests that compare a replayed change stream with a cluster's live state.
 //!
-//! They are sums modulo 2^128, and linear in the totals of accounts. So each row has an effect that a replica can take back without
-//! knowing the state before it, and the digests of all groups add up, wherever the data is. Backups store them, so they never change.
+//! They are sums modulo 2^128, and linear in the totals of accounts. So a replica can subtract the effect of a row
+//! without knowing the state before it, and the digests of all groups add up, wherever the data is. Backups store them,
+//! so their definition can never change.
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
@@ -24,7 +25,7 @@ pub struct Checksums {
 }
 wire_struct!(Checksums { accounts, holds, outcomes });
 
-/// The parts of an account that change.
+/// The mutable fields of an account.
 #[derive(Clone, Copy)]
 enum Part {
     DebitsPosted,
@@ -47,7 +48,7 @@ fn weighted(account: AccountId, part: Part, amount: u128) -> u128 {
     if amount == 0 { 0 } else { weight().wrapping_mul(amount) }
 }
 
-/// Zero for the default, so that the checks in earlier backups stay right (hazard R19).
+/// Zero for the default, so that the checks in earlier backups stay right.
 fn of_terms(account: AccountId, Terms { overdraft_limit, frozen, closed_before }: Terms) -> u128 {
     weighted(account, Part::OverdraftLimit, overdraft_limit)
         .wrapping_add(weighted(account, Part::Frozen, frozen as u128))
@@ -86,7 +87,7 @@ impl Checksums {
         }
     }
 
-    /// Makes these the digests of the state without a row.
+    /// Subtracts the effect of a row, which gives the digests of the state without it.
     pub fn take_back(&mut self, row: &Change) {
         let mut effect = Checksums::default();
         let mut is_undone = false;
@@ -96,12 +97,13 @@ impl Checksums {
             Changed::Outcome(decided) => effect.outcomes = of_outcome(row.at, row.txn, decided),
             Changed::Transition(transition) => match &**transition {
                 Transition::Created((new, _)) => effect.add_account(&(*new).into()),
-                Transition::Switched(it) => {
-                    effect.accounts = weighted(it.account, Part::Closed, 1);
-                    is_undone = !it.is_closed;
+                Transition::Switched(switch) => {
+                    effect.accounts = weighted(switch.account, Part::Closed, 1);
+                    is_undone = !switch.is_closed;
                 }
-                Transition::Updated(it) => {
-                    effect.accounts = of_terms(it.account, it.after).wrapping_sub(of_terms(it.account, it.before));
+                Transition::Updated(update) => {
+                    let before = of_terms(update.account, update.before);
+                    effect.accounts = of_terms(update.account, update.after).wrapping_sub(before);
                 }
                 Transition::Hold(hold) => {
                     effect.add_hold(hold);
@@ -115,8 +117,10 @@ impl Checksums {
             let debit = weighted(transfer.debit, parts[0], amount(Sides::Credit));
             effect.accounts = debit.wrapping_add(weighted(transfer.credit, parts[1], amount(Sides::Debit)));
         }
-        let [accounts, holds, outcomes] =
-            [effect.accounts, effect.holds, effect.outcomes].map(|it| if is_undone { it } else { it.wrapping_neg() });
+
+        // Reopening an account or ending a hold has subtracted from the digests, so undoing it adds.
+        let [accounts, holds, outcomes] = [effect.accounts, effect.holds, effect.outcomes]
+            .map(|digest| if is_undone { digest } else { digest.wrapping_neg() });
         self.add(Checksums { accounts, holds, outcomes });
     }
 }

@@ -1,7 +1,7 @@
 //! Users and their rights.
 //!
-//! The node that admits a request looks up its user, and sends the rights along with it: into the log, and to other groups. So
-//! all replicas decide alike, whichever access list their nodes have.
+//! The node that admits a request looks up its user, and sends the rights along with it: into the log, and to other
+//! groups. So all replicas decide alike, whichever access list their nodes have.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,14 +18,15 @@ use super::name::TxnName;
 /// Maximum length in bytes of a user's name, and of a part of keys or a prefix of names in a user's rights.
 pub const NAME_LIMIT: usize = 63;
 
-/// Maximum number of ledgers in a user's rights, of parts of keys, and of prefixes of names. Each command in the log carries them.
+/// Maximum number of ledgers in a user's rights, of parts of keys, and of prefixes of names. Each command in the log
+/// carries them.
 pub const BOUNDS_LIMIT: usize = 64;
 
-/// The `max_amount` of a new user, in smallest units. An account's totals then overflow only after 2^40 transfers, whose history
-/// would fill tens of terabytes; and a ledger with 18 decimals can still move 300 million at once.
+/// The `max_amount` of a new user, in smallest units. An account's totals then overflow only after 2^40 transfers,
+/// whose history would fill tens of terabytes; and a ledger with 18 decimals can still move 300 million at once.
 pub const DEFAULT_MAX_AMOUNT: u128 = 1 << 88;
 
-/// A manager may use the reserve of a shared resource while it holds at most one of this many parts of it.
+/// A manager may use the reserve of a shared resource while it holds at most the limit divided by this number.
 const FREEZE_PARTS: usize = 2048;
 
 /// The name of a user: a DNS label in lower case, because it is part of the name in a certificate.
@@ -86,7 +87,8 @@ pub enum UserRole {
     Operator,
     /// A poster who may also set the effective date of a transfer. No other role includes it.
     Importer,
-    /// Changes the cluster's access list, and so can give any user any right. It includes no other role, and none includes it.
+    /// Changes the cluster's access list, and so can give any user any right. It includes no other role, and none
+    /// includes it.
     Admin,
     /// A poster who may also force debits, in spite of the payer's floor and freeze. No other role includes it.
     Forcer,
@@ -188,7 +190,7 @@ impl Rights {
             return Err("parts of keys: the text before the first `/`, of at most 63 bytes");
         }
         let names = self.names.as_deref().unwrap_or_default();
-        let is_prefix = |it: &String| it.len() <= NAME_LIMIT && !it.ends_with(':') && TxnName::is_valid(it);
+        let is_prefix = |name: &String| name.len() <= NAME_LIMIT && !name.ends_with(':') && TxnName::is_valid(name);
         if names.len() > BOUNDS_LIMIT || !names.iter().all(is_prefix) {
             return Err(
                 "at most 64 prefixes of names, each a name of at most 63 bytes, without the `:` that follows it",
@@ -224,8 +226,8 @@ impl Grant {
     /// No user, and every right: for connections without TLS, and for the cluster's own work.
     pub const UNRESTRICTED: Grant = Grant(None);
 
-    /// The grant of a user. `ledgers` and `keys`, the parts of keys before the first `/`, bound all roles but the operator's;
-    /// `None` allows all.
+    /// The grant of a user. `ledgers` and `keys`, the parts of keys before the first `/`, bound all roles but the
+    /// operator's; `None` allows all.
     ///
     /// # Errors
     /// The expected form, if the bounds are too many or malformed.
@@ -239,8 +241,9 @@ impl Grant {
         Ok(Grant(Some(Arc::new(Rights { user, roles, ledgers, keys, names: None, max_amount: None }.checked()?))))
     }
 
-    /// The same grant for only those names of transactions that begin with one of the prefixes and a colon: `shop` allows
-    /// `shop:order-1`, but not `shop` or `shopping:1`. `None` allows all. A grant without a user stays unrestricted.
+    /// The same grant for only those names of transactions that begin with one of the prefixes and a colon: `shop`
+    /// allows `shop:order-1`, but not `shop` or `shopping:1`. `None` allows all. A grant without a user stays
+    /// unrestricted.
     ///
     /// # Errors
     /// The expected form, if the prefixes are too many or malformed.
@@ -249,8 +252,8 @@ impl Grant {
         Ok(Grant(rights.transpose()?.map(Arc::new)))
     }
 
-    /// The same grant for only those transfers, holds and captures that have at most this amount; `None` allows any. A grant
-    /// without a user stays unrestricted.
+    /// The same grant for only those transfers, holds and captures that have at most this amount; `None` allows any. A
+    /// grant without a user stays unrestricted.
     #[must_use]
     pub fn with_max_amount(self, max_amount: Option<u128>) -> Grant {
         Grant(self.0.map(|rights| Arc::new(Rights { max_amount, ..Arc::unwrap_or_clone(rights) })))
@@ -273,15 +276,16 @@ impl Grant {
         self.0.as_ref()?.names.as_deref()
     }
 
-    /// Whether a name is within the user's prefixes. Sending or cancelling its transaction [needs more](Grant::may_decide).
+    /// Whether a name is within the user's prefixes. Sending or cancelling its transaction [needs
+    /// more](Grant::may_decide).
     pub fn may_use(&self, name: &TxnName) -> bool {
         // Older replicas only know the stored spelling, and must decide alike.
         let fits = |prefix: &String| name.stored().strip_prefix(prefix).is_some_and(|rest| rest.starts_with(':'));
         planted!(Bug::NamesUnbounded => true, else self.names().is_none_or(|prefixes| prefixes.iter().any(fits)))
     }
 
-    /// Whether the user may send or cancel a name. Its record burdens the account that it says, so the user must be a poster in
-    /// that account's ledger. Only the state knows that of a raw account.
+    /// Whether the user may send or cancel a name. Its record is stored with its home account, so the user must be a
+    /// poster in that account's ledger. The ledger of a raw account is not checked here, because only the state has it.
     pub fn may_decide(&self, name: &TxnName) -> bool {
         let posts_in = |ledger| self.has_in_ledger(UserRole::Poster, ledger);
         self.has(UserRole::Poster) && self.may_use(name) && name.home_ledger().is_none_or(posts_in)
@@ -314,7 +318,7 @@ impl Grant {
 
     /// Whether the user may take `more` of a shared resource for a request. Callers without a user have no share.
     ///
-    /// Most queues do not decode their requests, and so cannot tell a freeze. Instead, a manager that holds next to
+    /// Most queues do not decode their requests, and so cannot recognise a freeze. Instead, a manager that holds almost
     /// nothing may use the reserve.
     #[inline]
     pub fn may_take(&self, more: usize, pool: Pool) -> bool {
@@ -346,8 +350,8 @@ impl Grant {
         self.has(role) && ledgers.is_none_or(|ledgers| ledgers.contains(&ledger))
     }
 
-    /// Whether an account of a ledger must look missing to the user. Anyone can derive the number from a guessed name, so a denial
-    /// would confirm the guess.
+    /// Whether an account of a ledger must look missing to the user. Anyone can derive the number from a guessed name,
+    /// so a denial would confirm the guess.
     #[inline]
     pub fn is_blind_to(&self, account: AccountId, ledger: u32) -> bool {
         account.is_from_name() && !self.has_in_ledger(UserRole::Reader, ledger)
@@ -387,8 +391,8 @@ impl Grant {
         self.0.as_ref()?.keys.as_deref()
     }
 
-    /// Whether the user has this role for a key. A ledger's readers read its [reserved keys](Key::is_reserved), and its managers
-    /// write them, whatever their parts of keys are (hazard R20).
+    /// Whether the user has this role for a key. A ledger's readers read its [reserved keys](Key::is_reserved), and its
+    /// managers write them, whatever their parts of keys are.
     pub fn has_for_key(&self, role: UserRole, key: &Key) -> bool {
         if planted!(Bug::LedgerKeysOpen => true, else !key.is_reserved()) {
             return self.has_for_part(role, key);

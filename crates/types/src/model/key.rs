@@ -25,7 +25,8 @@ const SEPARATOR: u8 = b'/';
 pub struct Key(Bytes);
 
 impl Key {
-    /// The start of the keys that belong to a ledger, such as its chart. It is not UTF-8, so no text is such a key by accident.
+    /// The start of the keys that belong to a ledger, such as its chart. It is not UTF-8, so no text is such a key by
+    /// accident.
     pub const RESERVED: &'static [u8] = b"\xffdrachma:";
 
     /// One of a ledger's keys: the reserved start, the ledger's number, a `/` and the name.
@@ -33,8 +34,8 @@ impl Key {
         Key([Key::RESERVED, format!("{ledger}/{name}").as_bytes()].concat().into())
     }
 
-    /// One pair of an account's metadata: the reserved start, the ledger's number, a `:`, the account's number, a `/` and the
-    /// name. With an empty name, where a scan of all pairs begins. `None` if it gets too long.
+    /// One pair of an account's metadata: the reserved start, the ledger's number, a `:`, the account's number, a `/`
+    /// and the name. With an empty name, where a scan of all pairs begins. `None` if it gets too long.
     pub fn of_account(ledger: u32, account: AccountId, name: &str) -> Option<Key> {
         Key::new([Key::RESERVED, format!("{ledger}:{}/{name}", account.0).as_bytes()].concat())
     }
@@ -106,8 +107,8 @@ impl Decode for Key {
 
 /// The keys whose changes were dropped: those with certain [parts](Key::part), or by default any.
 ///
-/// Rights are given by parts and ledgers, so this tells a tenant whether a gap concerns it. A tenant can make any number
-/// of parts, so two kinds of entries stand for a whole *family*:
+/// Rights are given by parts and ledgers, so this tells a tenant whether a gap concerns it. A tenant can make any
+/// number of parts, so two kinds of entries stand for a whole *family*:
 ///
 /// - The reserved start, a ledger's number and a `:` stand for the metadata of all its accounts.
 /// - The reserved start alone stands for all keys that belong to no ledger. It replaces parts that are too many, or too

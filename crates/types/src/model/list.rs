@@ -39,29 +39,30 @@ pub enum ListOf {
     UserData32(u32),
     /// An account's pending transfers, including those that have ended.
     Pending(AccountId),
-    /// An account's balances after each change, if it stores them. With `since` or `until` they are those of a statement:
-    /// the balances at the period's start, plus the listed changes so far. So the newest row before `until` has the
-    /// balances at that date.
+    /// An account's balances after each change, if it stores them. With `since` or `until` they are those of a
+    /// statement: the balances at the period's start, plus the listed changes so far. So the newest row before `until`
+    /// has the balances at that date.
     Balances(AccountId),
     /// All records of an id, under any account. Order and dates cannot be chosen. The transfers of one transaction stay
     /// together, so a page may exceed its limit by a few rows.
     Id(TransferId),
     /// Posted transfers that satisfy several conditions.
     Matching(Filter),
-    /// The statement of an account: its postings, each with the balance at the period's start plus the entries so far. The
-    /// second field says which date `since` and `until` select; the order is that of posting.
+    /// The statement of an account: its postings, each with the balance at the period's start plus the entries so far.
+    /// The second field says which date `since` and `until` select; the order is that of posting.
     ///
-    /// Within a transaction, an account that stores its balances gets its money before it spends it. For other accounts the order
-    /// is that of the operations, and the first row takes longer the more was posted since the period.
+    /// Within a transaction, an account that stores its balances gets its money before it spends it. For other accounts
+    /// the order is that of the operations, and the first row takes longer the more was posted since the period.
     Entries((AccountId, Dated)),
-    /// The totals of everything that an account has before `until`, or at all: one row, in the last page. The pending amounts are
-    /// 0 if the account does not store its balances.
+    /// The totals of everything that an account has before `until`, or at all: one row, in the last page. The pending
+    /// amounts are 0 if the account does not store its balances.
     BalanceAt((AccountId, Dated)),
     /// The open pending transfers from or to an account, by date.
     Open(AccountId),
     /// Pending transfers with this `user_data_128`, including those that have ended.
     PendingWith(u128),
-    /// The accounts of a ledger, or those with a code; without reserved accounts and definitions. Order and dates cannot be chosen.
+    /// The accounts of a ledger, or those with a code; without reserved accounts and definitions. Order and dates
+    /// cannot be chosen.
     Accounts((u32, Option<u16>)),
     /// The defined ledgers. Each is in the list of one group.
     Ledgers(Nothing),
@@ -76,7 +77,8 @@ wire_enum!(ListOf {
     15 => Ledgers, 16 => Effective, 17 => Updates,
 });
 
-/// Conditions on a transfer, all of which must hold. A list needs at least one other than the ledger, which has no index.
+/// Conditions on a transfer, all of which must hold. A list needs at least one other than the ledger, which has no
+/// index.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Filter {
     /// Its debit or credit account; `None` for any.
@@ -140,8 +142,8 @@ impl Decode for Filter {
 
 /// Where a list continues: 1 to 128 opaque bytes. As text, hexadecimal digits.
 ///
-/// Use it with the same list, order and dates. A list with a cursor that no node has issued may be empty or meaningless,
-/// but has no rows that its user may not read.
+/// Use it with the same list, order and dates. A list with a cursor that no node has issued may be empty or
+/// meaningless, but has no rows that its user may not read.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Cursor(Bytes);
 
@@ -197,7 +199,8 @@ pub struct List {
     pub since: Option<Date>,
     /// The date before which rows must be; `None` for no limit.
     pub until: Option<Date>,
-    /// The start of the page: `next` of the previous one. In the list of an account, it stays valid when the shard moves.
+    /// The start of the page: `next` of the previous one. In the list of an account, it stays valid when the shard
+    /// moves.
     pub from: Option<Cursor>,
     /// Maximum number of rows, up to [`LIST_LIMIT`].
     pub limit: u32,
@@ -211,7 +214,8 @@ pub struct Listed {
     pub rows: ListedRows,
     /// The start of the next page, if there are more rows.
     pub next: Option<Cursor>,
-    /// For operators: the user who posted or reserved each transfer. Empty for other users and lists, and if no row has a user.
+    /// For operators: the user who posted or reserved each transfer. Empty for other users and lists, and if no row has
+    /// a user.
     pub by: Vec<Option<UserName>>,
 }
 wire_struct!(Listed { rows, next, by });

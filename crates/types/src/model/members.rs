@@ -1,8 +1,8 @@
 //! Group membership and its changes.
 //!
-//! A change takes three entries, each with all [`Members`] after it. The first records the [`MemberChange`], so that every
-//! later leader continues it, and the nodes that join create their replicas. The second exchanges the voters. The third
-//! releases the removed ones, which may then delete their replicas.
+//! A change takes three entries, each with all [`Members`] after it. The first records the [`MemberChange`], so that
+//! every later leader continues it, and the nodes that join create their replicas. The second exchanges the voters. The
+//! third releases the removed ones, which may then delete their replicas.
 
 use std::fmt;
 
@@ -23,7 +23,8 @@ pub struct Member {
     pub replica: ReplicaId,
     /// The node on which it runs.
     pub node: NodeId,
-    /// The replica that was admitted. No other one on this node counts (hazards S25, G35).
+    /// The replica that was admitted. Another replica on this node lacks its promises, and so must not vote in its
+    /// place.
     pub incarnation: Incarnation,
 }
 wire_struct!(Member { replica, node, incarnation });
@@ -42,7 +43,8 @@ pub struct MemberChange {
     pub add: Vec<NodeId>,
     /// Nodes that become witnesses.
     pub add_witnesses: Vec<NodeId>,
-    /// Voters that are removed in the same entry (hazard G37).
+    /// Voters that are removed in the same entry. Adding first would enlarge the quorum, so that one more failure could
+    /// stop the group.
     pub remove: Vec<NodeId>,
 }
 wire_struct!(MemberChange { add, add_witnesses, remove });
@@ -59,21 +61,22 @@ impl MemberChange {
     }
 }
 
-/// The members of a group, and the format level that all of them must know.
+/// The members of a group, and the format version that all of them must support.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Members {
     /// The highest replica id that the group has ever used. Every change raises it, so it is also the version of the
-    /// members (hazards S25, G38).
+    /// members.
     pub last: ReplicaId,
     /// All voting members; at least one, each on a different node.
     pub voters: Vec<Member>,
-    /// Nodes whose replicas follow the log and serve reads, but do not vote. One that is being promoted stays here until it is.
+    /// Nodes whose replicas follow the log and serve reads, but do not vote. One that is being promoted stays here
+    /// until it is.
     pub read_only: Vec<NodeId>,
     /// The change in progress; empty if there is none.
     pub change: MemberChange,
-    /// Removed voters that keep their replicas until a majority of the voters has their removal on disk (hazard G36).
+    /// Removed voters that keep their replicas until a majority of the voters has their removal on disk.
     pub retired: Vec<NodeId>,
-    /// The group's [format level](crate::format). Raising it is a change of its own.
+    /// The group's [format version](crate::format). Finalizing an upgrade is a change of its own.
     pub level: u8,
 }
 wire_struct!(Members { last, voters, read_only, change, retired, level });
@@ -92,8 +95,8 @@ impl Members {
         Members { last, voters, read_only: Vec::new(), change, retired: Vec::new(), level: OLDEST }
     }
 
-    /// Whether a group may have this many voters and, among them, witnesses. It needs a full replica. And it has at most one
-    /// witness: what is chosen without it must be on full replicas, because it may skip that.
+    /// Whether a group may have this many voters and, among them, witnesses. It needs a full replica, and has at most
+    /// one witness: a witness may skip entries that were chosen without it, so those must be on full replicas.
     pub fn may_have(voters: usize, witnesses: usize) -> bool {
         witnesses <= 1 && voters > witnesses
     }

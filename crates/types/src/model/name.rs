@@ -1,7 +1,7 @@
 //! Names of transactions, accounts and ledgers, and the numbers that are derived from them.
 //!
-//! The derivations can never change: a retry would pay again, and a name would lead to another account. They use SHA-256,
-//! because users choose the names.
+//! The derivations can never change: a retry would pay again, and a name would lead to another account. They use
+//! SHA-256, because users choose the names.
 //!
 //! | first 32 bits of the account number | the other 96 bits |
 //! |---|---|
@@ -73,7 +73,7 @@ impl AccountId {
         self.0 & ((1 << 96) - 1)
     }
 
-    /// The second reserved account of a shard, under which the outcomes of its names are recorded, unless they say their homes.
+    /// The second reserved account of a shard. It holds the outcomes of the shard's names that have no explicit home.
     pub fn name_home(shard: ShardId) -> AccountId {
         AccountId::with_prefix(NAME_HOME, u128::from(shard.0))
     }
@@ -112,7 +112,8 @@ impl AccountId {
         matches!(self.prefix(), LEDGER_BY_NAME | LEDGER_BY_NUMBER)
     }
 
-    /// Whether it follows from the name of an account or a ledger, so that its existence tells that the name is in use.
+    /// Whether it is derived from the name of an account or a ledger, so that its existence reveals that the name is in
+    /// use.
     #[inline]
     pub fn is_from_name(self) -> bool {
         matches!(self.prefix(), NAMED_ACCOUNT | LEDGER_BY_NAME)
@@ -268,16 +269,17 @@ names!(
 /// The name of a transaction, such as `order-4711`: 1 to 255 letters, digits and `-_.:=+/~`, not beginning with
 /// `.`, `:` or `=`. A UUID in it may be in braces or parentheses. A leading `-` or `_` counts as 5 characters.
 ///
-/// It may go on to say its *home*, the account with which its outcome is recorded: `order-4711@978:customer:alice` for a named
-/// account of ledger 978, `order-4711@~42` for a raw account. The home is part of the name, and counts towards its length.
+/// It may end with its *home*, the account with which its outcome is recorded: `order-4711@978:customer:alice` for a
+/// named account of ledger 978, `order-4711@~42` for a raw account. The home is part of the name, and counts towards
+/// its length.
 ///
-/// It is unique in the cluster and never expires: whatever is sent under one name, at most one transaction commits. Cheap to
-/// clone.
+/// It is unique in the cluster and never expires: whatever is sent under one name, at most one transaction commits.
+/// Cheap to clone.
 #[derive(Clone, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct TxnName {
     text: Arc<str>,
     id: TransferId,
-    /// Zero if the name does not say its home.
+    /// Zero if the name has no explicit home.
     home: AccountId,
 }
 
@@ -287,7 +289,7 @@ impl TxnName {
         self.id
     }
 
-    /// The account that the name says is its home. It need not exist.
+    /// The name's explicit home. The account need not exist.
     pub fn home(&self) -> Option<AccountId> {
         (self.home.0 != 0).then_some(self.home)
     }
@@ -298,8 +300,8 @@ impl TxnName {
         self.text.split_once('@')?.1.split_once(':')?.0.parse().ok()
     }
 
-    /// If it says its home, the first account of its identity: the home of that account's names. Under the account itself, a raw
-    /// transfer could use up the name's id (hazard H19).
+    /// For a name with an explicit home, the `first` account of its `TxnId`. This is a reserved number that is derived
+    /// from the home: under the home account itself, a raw transfer could use up the name's id.
     pub fn first_at_home(&self) -> Option<AccountId> {
         let home = self.home()?;
         Some(AccountId::with_prefix(if home.is_named() { HOME_AT_NAMED } else { HOME_AT_RAW }, home.rest()))
@@ -372,8 +374,8 @@ fn named_account(ledger: u32, name: &str) -> AccountId {
     AccountId::with_prefix(NAMED_ACCOUNT, hash(hasher) >> 32)
 }
 
-/// The account that a text in the note of a payment stands for: `~42`, or a name. It takes any text, so that its results stay the same
-/// when more names become valid.
+/// The account that a text in the note of a payment stands for: `~42`, or a name. It takes any text, so that its
+/// results stay the same when more names become valid.
 pub(super) fn account_in_note(ledger: u32, text: &str) -> AccountId {
     text.strip_prefix('~').and_then(canonical).map_or_else(|| named_account(ledger, &escape(text)), AccountId)
 }

@@ -45,8 +45,8 @@ pub enum Condition {
     /// The transaction with this name has committed, and the user may read all its ledgers. This one then follows it in
     /// every order of changes.
     Committed(TxnName),
-    /// Never holds, and rejects with this reason, before anything else is checked. It lets a client make a rejection of its own
-    /// the outcome of a name. Only in named transactions, and not with `Cancelled`, `IdConflict` or `ZeroId`.
+    /// Never holds, and rejects with this reason, before anything else is checked. It lets a client make a rejection of
+    /// its own the outcome of a name. Only in named transactions, and not with `Cancelled`, `IdConflict` or `ZeroId`.
     Never(Reason),
     /// As `AtLeast`, for the pending debits, whatever the account's rule.
     PendingDebitsAtLeast(HeldIs),
@@ -91,7 +91,7 @@ wire_struct!(HeldIs { account, amount });
 /// An operation of a transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Operation {
-    /// Moves money. An id other than 0 gets an outcome like that of a separate transfer (hazard A11).
+    /// Moves money. An id other than 0 gets an outcome like that of a separate transfer.
     Transfer(Transfer),
     /// Sets the value of a key. Returns `Done`.
     Put(Put),
@@ -109,13 +109,13 @@ pub enum Operation {
     Scan(Scan),
     /// Reads an account. Returns `Account`. Rejects the transaction if the account does not exist.
     Read(AccountId),
-    /// Begins a two-phase transfer. Returns `Done`, as do the next four operations.
+    /// Places a hold, which reserves the amount of a transfer. Returns `Done`, as do the next four operations.
     Pend(Pend),
-    /// Posts a pending transfer, fully or partially.
+    /// Captures a hold, fully or partially.
     Post(PostPending),
-    /// Releases a pending transfer.
+    /// Releases a hold.
     Void(VoidPending),
-    /// Closes an account: it accepts no more transfers, and its pending transfers can only be voided.
+    /// Closes an account: it accepts no more transfers, and its holds can only be released.
     Close(AccountId),
     /// Reopens a closed account.
     Open(AccountId),
@@ -124,15 +124,17 @@ pub enum Operation {
     /// Creates an account, which the transfers of the same transaction may use. If the account exists with the same
     /// content, nothing changes; if its content differs, the transaction is rejected. Returns `Done`.
     Create(NewAccount),
-    /// Reads the record of a name, by the [identity](TxnName::txn) of its transaction. Only for queries. Returns `Record`.
+    /// Reads the record of a name, by the [identity](TxnName::txn) of its transaction. Only for queries. Returns
+    /// `Record`.
     Record(TxnId),
     /// Reads the label with which an account was created. Only for queries. Returns `Label`.
     Label(AccountId),
-    /// Reads a pending transfer, by its id and debit account. Only for queries. Returns `Hold`.
+    /// Reads a hold, by its id and debit account. Only for queries. Returns `Reply::Hold`.
     Hold(TxnId),
-    /// Reads the outcome of an id, with its transfer, and the transaction that contains it. Only for queries. Returns `Recorded`.
+    /// Reads the outcome of an id, with its transfer, and the transaction that contains it. Only for queries. Returns
+    /// `Recorded`.
     Outcome(TxnId),
-    /// Changes the terms of an account, or forces its debits. Returns `Done`.
+    /// Changes the controls of an account, or forces its debits. Returns `Done`.
     Update(Update),
 }
 wire_enum!(Operation {
@@ -220,12 +222,12 @@ impl Condition {
         })
     }
 
-    /// For a condition on the held amount: its account, and the same bound on the pending debits. They differ if the account's
-    /// credits must not exceed its debits.
+    /// For a condition on the held amount: its account, and the same bound on the pending debits. They differ if the
+    /// account's credits must not exceed its debits.
     pub fn on_pending_debits(&self) -> Option<(AccountId, Condition)> {
         match self {
-            Condition::HeldAtLeast(is) => Some((is.account, Condition::PendingDebitsAtLeast(*is))),
-            Condition::HeldAtMost(is) => Some((is.account, Condition::PendingDebitsAtMost(*is))),
+            Condition::HeldAtLeast(bound) => Some((bound.account, Condition::PendingDebitsAtLeast(*bound))),
+            Condition::HeldAtMost(bound) => Some((bound.account, Condition::PendingDebitsAtMost(*bound))),
             _ => None,
         }
     }
@@ -233,17 +235,17 @@ impl Condition {
     /// Whether it holds for its account; true if it is not about an account.
     pub fn holds_for(&self, account: &Account) -> bool {
         match self {
-            Condition::AtLeast(is) => account.balance().is_at_least(is.balance),
-            Condition::AtMost(is) => is.balance.is_at_least(account.balance()),
-            Condition::AvailableAtLeast(is) => {
+            Condition::AtLeast(bound) => account.balance().is_at_least(bound.balance),
+            Condition::AtMost(bound) => bound.balance.is_at_least(account.balance()),
+            Condition::AvailableAtLeast(bound) => {
                 planted!(Bug::AvailableIgnoresHolds => account.balance(), else account.available())
-                    .is_at_least(is.balance)
+                    .is_at_least(bound.balance)
             }
-            Condition::AvailableAtMost(is) => is.balance.is_at_least(account.available()),
-            Condition::HeldAtLeast(is) => account.held() >= is.amount,
-            Condition::HeldAtMost(is) => account.held() <= is.amount,
-            Condition::PendingDebitsAtLeast(is) => account.debits_pending >= is.amount,
-            Condition::PendingDebitsAtMost(is) => account.debits_pending <= is.amount,
+            Condition::AvailableAtMost(bound) => bound.balance.is_at_least(account.available()),
+            Condition::HeldAtLeast(bound) => account.held() >= bound.amount,
+            Condition::HeldAtMost(bound) => account.held() <= bound.amount,
+            Condition::PendingDebitsAtLeast(bound) => account.debits_pending >= bound.amount,
+            Condition::PendingDebitsAtMost(bound) => account.debits_pending <= bound.amount,
             Condition::NoHolds(_) => account.debits_pending == 0 && account.credits_pending == 0,
             Condition::Is(_) | Condition::IsNot(_) | Condition::Committed(_) | Condition::Never(_) => true,
         }
@@ -330,9 +332,9 @@ impl Operation {
     /// The pending transfer that it begins or ends.
     pub fn pending(&self) -> Option<TxnId> {
         match self {
-            Operation::Pend(pend) => Some(TxnId::from(&pend.transfer)),
-            Operation::Post(post) => Some(post.named().txn),
-            Operation::Void(void) => Some(void.named().txn),
+            Operation::Pend(hold) => Some(TxnId::from(&hold.transfer)),
+            Operation::Post(capture) => Some(capture.named().txn),
+            Operation::Void(release) => Some(release.named().txn),
             _ => None,
         }
     }
@@ -372,12 +374,12 @@ impl Operation {
             && self.amount().is_none_or(|amount| by.may_move(amount))
     }
 
-    /// The amount that it moves or holds, if it names one. Posting all of a pending transfer names none.
+    /// The amount that it moves or holds, if it states one. A capture of the full amount does not.
     #[inline]
     pub fn amount(&self) -> Option<u128> {
         match self {
             Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => Some(transfer.amount),
-            Operation::Post(post) => post.amount,
+            Operation::Post(capture) => capture.amount,
             _ => None,
         }
     }

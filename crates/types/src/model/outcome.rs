@@ -35,13 +35,13 @@ pub enum Reason {
     NotANumber,
     /// There is no pending transfer with this id and debit account.
     PendingNotFound,
-    /// The pending transfer was already posted.
+    /// The hold was already captured.
     PendingAlreadyPosted,
-    /// The pending transfer was already voided.
+    /// The hold was already released.
     PendingAlreadyVoided,
     /// The pending transfer has expired.
     PendingExpired,
-    /// The amount to post exceeds the pending amount.
+    /// The amount to capture exceeds the held amount.
     ExceedsPendingAmount,
     /// The pending transfer has another credit account.
     PendingDifferentAccounts,
@@ -59,18 +59,22 @@ pub enum Reason {
     NoHistory,
     /// The id is 0, which means "none": two payments with it could not be distinguished. Not recorded.
     ZeroId,
-    /// The reversals of a transfer would exceed its amount. Given by a client, in a [condition](super::Condition::Never).
+    /// The reversals of a transfer would exceed its amount. Given by a client, in a
+    /// [condition](super::Condition::Never).
     ExceedsReversible,
-    /// The transaction to capture or release is not a hold. Given by a client, in a [condition](super::Condition::Never).
+    /// The transaction to capture or release is not a hold. Given by a client, in a
+    /// [condition](super::Condition::Never).
     NotAHold,
     /// The transaction to reverse has posted nothing. Given by a client, in a [condition](super::Condition::Never).
     NotReversible,
-    /// The transaction to capture, release or reverse has not committed. Given by a client, in a [condition](super::Condition::Never).
+    /// The transaction to capture, release or reverse has not committed. Given by a client, in a
+    /// [condition](super::Condition::Never).
     NoSuchTransaction,
     /// The account to close has a balance or holds. Given by a client, in a [condition](super::Condition::Never).
     NotEmpty,
-    /// A reason that the connection's version of the protocol does not have. Later nodes send it in place of their new ones,
-    /// because no other reason fits every case: after `Condition`, for example, a client would read again and retry.
+    /// A reason that the connection's version of the protocol does not have. Later nodes send it in place of their new
+    /// ones, because no other reason fits every case: after `Condition`, for example, a client would read again and
+    /// retry.
     Other,
     /// The group has reached its limit of open holds, `[limits] holds`.
     HoldsLimit,
@@ -78,7 +82,8 @@ pub enum Reason {
     Frozen,
     /// The effective date is in a closed period; or the closing date of an update is before the present one.
     PeriodClosed,
-    /// The account cannot have an overdraft limit, because its debits may exceed its credits anyway, or it must stay at zero.
+    /// The account cannot have an overdraft limit, because its debits may exceed its credits anyway, or it must stay at
+    /// zero.
     NoFloor,
 }
 wire_tags!(Reason {
@@ -162,8 +167,8 @@ pub enum Status {
     Unavailable,
     /// Not final: the deadline passed for another reason.
     Unknown,
-    /// Not final: the user may not do this, so this attempt had no effect, and the id is not used up. If the user had other
-    /// rights during an earlier attempt, that one may have taken effect. The client's `grant` returns the rights.
+    /// Not final: the user may not do this, so this attempt had no effect, and the id is not used up. If the user had
+    /// other rights during an earlier attempt, that one may have taken effect. The client's `grant` returns the rights.
     Denied,
 }
 

@@ -26,7 +26,8 @@ pub struct Fence {
 wire_struct!(Fence { ledger, before });
 
 impl Fence {
-    /// The transaction that records the closing. All groups must have the fence, and have decided what they had admitted before it.
+    /// The transaction that records the closing. All groups must have the fence, and have decided what they had
+    /// admitted before it.
     pub fn record(self, id: TransferId) -> Transaction {
         let unchanged = Update::of(AccountId::of_ledger(self.ledger), self.ledger);
         let update = Update { closed_before: Some(self.before), ..unchanged };
@@ -64,7 +65,8 @@ impl KeptTotals {
         Value::new(to_vec(&(VERSION, self.0.iter().collect::<Vec<_>>())))
     }
 
-    /// The totals in a value, for a chart with this many lines. Any manager of the ledger can write the key, so it may have none.
+    /// Decodes the totals of a chart with this many lines. Any manager of the ledger can write the key, so the value
+    /// may be invalid.
     pub fn from_value(value: &Value, lines: usize) -> Option<KeptTotals> {
         let (version, rows): (u8, Vec<(LineKey, Turnover)>) = from_slice(value.as_bytes()).ok()?;
         let totals: BTreeMap<_, _> = rows.into_iter().collect();

@@ -1,4 +1,4 @@
-//! The record of a name: what was asked under it, and what was decided.
+//! The permanent record of a named transaction: its request and its outcome.
 
 use std::fmt;
 
@@ -14,8 +14,8 @@ use super::operation::Operation;
 use super::outcome::{Outcome, Reason};
 use super::transaction::Transaction;
 
-/// The maximum size in bytes of what a named transaction leaves in its record: name, ledgers, note, labels, and operations on
-/// accounts. 100 transfers between accounts with the longest names take a quarter of it.
+/// The maximum size in bytes of what a named transaction leaves in its record: name, ledgers, note, labels, and
+/// operations on accounts. 100 transfers between accounts with the longest names take a quarter of it.
 pub const RECORD_LIMIT: usize = 256 * 1024;
 
 /// The part of a transaction that caused its rejection.
@@ -40,8 +40,9 @@ pub struct Rejection {
 }
 
 impl Rejection {
-    /// What the [test level](crate::format::NEXT) gives instead of [`Reason::HoldsLimit`]. It stands in for a reason
-    /// that a later version adds. A client's own `Other` differs from it, because that blames a condition.
+    /// The rejection that the [test format version](crate::format::NEXT) gives instead of [`Reason::HoldsLimit`]. It
+    /// stands in for a reason that a later release adds. A client's own `Other` differs from it, because that has a
+    /// condition as its cause.
     pub const OF_TEST_LEVEL: Rejection = Rejection::new(Reason::Other);
 
     /// A rejection without a single cause.
@@ -105,8 +106,8 @@ impl Decision {
     /// A rejection, or with `None` a commit, at a date.
     #[inline]
     pub fn of(rejection: Option<Rejection>, at: Date) -> Decision {
-        let outcome = rejection.map_or(Outcome::Committed, |it| Outcome::Rejected(it.reason));
-        Decision { outcome, blame: rejection.and_then(|it| it.blame), at }
+        let outcome = rejection.map_or(Outcome::Committed, |rejection| Outcome::Rejected(rejection.reason));
+        Decision { outcome, blame: rejection.and_then(|rejection| rejection.blame), at }
     }
 }
 
@@ -115,8 +116,9 @@ impl Decision {
 pub struct Naming {
     /// The name.
     pub name: TxnName,
-    /// Its ledgers, besides those that its operations and labels name: those of the holds that it ends, and of the accounts
-    /// that it closes or opens. With such an operation, it must not be empty. Only readers of all its ledgers see the record.
+    /// Its ledgers, besides those that its operations and labels name: those of the holds that it ends, and of the
+    /// accounts that it closes or opens. With such an operation, it must not be empty. Only readers of all its ledgers
+    /// see the record.
     pub ledgers: Vec<u32>,
     /// Stored in the record. Nodes do not interpret it.
     pub note: Bytes,
@@ -155,7 +157,7 @@ impl Record {
         if decision.outcome == Outcome::Rejected(Reason::Cancelled) {
             return Some(Record::cancelled(name.clone(), decision.at));
         }
-        let mut ledgers: Vec<_> = transaction.ledgers().into_iter().collect();
+        let mut ledgers: Vec<_> = transaction.ledgers().collect();
         ledgers.sort_unstable();
         ledgers.dedup();
         let operations = transaction.recorded().map(|(index, operation)| (index, operation.clone())).collect();
@@ -163,21 +165,21 @@ impl Record {
         Some(Record { name: name.clone(), decision, ledgers, operations, labels, note: note.clone() })
     }
 
-    /// The record of a name that was cancelled. It answers every content, so it has none.
+    /// The record of a cancelled name. A cancellation applies to any content, so the record has none.
     pub fn cancelled(name: TxnName, at: Date) -> Record {
         let decision = Decision::of(Some(Reason::Cancelled.into()), at);
         Record { name, decision, ledgers: Vec::new(), operations: Vec::new(), labels: Vec::new(), note: Bytes::new() }
     }
 
-    /// Whether a user gets it in lists and events, without knowing its name. If it has no ledger, only a prefix of names can tell
-    /// whose it is (hazard R29).
+    /// Whether a user sees it in lists and events, without knowing its name. A record without a ledger could belong to
+    /// any tenant, so it needs a matching prefix of names, or the right to read all ledgers.
     pub fn is_listed_for(&self, by: &Grant) -> bool {
         by.may_see(&self.name)
             && self.ledgers.iter().all(|ledger| by.has_in_ledger(UserRole::Reader, *ledger))
             && (!self.ledgers.is_empty() || !by.sees_all_names() || by.has_in_all_ledgers(UserRole::Reader))
     }
 
-    /// What a user gets who asks for this record. `author` is the user who sent or cancelled the transaction.
+    /// The reply to a user who reads this record. `author` is the user who sent or cancelled the transaction.
     pub fn shown_to(self, by: &Grant, author: Option<UserName>) -> RecordReply {
         if !by.may_see(&self.name) {
             RecordReply::Absent

@@ -46,8 +46,8 @@ pub enum Reply {
     Hold(Option<Box<PendingTransfer>>),
     /// The outcome of an id, with the first transfer under it; `None` if it has none, or the user may not see it.
     Recorded(Option<Box<Recorded>>),
-    /// A read of a record, label, pending transfer or outcome was left out, because the reads before it in the query took too many
-    /// pages or bytes. Ask for it again; the first read of a query is never left out.
+    /// A read of a record, label, pending transfer or outcome was left out, because the reads before it in the query
+    /// took too many pages or bytes. Ask for it again; the first read of a query is never left out.
     Later(Nothing),
 }
 wire_enum!(Reply {

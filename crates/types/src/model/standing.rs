@@ -1,4 +1,4 @@
-//! Member roles.
+//! The roles of a group's members, and their states during a membership change.
 
 use std::fmt;
 
@@ -28,7 +28,7 @@ impl fmt::Display for MemberRole {
     }
 }
 
-/// The place of a node among the members of a group.
+/// The state of a node's membership in a group.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Standing {
     /// It has this role, and keeps it.
@@ -42,11 +42,11 @@ pub enum Standing {
 }
 
 impl Standing {
-    /// The standing of a node; `None` if it has no replica.
+    /// The state of a node; `None` if it has no replica.
     pub fn of(members: &Members, node: NodeId) -> Option<Standing> {
         let role = members
             .voter(node)
-            .map(|it| if it.incarnation.is_witness() { MemberRole::Witness } else { MemberRole::Voter });
+            .map(|voter| if voter.incarnation.is_witness() { MemberRole::Witness } else { MemberRole::Voter });
         Some(match role {
             Some(role) if members.change.remove.contains(&node) => Standing::Leaving(role),
             Some(role) => Standing::Member(role),
@@ -89,8 +89,7 @@ impl Members {
     /// The change in progress in words, such as `adding n10, removing n3`; `None` if there is none.
     pub fn in_progress(&self) -> Option<String> {
         let leaving = self.change.remove.iter().chain(&self.retired).copied();
-        let parts =
-            [("adding", self.change.joining().into_iter().collect::<Vec<_>>()), ("removing", leaving.collect())];
+        let parts = [("adding", self.change.joining().collect::<Vec<_>>()), ("removing", leaving.collect())];
         let parts = parts.into_iter().filter(|(_, nodes)| !nodes.is_empty()).map(|(verb, nodes)| {
             format!("{verb} {}", nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "))
         });

@@ -1,9 +1,11 @@
-//! What lists find a record by: its *tags*, which nodes derive from it and store in their index.
+//! The secondary index keys of a record: its *tags*, which nodes derive from its accounts, ledgers and texts.
 //!
-//! Tags are part of the replicated state, so **nothing here may ever change its result** (hazard R28). That is why this file reads the
-//! note of a payment by itself, and accepts more than `crates/payments` does. A later form of notes needs a new format level here.
+//! Tags are part of the replicated state, so **nothing here may ever change its result**. That is why this file reads
+//! the note of a payment by itself, and accepts more than `crates/payments` does. A later form of notes needs a new
+//! format version here.
 //!
-//! Any poster can write any note, and tags may collide. So a tag only makes a record a candidate, which the reader checks.
+//! Any poster can write any note, and tags may collide. So a tag only makes a record a candidate, which the reader
+//! checks.
 
 use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -25,11 +27,11 @@ pub struct Tag(pub u32);
 wire_newtype!(Tag);
 
 impl Tag {
-    /// That of every rejected or cancelled name.
+    /// The tag of every rejected or cancelled name.
     pub const REJECTED: Tag = Tag(0);
 
-    /// That of a name, a reference or a value of metadata. It ignores the case of ASCII letters, and everything from an `@` on, unless
-    /// that is the first character. So a name has the same tag with and without its home.
+    /// The tag of a name, a reference or a metadata value. It ignores the case of ASCII letters, and everything from an
+    /// `@` on, unless that is the first character. So a name has the same tag with and without its home.
     pub fn of_text(text: &str) -> Tag {
         let text = unescape(text);
         let end = text.bytes().skip(1).position(|byte| byte == b'@').map_or(text.len(), |at| at + 1);
@@ -43,18 +45,18 @@ impl Tag {
         Tag(text.as_bytes()[..end].chunks(64).fold(1, add) as u32)
     }
 
-    /// That of an account.
+    /// The tag of an account.
     pub fn of_account(account: AccountId) -> Tag {
         Tag(xxh3_64_with_seed(&account.0.to_be_bytes(), 2) as u32)
     }
 
-    /// That of a ledger. A record's first ledger has none, because the whole record is indexed under it (hazard R3).
+    /// The tag of a ledger. A record's first ledger needs none, because the whole record is indexed under it.
     pub fn of_ledger(ledger: u32) -> Tag {
         Tag(xxh3_64_with_seed(&ledger.to_be_bytes(), 3) as u32)
     }
 }
 
-/// What a record is indexed by.
+/// The values under which a record is indexed.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Facets {
     /// Its tags, sorted, each once.
@@ -69,7 +71,7 @@ impl Facets {
     /// The same for entries of metadata.
     pub const METADATA_LIMIT: usize = 128;
 
-    /// Those of a record.
+    /// Derives the index keys of a record.
     pub fn of(record: &Record) -> Facets {
         Facets::with_note(record, &Note::read(&record.note).unwrap_or_default())
     }
@@ -79,11 +81,15 @@ impl Facets {
         let mut moves = 0;
         for (_, operation) in &record.operations {
             moves += usize::from(!matches!(operation, Operation::Create(_) | Operation::Update(_)));
-            tags.extend(operation.subjects().into_iter().flatten().filter_map(|it| it.account()).map(Tag::of_account));
+            tags.extend(
+                operation.subjects().into_iter().flatten().filter_map(|subject| subject.account()).map(Tag::of_account),
+            );
         }
-        // The operations lack steps of zero, and all steps of a payment that the client has doomed.
+        // The operations omit steps with an amount of zero, and all steps of a payment that the client itself has
+        // rejected.
         if moves != note.steps.len() {
-            let accounts = note.steps.iter().flat_map(|it| it.accounts.map(|name| account_in_note(it.ledger, name)));
+            let accounts =
+                note.steps.iter().flat_map(|step| step.accounts.map(|name| account_in_note(step.ledger, name)));
             tags.extend(accounts.map(Tag::of_account));
         }
         tags.push(Tag::of_text(record.name.as_str()));
@@ -92,14 +98,14 @@ impl Facets {
         tags.extend((record.decision.outcome != Outcome::Committed).then_some(Tag::REJECTED));
         tags.sort_unstable();
         tags.dedup();
-        let effective_at = transfers(record).map(|it| it.effective_at).find(|date| *date != Date(0));
+        let effective_at = transfers(record).map(|transfer| transfer.effective_at).find(|date| *date != Date(0));
         // A forged note must not move money to another date.
         Facets { tags, effective_at: if moves == 0 { note.effective_at } else { effective_at } }
     }
 }
 
 impl Record {
-    /// For each transfer that it reverses, the id of the slot before its own, which it has found taken.
+    /// For each transfer that this record reverses, the id of the previous reversal, if there is one.
     pub fn earlier_reversals(&self) -> Vec<TxnId> {
         let Ok(Note { earlier: Some(payment), steps, .. }) = Note::read(&self.note) else { return Vec::new() };
         let id = |leg: u64, slot: u64| {
@@ -127,7 +133,7 @@ fn transfers(record: &Record) -> impl Iterator<Item = &Transfer> {
     })
 }
 
-/// What a note of version 1 claims. `docs/internals/names.md#notes` has its format.
+/// The unverified contents of a note of version 1. `docs/internals/payments.md#notes` has its format.
 #[derive(Default)]
 struct Note<'a> {
     /// The name of the earlier payment.
@@ -211,18 +217,19 @@ impl RecordFilter {
 
     /// Whether a transfer has such a ledger and amount.
     pub fn has_amount(&self, ledger: u32, amount: u128) -> bool {
-        self.ledger.is_none_or(|it| it == ledger) && self.amounts.is_none_or(|(min, max)| (min..=max).contains(&amount))
+        self.ledger.is_none_or(|wanted| wanted == ledger)
+            && self.amounts.is_none_or(|(min, max)| (min..=max).contains(&amount))
     }
 
     /// Whether a record matches, if its note is true.
     pub fn selects(&self, record: &Record) -> bool {
         let note = Note::read(&record.note).unwrap_or_default();
         let Facets { tags, effective_at } = Facets::with_note(record, &note);
-        let noted = note.steps.iter().map(|it| (it.ledger, it.amount));
-        let mut amounts = noted.chain(transfers(record).map(|it| (it.ledger, it.amount)));
+        let noted = note.steps.iter().map(|step| (step.ledger, step.amount));
+        let mut amounts = noted.chain(transfers(record).map(|transfer| (transfer.ledger, transfer.amount)));
         self.ledger.is_none_or(|ledger| record.ledgers.contains(&ledger))
             && self.tags.iter().all(|tag| tags.binary_search(tag).is_ok())
-            && self.is_committed.is_none_or(|it| it == (record.decision.outcome == Outcome::Committed))
+            && self.is_committed.is_none_or(|wanted| wanted == (record.decision.outcome == Outcome::Committed))
             && self.has_dates(record.decision.at, effective_at)
             && (self.amounts.is_none() || amounts.any(|(ledger, amount)| self.has_amount(ledger, amount)))
     }
@@ -254,7 +261,8 @@ mod tests {
 
     #[test]
     fn a_note_always_gives_the_same_tags() {
-        // A doomed reversal of `p`: 5 from `a` to `~42` in ledger 1, with the reference `r`, `k` = `v`, and the effective date 9.
+        // A doomed reversal of `p`: 5 from `a` to `~42` in ledger 1, with the reference `r`, `k` = `v`, and the
+        // effective date 9.
         let note = b"\x9b\x01\xc4\x00\x04\xa1p\x91\x98\x05\x01\xa1a\xa3~42\x05\x01\x00\x00\xc0\xa1r\x91\x92\xa1k\xa1v\x09\xc3\xc0";
         let decision = Decision::of(Some(Reason::Condition.into()), Date(7));
         let bare = Record { decision, ledgers: vec![1, 978], ..Record::cancelled("n".parse().unwrap(), Date(7)) };

@@ -1,4 +1,4 @@
-//! The terms of an account, which change during its life, and the operation that changes them.
+//! The controls of an account (overdraft limit, freeze and closing date), and the operation that changes them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -37,7 +37,10 @@ impl FromStr for Freeze {
     type Err = &'static str;
 
     fn from_str(word: &str) -> Result<Freeze, &'static str> {
-        [Freeze::No, Freeze::Debits, Freeze::All].into_iter().find(|it| it.word() == word).ok_or("no, debits or all")
+        [Freeze::No, Freeze::Debits, Freeze::All]
+            .into_iter()
+            .find(|freeze| freeze.word() == word)
+            .ok_or("no, debits or all")
     }
 }
 
@@ -47,11 +50,13 @@ impl fmt::Display for Freeze {
     }
 }
 
-/// What an [`Update`] sets. A new account has the default. They are no flags, which older decoders would refuse (hazard R19).
+/// The settings of an account that an [`Update`] can change. A new account has the default. They are not flags, because
+/// older decoders refuse unknown flags.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub struct Terms {
     /// How far the available amount may fall below zero, in smallest units. Only if the account's rules
-    /// [allow it](super::Flags::allows_limit). The debt may be greater: after a forced posting, or after the limit was lowered.
+    /// [allow it](super::Flags::allows_limit). The debt may be greater: after a forced posting, or after the limit was
+    /// lowered.
     pub overdraft_limit: u128,
     /// The freeze.
     pub frozen: Freeze,
@@ -60,26 +65,29 @@ pub struct Terms {
 }
 wire_struct!(Terms { overdraft_limit, frozen, closed_before });
 
-/// Changes the terms of an account, or forces its debits. Waits until no transaction is in doubt at the account (hazard R14).
+/// Changes the controls of an account, or forces its debits. It waits until no transaction is in doubt at the account,
+/// because those were admitted under the old controls.
 ///
-/// The transfers of the same transaction are judged by the terms from before it.
+/// The transfers of the same transaction are checked against the old controls, too.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Update {
     /// The account. It may be closed, or created by the same transaction.
     pub account: AccountId,
     /// Its ledger.
     pub ledger: u32,
-    /// The new limit; `None` keeps it. Rejected with `NoFloor` unless the account's rules [allow one](super::Flags::allows_limit).
+    /// The new limit; `None` keeps it. Rejected with `NoFloor` unless the account's rules [allow
+    /// one](super::Flags::allows_limit).
     pub overdraft_limit: Option<u128>,
     /// The new freeze; `None` keeps it.
     pub frozen: Option<Freeze>,
-    /// The new closing date; `None` keeps it. Rejected with `PeriodClosed` if it is earlier than the present one, and with
-    /// `Overflow` if it is in the future, or beyond the group's [`Fence`](super::Fence).
+    /// The new closing date; `None` keeps it. Rejected with `PeriodClosed` if it is earlier than the present one, and
+    /// with `Overflow` if it is in the future, or beyond the group's [`Fence`](super::Fence).
     pub closed_before: Option<Date>,
-    /// Whether the transaction also writes the account's [metadata](super::Key::of_account). No record has keys, so only this
-    /// shows such a change.
+    /// Whether the transaction also writes the account's [metadata](super::Key::of_account). No record has keys, so
+    /// only this shows such a change.
     pub metadata: bool,
-    /// Whether the account's floor and freeze let this transaction's debits pass. The transaction must not begin a hold against it.
+    /// Whether the account's floor and freeze let this transaction's debits pass. The transaction must not begin a hold
+    /// against it.
     pub forced: bool,
 }
 wire_struct!(Update { account, ledger, overdraft_limit, frozen, closed_before, metadata, forced });
@@ -95,7 +103,7 @@ impl Update {
         *self == Update { forced: true, ..Update::of(self.account, self.ledger) }
     }
 
-    /// Its transition, at an account with these terms.
+    /// The effect of this update on an account with these controls.
     pub fn applied_to(&self, before: Terms) -> Updated {
         let Update { account, ledger, metadata, forced, .. } = *self;
         let after = Terms {
@@ -115,16 +123,16 @@ impl Update {
     }
 }
 
-/// What an [`Update`] has done. Each one that commits leaves this, even if the terms stay the same.
+/// The effect of an [`Update`]. It is recorded for each one that commits, even if the controls stay the same.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Updated {
     /// The account.
     pub account: AccountId,
     /// Its ledger, which decides who may see the change.
     pub ledger: u32,
-    /// The terms before the transaction.
+    /// The controls before the transaction.
     pub before: Terms,
-    /// The terms after it.
+    /// The controls after it.
     pub after: Terms,
     /// See [`Update::metadata`].
     pub metadata: bool,

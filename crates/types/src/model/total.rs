@@ -5,8 +5,8 @@ use std::ops::{AddAssign, SubAssign};
 
 use crate::wire::codec::wire_struct;
 
-/// A sum of fewer than 2^64 amounts, in smallest units: `carries * 2^128 + low`. It wraps around, so the order of additions and
-/// subtractions does not matter.
+/// A sum of fewer than 2^64 amounts, in smallest units: `carries * 2^128 + low`. It wraps around, so the order of
+/// additions and subtractions does not matter.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Total {
     /// How often the sum has passed 2^128.

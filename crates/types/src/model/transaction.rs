@@ -5,8 +5,8 @@
 //! other way. Balance rules apply to the net effect on each account: an account can pass on money that it receives in
 //! the same transaction.
 //!
-//! A *named* transaction has its identity from its name alone, not from its first account. So all contents under one name meet
-//! in one log, and at most one of them commits.
+//! A *named* transaction has its identity from its name alone, not from its first account. So all contents under one
+//! name meet in one log, and at most one of them commits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +30,8 @@ use super::reply::Reply;
 use super::terms::{Freeze, Update};
 use super::transfer::{OPERATIONS_LIMIT, Transfer};
 
-/// The hash of derived ids is not cryptographic: with a crafted transaction id, two of them can be equal. That needs indexes that
-/// are at least this far apart.
+/// The hash of derived ids is not cryptographic: with a crafted transaction id, two of them can be equal. That needs
+/// indexes that are at least this far apart.
 const COLLISION_DISTANCE: usize = 64;
 
 /// Conditions and operations that count as one step of applying an entry.
@@ -52,7 +52,8 @@ pub const SMALL_TRANSACTIONS_LIMIT: usize = 512;
 /// Conditions and operations on accounts and keys in any shards. It takes effect atomically.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Transaction {
-    /// Chosen by the client; permanently unique per first account, or per shard of the first key. With a name: [its id](TxnName::id).
+    /// Chosen by the client; permanently unique per first account, or per shard of the first key. With a name: [its
+    /// id](TxnName::id).
     pub id: TransferId,
     /// Conditions, all of which must hold.
     pub conditions: Vec<Condition>,
@@ -129,7 +130,7 @@ fn bounded<T: Decode>(reader: &mut Reader<'_>, limit: usize) -> Result<Vec<T>, D
     if count > limit {
         return Err(DecodeError::TooMany(OPERATIONS_LIMIT));
     }
-    // Most have one element, and collecting would make room for four.
+    // Most have one element, and collecting would allocate for four.
     let mut items = Vec::with_capacity(count.min(reader.remaining()).min(16));
     for _ in 0..count {
         items.push(T::decode(reader)?);
@@ -143,8 +144,8 @@ impl Transaction {
         Transaction { id, conditions, operations, labels: Vec::new(), naming: None }
     }
 
-    /// Whether a full group delays it. The group still takes a transaction that only ends holds, reads, deletes keys, or
-    /// closes or updates accounts, and a freeze with its metadata. Nothing else may ride along with those.
+    /// Whether a group that is out of memory delays it. Such a group still accepts a transaction that only ends holds,
+    /// reads, deletes keys, or closes or updates accounts, and a freeze with its metadata.
     pub fn takes_memory(&self) -> bool {
         !self.operations.iter().all(stores_nothing) && !self.is_freeze()
     }
@@ -179,15 +180,16 @@ impl Transaction {
         Transaction { id: naming.name.id(), naming: Some(Box::new(naming)), ..self }
     }
 
-    /// A transaction that defines a ledger. It commits if the same definition exists, and is rejected with `ExistsDifferent` if
-    /// the name or the number has another one. Needs a manager of all ledgers. Use a new `id` for each try.
+    /// A transaction that defines a ledger. It commits if the same definition exists, and is rejected with
+    /// `ExistsDifferent` if the name or the number has another one. Needs a manager of all ledgers. Use a new `id` for
+    /// each try.
     pub fn define(id: TransferId, definition: LedgerDefinition) -> Transaction {
         let operations = definition.accounts().map(Operation::Create).to_vec();
         Transaction { labels: vec![Label::Ledger(definition)], ..Transaction::new(id, Vec::new(), operations) }
     }
 
-    /// A transaction on the reserved keys of a defined ledger. It begins with the ledger's definition, so its id belongs to the ledger,
-    /// and its user needs no right to any other key. That condition always holds.
+    /// A transaction on the reserved keys of a defined ledger. It begins with the ledger's definition, so its id
+    /// belongs to the ledger, and its user needs no right to any other key. That condition always holds.
     pub fn of_ledger(id: TransferId, ledger: u32, operations: Vec<Operation>) -> Transaction {
         let is_defined = Condition::PendingDebitsAtLeast(HeldIs { account: AccountId::of_ledger(ledger), amount: 0 });
         Transaction::new(id, vec![is_defined], operations)
@@ -218,9 +220,10 @@ impl Transaction {
         (0..).zip(&self.operations).filter(|(_, operation)| operation.is_recorded())
     }
 
-    /// The bytes that count towards [`RECORD_LIMIT`]. The record has these, the decision, and up to 5 bytes for each ledger.
+    /// The bytes that count towards [`RECORD_LIMIT`]. The record has these, the decision, and up to 5 bytes for each
+    /// ledger.
     pub fn record_bytes(&self) -> usize {
-        let operations: usize = self.recorded().map(|it| it.encoded_len()).sum();
+        let operations: usize = self.recorded().map(|operation| operation.encoded_len()).sum();
         operations + self.labels.encoded_len() + self.naming.encoded_len()
     }
 
@@ -274,7 +277,8 @@ impl Transaction {
         self.naming.is_some() || self.operations.iter().any(Operation::writes)
     }
 
-    /// Whether a grant has the roles, ledgers, keys, names and amounts that it names. Only the state knows the ledgers of accounts.
+    /// Whether a grant has the roles, ledgers, keys, names and amounts that it names. Only the state knows the ledgers
+    /// of accounts.
     pub fn is_within(&self, by: &Grant) -> bool {
         self.has_names_within(by)
             && self.operations.iter().all(|operation| {
@@ -293,12 +297,12 @@ impl Transaction {
             // The name of a ledger belongs to no ledger until it is defined.
             Label::Ledger(_) => by.has_in_all_ledgers(UserRole::Manager),
         };
-        let allows = |it: &Naming| by.may_decide(&it.name) && it.ledgers.iter().all(reads);
+        let allows = |naming: &Naming| by.may_decide(&naming.name) && naming.ledgers.iter().all(reads);
         self.naming.as_deref().is_none_or(allows) && self.labels.iter().all(allows_label)
     }
 
-    /// Whether it runs under its user's id across groups. Even a read gets an outcome there, so with an id of its choice, a
-    /// reader could use up that of a payment.
+    /// Whether it runs under its user's id across groups. Even a read gets an outcome there, so with an id of its
+    /// choice, a reader could use up that of a payment.
     pub fn keeps_id(&self, by: &Grant) -> bool {
         self.writes() || by.has_everywhere(UserRole::Poster)
     }
@@ -334,20 +338,22 @@ impl Transaction {
         self.steps() > 0 || self.operations.iter().any(copies)
     }
 
-    /// The memory that it takes once it is decoded, in bytes. It decides what may wait, so it is the same on every platform.
+    /// The memory that it takes once it is decoded, in bytes. It decides what may wait, so it is the same on every
+    /// platform.
     pub fn memory(&self) -> usize {
         self.encoded_len() + OPERATION_MEMORY * self.parts()
     }
 
-    /// Whether it may share a command across groups with others: no operation has a reply, and it takes less than 4 KiB of memory.
-    /// For example, a named payment with five legs does.
+    /// Whether it may share a command across groups with others: no operation has a reply, and it takes less than 4 KiB
+    /// of memory. For example, a named payment with five legs does.
     pub fn is_small(&self) -> bool {
         !self.operations.iter().any(Operation::has_reply) && self.memory() < SMALL_MEMORY
     }
 
-    /// Its rejection, if it would leave rows that mislead readers: with a date after [`Date::LAST`], or
-    /// with an id that it also derives. `txn` returns its identity. These are no [faults](Transaction::fault), because a restored
-    /// backup may have the outcome of such a transaction, and a retry must get it.
+    /// Rejects a transaction whose rows would mislead readers: one with a date after [`Date::LAST`], or with an
+    /// explicit id that equals one of its derived ids. `txn` returns its identity. These are not [validation
+    /// errors](Transaction::fault), because a restored backup may have the outcome of such a transaction, and a retry
+    /// must get it.
     pub fn misleading(&self, txn: impl FnOnce() -> TxnId, today: Date) -> Option<Rejection> {
         let is_too_late = |operation: &Operation| match operation {
             Operation::Transfer(transfer) => transfer.is_too_late(),
@@ -367,14 +373,16 @@ impl Transaction {
     pub fn takes_derived_id(&self, txn: impl FnOnce() -> TxnId) -> Option<usize> {
         let all = || self.operations.iter().enumerate();
         let own = || all().filter_map(|(index, operation)| Some((operation.named()?.id, index)));
-        let posts = |it: &Operation| matches!(it, Operation::Transfer(_) | Operation::Post(_)) && it.named().is_none();
-        // An ordinary payment pays for no hash.
+        let posts = |operation: &Operation| {
+            matches!(operation, Operation::Transfer(_) | Operation::Post(_)) && operation.named().is_none()
+        };
+        // Skip the hashing when no collision is possible, as in an ordinary payment.
         if (self.operations.len() <= COLLISION_DISTANCE && own().next().is_none()) || !self.operations.iter().any(posts)
         {
             return None;
         }
         let txn = txn();
-        let mut ids: BTreeMap<_, _> = own().into_iter().collect();
+        let mut ids: BTreeMap<_, _> = own().collect();
         all().filter(|(_, operation)| posts(operation)).find_map(|(index, _)| ids.insert(txn.posting(index), index))
     }
 
@@ -395,7 +403,10 @@ impl Transaction {
                 return Some(fault);
             }
         }
-        let holds = |it: &Operation| matches!(it, Operation::Pend(it) if forced.get(&it.transfer.debit) == Some(&true));
+        let holds = |operation: &Operation| match operation {
+            Operation::Pend(hold) => forced.get(&hold.transfer.debit) == Some(&true),
+            _ => false,
+        };
         self.operations.iter().any(holds).then_some("no new hold against an account whose debits are forced")
     }
 
@@ -416,7 +427,8 @@ impl Transaction {
             }
         }
         let Some(naming) = &self.naming else {
-            // Its id would belong to a shard's reserved account, which does not follow that name's home to another group.
+            // Its id would belong to a shard's reserved account, which does not follow that name's home to another
+            // group.
             let begins_at_home = matches!(self.subjects().next(), Some(Subject::Name(name)) if name.home().is_some());
             return begins_at_home.then_some("a name, if it begins with a condition on a name that says its home");
         };
@@ -432,10 +444,10 @@ impl Transaction {
     }
 
     /// An account whose number is derived from a name is only created with that name, in the ledger that is part of the
-    /// derivation (hazard H20). The accounts of a definition are only created together, and never opened (hazard H21).
+    /// derivation. The accounts of a definition are only created together, and never opened.
     fn fault_of_labels(&self) -> Option<&'static str> {
         let created: BTreeMap<_, _> =
-            self.creations().filter(|new| new.id.needs_label()).map(|new| (new.id, new)).into_iter().collect();
+            self.creations().filter(|new| new.id.needs_label()).map(|new| (new.id, new)).collect();
         let labels = if created.is_empty() { BTreeMap::new() } else { self.labels_by_account() };
         let fits = |new: &&NewAccount| labels.get(&new.id).is_some_and(|label| label.ledger() == new.ledger);
         if planted!(Bug::LabelUnchecked => false, else !created.values().all(fits)) {
@@ -443,13 +455,16 @@ impl Transaction {
         }
         let is_created = |wanted: &NewAccount| created.get(&wanted.id) == Some(&wanted);
         let is_whole = |label: &Label| match label {
-            Label::Ledger(it) => it.scale <= SCALE_LIMIT && it.accounts().iter().all(is_created),
+            Label::Ledger(ledger) => ledger.scale <= SCALE_LIMIT && ledger.accounts().iter().all(is_created),
             Label::Account { .. } => true,
         };
         if !self.labels.iter().all(is_whole) {
             return Some("a ledger's definition with a scale of at most 38, and the creation of both its accounts");
         }
-        let switches = |it: &Operation| matches!(it, Operation::Open(id) | Operation::Close(id) if id.is_definition());
+        let switches = |operation: &Operation| match operation {
+            Operation::Open(id) | Operation::Close(id) => id.is_definition(),
+            _ => false,
+        };
         self.operations.iter().any(switches).then_some("no opening or closing of an account that defines a ledger")
     }
 
@@ -479,7 +494,7 @@ impl Transaction {
                 Operation::Scan(Scan { from, to: Some(to), .. }) if from.part() != to.part() => {
                     return Some("a scan within the keys that share the part before the first `/`");
                 }
-                Operation::Pend(pend) if pend.transfer.id == TransferId(0) => {
+                Operation::Pend(hold) if hold.transfer.id == TransferId(0) => {
                     return Some("pending transfers with ids of their own");
                 }
                 Operation::Close(account)
@@ -492,6 +507,8 @@ impl Transaction {
                 _ => {}
             }
         }
+
+        // Sorting makes duplicates adjacent.
         swapped.sort_unstable();
         written.sort_unstable();
         ids.sort_unstable();
@@ -517,6 +534,8 @@ impl Transaction {
     fn is_named_as_its_only_operation(&self) -> bool {
         let alone = self.conditions.is_empty() && self.operations.len() == 1 && self.naming.is_none();
         let first = self.operations.first().filter(|_| alone);
-        first.is_some_and(|it| it.pending().is_some() && it.named().is_some_and(|named| named.id == self.id))
+        first.is_some_and(|operation| {
+            operation.pending().is_some() && operation.named().is_some_and(|named| named.id == self.id)
+        })
     }
 }

@@ -18,7 +18,8 @@ pub const BATCH_LIMIT: usize = 8190;
 /// A movement of money between two accounts of one ledger.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Transfer {
-    /// Permanently unique per debit account, among the ids that clients choose. A [derived one](TxnId::posting) may repeat.
+    /// Permanently unique per debit account, among the ids that clients choose. A [derived one](TxnId::posting) may
+    /// repeat.
     pub id: TransferId,
     /// The account to debit.
     pub debit: AccountId,
@@ -36,11 +37,13 @@ pub struct Transfer {
     pub user_data_64: u64,
     /// Arbitrary user data.
     pub user_data_32: u32,
-    /// The date on which it counts for the business, if that is not the date of its posting; 0 for none. Only importers may
-    /// set it, up to [`Date::LAST`]. Limits and running balances follow the order of posting.
+    /// The date on which it counts for the business, if that is not the date of its posting; 0 for none. Only importers
+    /// may set it, up to [`Date::LAST`]. Limits and running balances follow the order of posting.
     pub effective_at: Date,
 }
-wire_struct!(Transfer { id, debit, credit, amount, ledger, code, user_data_128, user_data_64, user_data_32; effective_at });
+wire_struct!(Transfer {
+    id, debit, credit, amount, ledger, code, user_data_128, user_data_64, user_data_32; effective_at
+});
 
 impl Transfer {
     /// A digest of the whole content. The same id with a different digest is an `id_conflict`.
@@ -83,8 +86,8 @@ pub struct Posted {
     pub transfer: Transfer,
     /// The accounts of the transfer that this group owns.
     pub sides: Sides,
-    /// The date of the posting. For a transfer between groups, this is the date of the decision, in both groups (hazard
-    /// A6), so dates do not always grow with the position.
+    /// The date of the posting. For a transfer between groups, this is the date of the decision, in both groups, so
+    /// dates do not always grow with the position.
     pub posted_at: Date,
     /// The transaction that posted it; `None` for a separate transfer.
     pub transaction: Option<TxnId>,
@@ -115,7 +118,7 @@ impl Sides {
         }
     }
 
-    /// Those of these sides of a transfer whose accounts satisfy `counts`.
+    /// Keeps only the sides whose accounts satisfy `counts`.
     pub fn among(self, transfer: &Transfer, counts: impl Fn(AccountId) -> bool) -> Option<Sides> {
         Sides::of(self != Sides::Credit && counts(transfer.debit), self != Sides::Debit && counts(transfer.credit))
     }
@@ -138,7 +141,8 @@ pub enum TransferResult {
     Unknown,
     /// No result yet: it waits for others. The result follows in another response to the same request.
     Waiting,
-    /// No result: the user may not do this. Nothing is recorded. An earlier attempt with other rights may have taken effect.
+    /// No result: the user may not do this. Nothing is recorded. An earlier attempt with other rights may have taken
+    /// effect.
     Denied,
 }
 
@@ -195,13 +199,14 @@ pub struct ItemResult {
 wire_struct!(ItemResult { index, result, replayed });
 
 impl TxnId {
-    /// The id under which the transaction posts its operation with this index, if that has no id of its own. It is the same in
-    /// all groups. It gets no outcome, so another transaction may use it, too, and cannot keep this one out (hazard B28).
+    /// The id under which the transaction posts its operation with this index, if that has no id of its own. It is the
+    /// same in all groups. It gets no outcome, so another transaction may use it, too, and cannot keep this one out.
     pub fn posting(self, index: usize) -> TransferId {
         TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&(self, index as u64))))
     }
 
-    /// The number of indexes for which this id is that of the transaction's [posting](TxnId::posting). It takes a thousand hashes.
+    /// The number of indexes for which this id is that of the transaction's [posting](TxnId::posting). It takes a
+    /// thousand hashes.
     pub fn derivations(self, id: TransferId) -> usize {
         (0..OPERATIONS_LIMIT).filter(|index| self.posting(*index) == id).count()
     }

@@ -8,8 +8,8 @@ use super::name::Label;
 use super::pending::PendingTransfer;
 use super::terms::Updated;
 
-/// A step in the life of an account or a pending transfer. With the opening accounts and the postings, these give the state of all
-/// accounts and pending transfers.
+/// A step in the life of an account or a pending transfer. With the opening accounts and the postings, these give the
+/// state of all accounts and pending transfers.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Transition {
     /// An account was created, with its label if it has one.

@@ -1,19 +1,22 @@
 //! The cluster's access list: how it gets from the placement group's log to every node.
 //!
-//! The list is the text of an `access.toml` with a version. A node's cluster map has the version of the last list that the node has
-//! stored, so versions spread like other facts. But a peer's version never enters the map: it only makes the node ask for the list.
+//! The list is the text of an `access.toml` with a version. A node's cluster map has the version of the last list that
+//! the node has stored, so versions spread like other facts. But a peer's version never enters the map: it only makes
+//! the node ask for the list.
 //!
 //! The founders store the first list when the cluster is created, so no node ever admits users by a file of its own.
 //!
-//! | a node takes a list | because |
-//! |---|---|
-//! | only from its own replica, or a full voter of the open placement group | any node can claim to have one (hazard D19) |
-//! | only if that group has logged it | a voter may still hold the list of a replaced group (hazard D21) |
-//! | only if it is newer than the node's own, and as new as its map says | a lagging voter would revive a token (hazard D20) |
+//! A node accepts a list only under these conditions:
 //!
-//! A node that knows of a newer list, and cannot get it, is [outdated](AccessLag::Outdated) and must serve no users. Any member's
-//! word suffices for that, unless a majority of the voters contradicts it. So while they respond, only a voter can stop a
-//! node with a lie, and only until it is revoked.
+//! - It comes from the node's own replica, or from a full voter of the open placement group. Any other node could forge
+//!   one.
+//! - That group has logged it. A voter may still hold the list of a replaced group.
+//! - It is newer than the node's own, and as new as its map says. Otherwise a lagging voter would revive a revoked
+//!   token.
+//!
+//! A node that knows of a newer list, and cannot get it, is [outdated](AccessLag::Outdated) and must serve no users.
+//! Any member's claim suffices for that, unless a majority of the voters contradicts it. So while they respond, only a
+//! voter can stop a node with a false claim, and only until it is revoked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -54,7 +57,8 @@ impl AccessVersion {
         planted!(Bug::AccessNumbersCompared => false, else self.group != other.group) || self.number > other.number
     }
 
-    /// Sorts lists by age, because successors get rising ids. Any node can claim a high rank, so it never decides which list to take.
+    /// Sorts lists by age, because successors get rising ids. Any node can claim a high rank, so it never decides which
+    /// list to take.
     pub fn rank(self) -> (GroupId, u64) {
         (self.group, self.number)
     }
@@ -104,7 +108,7 @@ impl fmt::Debug for AccessList {
 pub enum AccessLag {
     /// The cluster has a list, and the node has none, so it admits no users.
     Missing,
-    /// This node has this newer list.
+    /// The given peer has the given newer list.
     Behind(NodeId, AccessVersion),
     /// The same, and fetching it has failed. It may revoke any user, so the node serves none.
     Outdated(NodeId, AccessVersion),
@@ -113,10 +117,10 @@ pub enum AccessLag {
 }
 
 impl ClusterMap {
-    /// The full voters of the open placement group, who alone are believed about the access list.
+    /// The full voters of the open placement group, which are the only trusted sources of the access list.
     pub fn access_sources(&self) -> Vec<NodeId> {
         let full = |fact: &GroupFact| {
-            fact.voters.iter().copied().filter(|it| !fact.witnesses.contains(it)).collect::<Vec<_>>()
+            fact.voters.iter().copied().filter(|node| !fact.witnesses.contains(node)).collect::<Vec<_>>()
         };
         self.placement_group().map(full).unwrap_or_default()
     }
@@ -127,7 +131,8 @@ impl ClusterMap {
             && held.is_none_or(|held| version.replaces(held))
     }
 
-    /// The same, or the list is of a group that the node does not know, as if it had missed a `cluster placement reset`.
+    /// The same, or the list is of a group that the node does not know, as if it had missed a
+    /// `cluster placement reset`.
     fn may_prefer(&self, version: AccessVersion, held: Option<AccessVersion>) -> bool {
         self.prefers(version, held) || self.group(version.group).is_none_or(|fact| fact.stage == GroupStage::Reserved)
     }
@@ -148,7 +153,8 @@ struct Claim {
     silence: u32,
 }
 
-/// The part of a [keeper](super::keeper::Keeper) that decides about the access list. Each `map` is the keeper's draft.
+/// The part of [`Keeper`](super::keeper::Keeper) that keeps the access list up to date. Each `map` parameter is its
+/// draft.
 #[derive(Clone, Debug, Default)]
 pub struct AccessKeeper {
     node: NodeId,
@@ -159,9 +165,9 @@ pub struct AccessKeeper {
     claim: Option<Claim>,
     // The last claim of a later list than `held`, also of a replaced group, whose lists the node can no longer take.
     missed: Option<Claim>,
-    // Whether hearsay has caused a request in this round.
+    // Whether an unverified claim has caused a request in this round.
     has_asked: bool,
-    // The voters that have told this process their versions.
+    // The voters that have reported their versions to this process.
     heard: BTreeSet<NodeId>,
     // Those that have named no newer list in this round.
     heard_lately: BTreeSet<NodeId>,
@@ -181,7 +187,7 @@ impl AccessKeeper {
         self.held.as_ref()
     }
 
-    /// Whether the node knows that the cluster has a list. Hearsay does not count.
+    /// Whether the node knows that the cluster has a list. Unverified claims do not count.
     pub fn knows_of_list(&self, map: &ClusterMap) -> bool {
         let is_certain = |claim: Claim| claim.from == self.node || map.access_sources().contains(&claim.from);
         self.held.is_some() || map.access.is_some() || self.claim.is_some_and(is_certain)
@@ -195,10 +201,10 @@ impl AccessKeeper {
         }
         let claim = self.claim.filter(|claim| map.may_prefer(claim.version, held));
         let successor =
-            map.placement_group().map(|open| open.group).filter(|it| held.is_some_and(|of| of.group != *it));
+            map.placement_group().map(|open| open.group).filter(|group| held.is_some_and(|of| of.group != *group));
         let Some(claim) = claim else { return successor.map(AccessLag::Orphaned) };
-        let patience = if self.taken == held { FETCH_ROUNDS } else { STORE_ROUNDS };
-        if self.rounds_behind >= patience {
+        let allowed_rounds = if self.taken == held { FETCH_ROUNDS } else { STORE_ROUNDS };
+        if self.rounds_behind >= allowed_rounds {
             Some(AccessLag::Outdated(claim.from, claim.version))
         } else {
             Some(AccessLag::Behind(claim.from, claim.version))
@@ -210,8 +216,8 @@ impl AccessKeeper {
         self.rounds_behind > 0 && matches!(self.lag(map), Some(AccessLag::Outdated(..)))
     }
 
-    /// A peer that has lately named a list of a replaced placement group that is later than this node's, with that version. The
-    /// node must not judge who may give the successor its first list, because that list may revoke an admin (hazard D21).
+    /// A peer that has recently claimed a newer list of a replaced placement group, with that version. This node must
+    /// then not decide who may give the successor its first list, because the list that it missed may revoke an admin.
     pub fn missed(&self, map: &ClusterMap) -> Option<(NodeId, AccessVersion)> {
         let open = map.placement_group()?.group;
         let is_seeded = self.version().is_some_and(|held| held.group == open);
@@ -226,8 +232,8 @@ impl AccessKeeper {
         self.version().is_none_or(|held| held.rank() < version.rank())
     }
 
-    /// Whether a starting node need not wait longer for the newest list: a majority of the voters has none that is newer. A node
-    /// that knows of no list does not wait for voters that it cannot reach.
+    /// Whether a starting node need not wait longer for the newest list: a majority of the voters has none that is
+    /// newer. A node that knows of no list does not wait for voters that it cannot reach.
     pub fn is_settled(&self, map: &ClusterMap, is_up: impl Fn(NodeId) -> bool) -> bool {
         let sources = map.access_sources();
         let is_heard = |node: &NodeId| *node == self.node || self.heard.contains(node);
@@ -255,7 +261,7 @@ impl AccessKeeper {
         self.others(map)
     }
 
-    /// Takes in the version in a peer's map, or in a part of it. Returns the peers to ask.
+    /// Merges the version in a peer's map, or in a part of it. Returns the peers to ask.
     pub(super) fn on_facts(
         &mut self,
         map: &ClusterMap,
@@ -280,12 +286,16 @@ impl AccessKeeper {
             return Vec::new();
         }
         self.note(map, from, version);
-        match is_source {
-            _ if !map.prefers(version, self.taken) => Vec::new(),
-            true => vec![from],
-            false if std::mem::replace(&mut self.has_asked, true) => Vec::new(),
-            false => self.others(map),
+        if !map.prefers(version, self.taken) {
+            return Vec::new();
         }
+        if is_source {
+            return vec![from];
+        }
+
+        // The peer is not trusted with the list, so ask the voters, at most once a round.
+        let has_asked = std::mem::replace(&mut self.has_asked, true);
+        if has_asked { Vec::new() } else { self.others(map) }
     }
 
     /// Whether to store a list from a peer, or from the node's own replica.
@@ -346,6 +356,7 @@ impl AccessKeeper {
         if self.has_asked { self.others(map) } else { Vec::new() }
     }
 
+    /// Records a claim, unless an open one from a trusted source already covers it.
     fn note(&mut self, map: &ClusterMap, from: NodeId, version: AccessVersion) {
         let is_certain = |node| node == self.node || map.access_sources().contains(&node);
         let stays = |claim: Claim| {

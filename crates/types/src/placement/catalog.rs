@@ -1,8 +1,9 @@
 //! The catalog: the replicated state of the placement group, and the commands that change it.
 //!
-//! It holds settings, marks of nodes, the [access list](super::access), [configurations](super::configuration) and [events](super::event), each within a limit.
-//! It also schedules the events: those on different groups run together, the others in the order of submission, and a repair
-//! makes all other events wait. Every other group has an empty catalog.
+//! It holds settings, marks of nodes, the [access list](super::access), [configurations](super::configuration) and
+//! [events](super::event), each within a limit. It also schedules the events: those on different groups run together,
+//! the others in the order of submission, and a repair makes all other events wait. Every other group has an empty
+//! catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -144,7 +145,9 @@ pub enum CatalogRow {
     /// The access list.
     Access(Arc<AccessList>),
 }
-wire_enum!(CatalogRow { 1 => Policy, 2 => Mark, 3 => Rest, 4 => Configuration, 5 => Event, 6 => LeaderMove, 7 => Access });
+wire_enum!(CatalogRow {
+    1 => Policy, 2 => Mark, 3 => Rest, 4 => Configuration, 5 => Event, 6 => LeaderMove, 7 => Access,
+});
 
 /// The replicated state of the placement group. Clones share the large parts.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -208,8 +211,8 @@ impl Catalog {
     fn replace_access(&mut self, list: Arc<AccessList>) -> CatalogResult {
         let last = self.access.as_ref().map_or(0, |last| last.version.number);
         let number = list.version.number;
-        // Of two changes to one list, the second fails here. A gap is allowed: if the group has lost entries, the nodes hold a later
-        // list than this catalog, and the leader's gateway only passes on a change to that one.
+        // Of two changes to one list, the second fails here. A gap is allowed: if the group has lost entries, the nodes
+        // hold a later list than this catalog, and the leader's gateway only passes on a change to that one.
         if !list.is_sound() || number <= last {
             return INVALID;
         }
@@ -228,7 +231,9 @@ impl Catalog {
                 DONE
             }
             CatalogOrder::Set(values) => {
-                values.into_iter().for_each(|(name, value)| _ = self.policy.set(name, value));
+                for (name, value) in values {
+                    self.policy.set(name, value);
+                }
                 DONE
             }
             CatalogOrder::Mark(marks) => {
@@ -246,7 +251,8 @@ impl Catalog {
         }
     }
 
-    /// Whether the placer may submit an event of its own. It has decided by an earlier state, and by its own clock.
+    /// Whether the placer may submit an event of its own. This is checked again here, because the placer decided on an
+    /// earlier state, and by its own clock.
     fn allows(&self, request: &EventRequest, date: Date) -> bool {
         let has_rested = |goal: &Goal| {
             let Goal::Move(goal) = goal else { return true };
@@ -268,6 +274,8 @@ impl Catalog {
         if let Some(known) = self.open().chain(self.ended()).find(|event| event.request.id == request.id) {
             return CatalogResult::Repeated(known.number);
         }
+
+        // A request with a new id still repeats an open event that has all its goals, or its kind and subject.
         let wanted: BTreeSet<Vec<u8>> = request.goals.iter().map(key).collect();
         let alive = || self.open().filter(|event| event.state != EventState::Cancelling);
         let overlaps: Vec<(&Arc<Event>, usize)> = alive().map(|event| (event, shared(event, &wanted))).collect();
@@ -281,6 +289,8 @@ impl Catalog {
         let same = overlaps.iter().find(is_same).map(|(event, _)| event.number);
         let paced = overlaps.iter().filter(|(_, shared)| *shared > 0).map(|(event, _)| event.number);
         let paced: Vec<u64> = paced.chain(same).collect();
+
+        // Repairs get twice the limit, so that other events cannot keep them out.
         let limit = OPEN_EVENTS_LIMIT * if request.kind == EventKind::Replace { 2 } else { 1 };
         let bytes = self.open().map(|event| &event.request).chain([&request]).map(Encode::encoded_len).sum::<usize>();
         if same.is_none() && (self.open.len() >= limit || bytes > OPEN_BYTES) {
@@ -296,7 +306,7 @@ impl Catalog {
             self.control(number, EventState::Running, date);
             return CatalogResult::Repeated(number);
         }
-        // Also if the transfer fails, so that balancing goes on to the shards.
+        // Start the leader's cooldown now: if the transfer fails, balancing then tries the shards instead.
         for goal in request.goals.iter() {
             if let Goal::Leader((group, _)) = goal {
                 self.keep_leader(*group, date);
@@ -399,8 +409,8 @@ impl Catalog {
         self.seal(event);
     }
 
-    /// Lets the shards of skipped moves rest as if they had moved. Otherwise balancing would copy them again in every period,
-    /// even after an operator has cancelled that (hazard P8).
+    /// Starts a cooldown for the shards of skipped moves, as if they had moved. Otherwise balancing would copy them
+    /// again in every period, even after an operator has cancelled that.
     fn rest_skipped(&mut self, event: &Event) {
         for (goal, _) in event.goals().filter(|(_, step)| step.stage.skip().is_some()) {
             if let Goal::Move(goal) = goal
@@ -424,6 +434,8 @@ impl Catalog {
         let active = self.open().filter(|event| matches!(event.state, EventState::Waiting | EventState::Running));
         let (repairs, others): (Vec<_>, Vec<_>) = active.partition(|event| event.request.kind == EventKind::Replace);
         let repair = repairs.first().map(|event| event.number);
+
+        // An event waits for the first repair, or else for the latest earlier event that uses one of its groups.
         let mut users = BTreeMap::<GroupId, u64>::new();
         let mut changes = Vec::new();
         for event in repairs.into_iter().chain(others) {
@@ -442,9 +454,14 @@ impl Catalog {
         {
             // By the time of their end, so that the submitter of a long event still finds it.
             let newest = self.ended.keys().next_back().copied();
-            let oldest =
-                self.ended().filter(|it| Some(it.number) != newest).min_by_key(|it| it.changed).map(|it| it.number);
-            let Some(bytes) = oldest.and_then(|number| self.ended.remove(&number)).map(|it| to_vec(&it)) else { break };
+            let oldest = self
+                .ended()
+                .filter(|event| Some(event.number) != newest)
+                .min_by_key(|event| event.changed)
+                .map(|event| event.number);
+            let Some(bytes) = oldest.and_then(|number| self.ended.remove(&number)).map(|event| to_vec(&event)) else {
+                break;
+            };
             self.sealed = (self.sealed.0 - bytes.len(), self.sealed.1.wrapping_sub(xxh3_128(&bytes)));
         }
     }
@@ -499,10 +516,10 @@ impl Catalog {
                     && event.steps.iter().all(|step| step.stage.is_sound())
                     && self.event(event.number).is_none()
                     && self.open.len() + self.ended.len() < EVENTS_LIMIT;
-                match event.state.has_ended() {
-                    _ if !is_sound => {}
-                    true => self.seal(event),
-                    false => _ = self.open.insert(event.number, event),
+                if is_sound && event.state.has_ended() {
+                    self.seal(event);
+                } else if is_sound {
+                    self.open.insert(event.number, event);
                 }
                 is_sound
             }

@@ -1,11 +1,11 @@
 //! The cluster map: one node's view of the nodes, groups and shard owners.
 //!
-//! Each fact has one source and a version that only grows: a node's address comes from the node, a group's members from the
-//! group's log, a shard's owner from the logs of its owners. Two maps are merged fact by fact, so none overrules another as a
-//! whole (hazard G42). No vote and no applied entry depends on a map.
+//! Each fact has one source and a version that only grows: a node's address comes from the node, a group's members from
+//! the group's log, a shard's owner from the logs of its owners. Two maps are merged fact by fact, so none overrules
+//! another as a whole. No vote and no applied entry depends on a map.
 //!
-//! A node creates and deletes replicas only because its map says so ([`ClusterMap::duties`]), after the map is on its disk.
-//! So a map never falls behind what its node has done, and a crash at any step only repeats the step.
+//! A node creates and deletes replicas only because its map says so ([`ClusterMap::duties`]), after the map is on its
+//! disk. So a map never falls behind what its node has done, and a crash at any step only repeats the step.
 //! [`trust`](super::trust) decides which facts of its peers get into that map.
 
 use super::access::AccessVersion;
@@ -32,7 +32,8 @@ pub const ZONE_LIMIT: usize = 64;
 
 /// Whether a text can name a zone: 1 to [`ZONE_LIMIT`] letters, digits, `-`, `_` and `.`.
 pub fn is_zone_name(name: &str) -> bool {
-    (1..=ZONE_LIMIT).contains(&name.len()) && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it))
+    (1..=ZONE_LIMIT).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
 /// What is known about a node.
@@ -42,7 +43,7 @@ pub struct NodeFact {
     pub node: NodeId,
     /// Whether it has left the cluster for good. Its id is never used again.
     pub is_removed: bool,
-    /// 0 at the founding, 1 when it joins; the node raises it whenever it starts.
+    /// 0 for a founder, 1 for a node that has joined. The node raises it whenever it starts.
     pub version: u64,
     /// Host and port.
     pub address: String,
@@ -58,7 +59,8 @@ wire_struct!(NodeFact { node, is_removed, version, address, joined_with, zone })
 pub enum GroupKind {
     /// It may own shards.
     Data,
-    /// It runs the placement service, and never owns a shard. A cluster is founded with g0; a successor has another id.
+    /// It runs the placement service, and never owns a shard. A cluster is bootstrapped with g0; a successor has
+    /// another id.
     Placement,
 }
 wire_tags!(GroupKind { 1 => Data, 2 => Placement });
@@ -68,7 +70,7 @@ wire_tags!(GroupKind { 1 => Data, 2 => Placement });
 pub enum GroupStage {
     /// An operator has asked for its id. It has no replicas yet.
     Reserved,
-    /// It works.
+    /// It is in service.
     Open,
     /// It has given everything away and ended. Its id is never used again.
     Closed,
@@ -98,7 +100,7 @@ pub struct GroupFact {
     pub retired: Vec<NodeId>,
     /// What it is for.
     pub kind: GroupKind,
-    /// [`Members::level`]; until the group has chosen its first entry, the level at which it shall begin.
+    /// [`Members::level`]; until the group has chosen its first entry, the version at which it shall begin.
     pub level: u8,
 }
 wire_struct!(GroupFact {
@@ -116,36 +118,30 @@ wire_struct!(GroupFact {
 });
 
 impl GroupFact {
-    /// The order to found a data group. `witnesses` are among the `founders`.
+    /// The initial fact of a data group, which is also the order to bootstrap it. `witnesses` are among the `founders`.
     pub fn founding(group: GroupId, founders: Vec<NodeId>, witnesses: Vec<NodeId>) -> GroupFact {
-        let stage = GroupStage::Open;
-        let version = ReplicaId(0);
-        let voters = founders.clone();
-        let joining = Vec::new();
-        let read_only = Vec::new();
-        let retired = Vec::new();
-        let kind = GroupKind::Data;
         GroupFact {
             group,
-            stage,
-            version,
+            stage: GroupStage::Open,
+            version: ReplicaId(0),
+            voters: founders.clone(),
             founders,
-            voters,
-            joining,
+            joining: Vec::new(),
             witnesses,
-            read_only,
-            retired,
-            kind,
+            read_only: Vec::new(),
+            retired: Vec::new(),
+            kind: GroupKind::Data,
             level: FORMAT,
         }
     }
 
-    /// The order to found a placement group.
+    /// The same for a placement group.
     pub fn founding_placement(group: GroupId, founders: Vec<NodeId>) -> GroupFact {
         GroupFact { kind: GroupKind::Placement, ..GroupFact::founding(group, founders, Vec::new()) }
     }
 
-    /// An open data group with these members. A log does not know its group's kind, so [`ClusterMap::with_kind`] corrects it.
+    /// An open data group with these members. A log does not know its group's kind, so [`ClusterMap::with_kind`]
+    /// corrects it.
     pub fn of(group: GroupId, founders: Vec<NodeId>, members: &Members) -> GroupFact {
         GroupFact {
             group,
@@ -167,7 +163,8 @@ impl GroupFact {
         self.kind == GroupKind::Data
     }
 
-    /// Whether the group is not known to have begun, so that replicas with empty logs may found it (hazard G35).
+    /// Whether replicas with empty logs may bootstrap the group. Once it is known to have begun, that would start a
+    /// second group under the same id.
     pub fn may_found(&self) -> bool {
         self.version == ReplicaId(0)
     }
@@ -194,10 +191,10 @@ impl GroupFact {
 
     /// Whether the group needs the replica that a node has.
     pub(super) fn needs(&self, node: NodeId, replica: Incarnation) -> bool {
-        // The node was away while it was removed, and then added as the other kind. Or it has created the replica from an older map,
-        // such as the one in its configuration. No leader admits such a replica.
-        let has_seat = self.voters.contains(&node) || self.joining.contains(&node);
-        let is_wrong_kind = has_seat && self.witnesses.contains(&node) != replica.is_witness()
+        // The node was away while it was removed, and then added as the other kind. Or it has created the replica from
+        // an older map, such as the one in its configuration. No leader admits such a replica.
+        let is_voter = self.voters.contains(&node) || self.joining.contains(&node);
+        let is_wrong_kind = is_voter && self.witnesses.contains(&node) != replica.is_witness()
             || self.read_only.contains(&node) && replica.is_witness();
         self.stage != GroupStage::Closed && (self.may_found() || self.has(node) && !is_wrong_kind)
     }
@@ -225,8 +222,8 @@ pub struct ClusterMap {
     pub groups: Vec<GroupFact>,
     /// The owners of the shards that have moved, sorted.
     pub owners: Vec<Ownership>,
-    /// The last [access list](super::access) that the node has stored, or that the cluster had when it was formatted. It is never
-    /// merged from another map.
+    /// The last [access list](super::access) that the node has stored, or that the cluster had when it was formatted.
+    /// It is never merged from another map.
     pub access: Option<AccessVersion>,
 }
 wire_struct!(ClusterMap { nodes, groups, owners; access });
@@ -236,7 +233,7 @@ wire_struct!(ClusterMap { nodes, groups, owners; access });
 pub struct Merged {
     /// Whether the map has changed.
     pub is_new: bool,
-    /// Descriptions of facts that were refused, because they concern another node or group of the same name (hazard G43).
+    /// Descriptions of facts that were refused, because they concern another node or group of the same name.
     pub conflicts: Vec<String>,
 }
 
@@ -261,10 +258,10 @@ pub enum ClusterOrder {
     Join((NodeId, String, DirectoryId)),
     /// Remove a node that no group names.
     RemoveNode(NodeId),
-    /// Reserve a group's id for the founders in this [founding order](GroupFact::founding). A node agrees to only one, so at
-    /// most one order gets a majority of the nodes (hazard G43).
+    /// Reserve a group's id for the founders in this [bootstrap order](GroupFact::founding). A node agrees to only one,
+    /// so at most one order gets a majority of the nodes.
     ReserveGroup(GroupFact),
-    /// Found a group whose id a majority of the nodes has reserved.
+    /// Bootstrap a group whose id a majority of the nodes has reserved.
     FoundGroup(GroupFact),
     /// Merge the map of another node, for which the operator vouches.
     AdoptMap(ClusterMap),
@@ -282,12 +279,12 @@ pub enum ClusterResult {
     Done(Nothing),
     /// Another node or group has or had this id.
     IdTaken(Nothing),
-    /// This node has the address.
+    /// The given node already has that address.
     AddressTaken(NodeId),
     /// This node is unknown, or removed.
     NoSuchNode(NodeId),
-    /// This group still names the node; or, to be abandoned, it has begun or owns a shard; or it is the placement group, and
-    /// must be closed before a successor is founded.
+    /// This group still names the node; or, to be abandoned, it has begun or owns a shard; or it is the placement
+    /// group, and must be closed before a successor is bootstrapped.
     InUse(GroupId),
     /// The order makes no sense, or the cluster would exceed a limit.
     Invalid(Nothing),
@@ -322,12 +319,15 @@ impl ClusterMap {
             && self.groups.len() <= GROUPS_LIMIT
             && self.nodes.iter().all(|fact| fact.address.len() <= ADDRESS_LIMIT)
             && self.nodes.iter().filter_map(|fact| fact.zone.as_ref()).all(|zone| is_zone_name(zone))
-            && self.owners.iter().all(|it| usize::from(it.shard.0) < SHARDS_LIMIT);
-        match (is_sorted, is_bounded, self.groups.iter().all(GroupFact::is_sound)) {
-            (false, ..) => Err("its facts are not sorted, or occur twice"),
-            (_, false, _) => Err("it exceeds a limit"),
-            (.., false) => Err("a group has impossible members"),
-            _ => Ok(()),
+            && self.owners.iter().all(|owner| usize::from(owner.shard.0) < SHARDS_LIMIT);
+        if !is_sorted {
+            Err("its facts are not sorted, or occur twice")
+        } else if !is_bounded {
+            Err("it exceeds a limit")
+        } else if !self.groups.iter().all(GroupFact::is_sound) {
+            Err("a group has impossible members")
+        } else {
+            Ok(())
         }
     }
 
@@ -346,7 +346,7 @@ impl ClusterMap {
         self.nodes.iter().filter(|fact| !fact.is_removed)
     }
 
-    /// The groups that work, including the placement group.
+    /// The groups in service, including the placement group.
     pub fn open_groups(&self) -> impl Iterator<Item = &GroupFact> {
         self.groups.iter().filter(|fact| fact.stage == GroupStage::Open)
     }
@@ -356,12 +356,13 @@ impl ClusterMap {
         self.open_groups().filter(|fact| fact.is_data())
     }
 
-    /// The open placement group; `None` between the loss of one and the founding of its successor.
+    /// The open placement group; `None` between the loss of one and the bootstrap of its successor.
     pub fn placement_group(&self) -> Option<&GroupFact> {
         self.open_groups().filter(|fact| !fact.is_data()).last()
     }
 
-    /// The open groups that have a replica on one of these nodes, or are about to get one. The placement group comes last.
+    /// The open groups that have a replica on one of these nodes, or are about to get one. The placement group comes
+    /// last.
     pub fn groups_on<'a>(&'a self, nodes: &'a [NodeId]) -> impl Iterator<Item = &'a GroupFact> {
         self.data_groups().chain(self.placement_group()).filter(|fact| fact.nodes().any(|node| nodes.contains(&node)))
     }
@@ -381,13 +382,14 @@ impl ClusterMap {
         self.node(node)?.zone.as_deref()
     }
 
-    /// Whether a node may have a replica of this group, given those of the other groups. The placement group does not count.
+    /// Whether a node may have a replica of this group, given those of the other groups. The placement group does not
+    /// count.
     pub fn has_room(&self, node: NodeId, group: GroupId) -> bool {
         let hosted = self.data_groups().filter(|fact| fact.group != group && fact.has(node));
         self.is_placement(group) || hosted.count() < GROUPS_PER_NODE_LIMIT
     }
 
-    /// Takes in the newer facts of a [valid](Self::check) map.
+    /// Merges the newer facts of a [valid](Self::check) map.
     pub fn merge(&mut self, other: &ClusterMap) -> Merged {
         let mut merged = Merged::default();
         for fact in other.nodes.iter() {
@@ -419,14 +421,14 @@ impl ClusterMap {
         }
     }
 
-    /// Takes in a fact from a replica of the group.
+    /// Merges a fact from a replica of the group.
     pub fn learn_group(&mut self, fact: &GroupFact) -> Merged {
         let mut merged = Merged::default();
         self.merge_group(fact, &mut merged);
         merged
     }
 
-    /// Takes in the owners with a greater term than this map knows. Returns whether there were any.
+    /// Merges the owners with a greater generation than this map knows. Returns whether there were any.
     pub fn learn_owners(&mut self, owners: impl IntoIterator<Item = Ownership>) -> bool {
         let mut is_new = false;
         for owner in owners {
@@ -480,10 +482,11 @@ impl ClusterMap {
         merged.is_new = true;
     }
 
-    /// Records a node's own address when it starts, and its zone unless that is `None`. Returns whether the map knows the node.
+    /// Records a node's own address when it starts, and its zone unless that is `None`. Returns whether the map knows
+    /// the node.
     ///
-    /// The version is at least the date, because the cluster may know a later address than this map does: the directory may be
-    /// from a backup, or a copy of it may have run elsewhere.
+    /// The version is at least the date, because the cluster may know a later address than this map does: the directory
+    /// may be from a backup, or a copy of it may have run elsewhere.
     pub fn assert_address(&mut self, node: NodeId, address: &str, zone: Option<&str>, now: Date) -> bool {
         let Some(fact) = self.nodes.iter_mut().find(|fact| fact.node == node) else { return false };
         fact.version = fact.version.saturating_add(1).max(now.0);
@@ -494,7 +497,7 @@ impl ClusterMap {
 
     /// Carries out an operator's order, or changes nothing. Every order may be repeated.
     pub fn order(&mut self, order: ClusterOrder) -> ClusterResult {
-        let judged = match order {
+        let result = match order {
             ClusterOrder::Join((node, address, directory)) => self.join(node, address, directory),
             ClusterOrder::RemoveNode(node) => self.remove(node),
             ClusterOrder::ReserveGroup(fact) => self.found(fact, GroupStage::Reserved),
@@ -504,7 +507,7 @@ impl ClusterMap {
             }
             ClusterOrder::AbandonGroup(group) => self.abandon(group),
         };
-        judged.err().unwrap_or(ClusterResult::Done(Nothing {}))
+        result.err().unwrap_or(ClusterResult::Done(Nothing {}))
     }
 
     fn join(&mut self, node: NodeId, address: String, directory: DirectoryId) -> Result<(), ClusterResult> {
@@ -547,11 +550,11 @@ impl ClusterMap {
     fn found(&mut self, fact: GroupFact, stage: GroupStage) -> Result<(), ClusterResult> {
         let order = GroupFact::founding(fact.group, fact.founders.clone(), fact.witnesses.clone());
         let is_order = fact == GroupFact { kind: fact.kind, level: fact.level, ..order };
-        let has_room = (self.groups.len() < GROUPS_LIMIT || self.group(fact.group).is_some())
+        let has_capacity = (self.groups.len() < GROUPS_LIMIT || self.group(fact.group).is_some())
             && (!fact.is_data()
                 || fact.founders.iter().take(REPLICAS_LIMIT).all(|node| self.has_room(*node, fact.group)));
         let is_sound = fact.is_sound() && Members::may_have(fact.voters.len(), fact.witnesses.len());
-        if !is_order || !is_sound || !has_room || fact.group == GroupId(0) {
+        if !is_order || !is_sound || !has_capacity || fact.group == GroupId(0) {
             return Err(ClusterResult::Invalid(Nothing {}));
         }
         if let Some(node) = fact.founders.iter().find(|node| self.node(**node).is_none_or(|known| known.is_removed)) {
@@ -574,14 +577,14 @@ impl ClusterMap {
         Ok(())
     }
 
-    /// The format level at which a new group begins: the lowest of the open groups.
+    /// The format version at which a new group begins: the lowest of the open groups.
     pub fn founding_level(&self) -> u8 {
         self.open_groups().map(|open| open.level).min().unwrap_or(FORMAT)
     }
 
-    /// What a node with the replicas `hosted` has to do, in order.
+    /// The actions, in order, that make the replicas `hosted` of a node match this map.
     pub fn duties(&self, node: NodeId, hosted: impl IntoIterator<Item = (GroupId, Incarnation)>) -> Vec<Duty> {
-        // Only knowledge deletes a replica, never the lack of it.
+        // A replica is only deleted because of a fact about its group, never because the group is unknown.
         let is_needed = |(group, replica): &(GroupId, Incarnation)| {
             self.group(*group).is_none_or(|fact| fact.needs(node, *replica))
         };
@@ -711,7 +714,8 @@ mod tests {
         let mut one = founded();
         let mut two = founded();
         assert_eq!(
-            [join(6, "a:6", 1), join(6, "a:6", 1), join(6, "b:6", 2), join(5, "b:5", 2)].map(|it| one.order(it)),
+            [join(6, "a:6", 1), join(6, "a:6", 1), join(6, "b:6", 2), join(5, "b:5", 2)]
+                .map(|request| one.order(request)),
             [DONE, DONE, TAKEN, TAKEN]
         );
         assert_eq!(one.order(join(7, "a:6", 3)), ClusterResult::AddressTaken(NodeId(6)));
@@ -719,7 +723,10 @@ mod tests {
         let merged = one.merge(&two);
         assert_eq!((merged.is_new, merged.conflicts.len()), (false, 1));
         assert_eq!(one.order(ClusterOrder::RemoveNode(NodeId(3))), ClusterResult::InUse(G1));
-        assert_eq!([ClusterOrder::RemoveNode(NodeId(6)), join(6, "a:6", 1)].map(|it| one.order(it)), [DONE, TAKEN]);
+        assert_eq!(
+            [ClusterOrder::RemoveNode(NodeId(6)), join(6, "a:6", 1)].map(|request| one.order(request)),
+            [DONE, TAKEN]
+        );
         assert_eq!(two.merge(&one), Merged { is_new: true, conflicts: Vec::new() });
     }
 
@@ -730,14 +737,14 @@ mod tests {
         let first = order(2, &[4]);
         let second = order(2, &[5]);
         assert_eq!(
-            [first.clone(), first.clone(), second.clone()].map(|it| one.order(ClusterOrder::ReserveGroup(it))),
+            [first.clone(), first.clone(), second.clone()].map(|fact| one.order(ClusterOrder::ReserveGroup(fact))),
             [DONE, DONE, TAKEN]
         );
         assert_eq!(two.order(ClusterOrder::ReserveGroup(second.clone())), DONE);
         assert_eq!((one.merge(&two), one.duties(NodeId(4), [])), (Merged::default(), vec![]));
         let mut third = founded();
         let orders = [order(2, &[3, 4, 5]), GroupFact { witnesses: nodes(&[5]), ..order(2, &[3, 4, 5]) }];
-        assert_eq!(orders.map(|it| third.order(ClusterOrder::ReserveGroup(it))), [DONE, TAKEN]);
+        assert_eq!(orders.map(|fact| third.order(ClusterOrder::ReserveGroup(fact))), [DONE, TAKEN]);
         let mut reckless = two.clone();
         assert_eq!(one.order(ClusterOrder::FoundGroup(first)), DONE);
         assert!(two.merge(&one).is_new && two == one, "the reservation of a minority gives way");
@@ -752,10 +759,13 @@ mod tests {
     fn orders_obey_the_limits_of_a_configuration() {
         const INVALID: ClusterResult = ClusterResult::Invalid(Nothing {});
         let mut map = founded();
-        let found = |group| ClusterOrder::FoundGroup(order(group, &[1]));
-        assert_eq!((2..100).take_while(|group| map.order(found(*group)) == DONE).count(), GROUPS_PER_NODE_LIMIT - 1);
+        let bootstrap = |group| ClusterOrder::FoundGroup(order(group, &[1]));
+        assert_eq!(
+            (2..100).take_while(|group| map.order(bootstrap(*group)) == DONE).count(),
+            GROUPS_PER_NODE_LIMIT - 1
+        );
         assert_eq!(map.order(ClusterOrder::ReserveGroup(order(200, &[4, 1, 5]))), INVALID);
-        assert_eq!(map.order(found(2)), DONE, "an order may be repeated");
+        assert_eq!(map.order(bootstrap(2)), DONE, "an order may be repeated");
         assert!(map.has_room(NodeId(1), G1) && map.has_room(NodeId(2), GroupId(200)));
         let joined = (6..2000).take_while(|node| map.order(join(*node, &format!("host:{node}"), 1)) == DONE).count();
         assert_eq!(joined + 5, PRESENT_NODES_LIMIT);

@@ -1,4 +1,5 @@
-//! Numbered configurations: the groups with their members, and the owners of shards, as the placer has seen them change.
+//! Numbered configurations: the groups with their members, and the owners of shards, as the placer has seen them
+//! change.
 //!
 //! They record history, and decide nothing: the groups' logs remain the truth.
 
@@ -38,7 +39,7 @@ impl Configuration {
         let is_new = |fact: &&GroupFact| match self.groups.binary_search_by_key(&fact.group, |known| known.group) {
             Ok(at) => {
                 let known = &self.groups[at];
-                let members = |it: &GroupFact| (it.stage, it.voters.clone(), it.read_only.clone());
+                let members = |group: &GroupFact| (group.stage, group.voters.clone(), group.read_only.clone());
                 (fact.stage, fact.version) > (known.stage, known.version) && members(fact) != members(known)
             }
             Err(_) => fact.stage != GroupStage::Reserved,
@@ -46,28 +47,28 @@ impl Configuration {
         let groups: Vec<GroupFact> = map.groups.iter().filter(is_new).cloned().collect();
         let all = (0..).map(ShardId).map_while(|shard| shards.ownership(shard));
         let owners: Vec<Ownership> =
-            all.filter(|it| self.owner(it.shard).is_none_or(|old| old.term < it.term)).collect();
+            all.filter(|new| self.owner(new.shard).is_none_or(|old| old.term < new.term)).collect();
         let is_empty = groups.is_empty() && owners.is_empty();
         (!is_empty).then(|| Configuration { number: self.number + 1, date: Date(0), groups, owners })
     }
 
     /// The owner of a shard.
     pub fn owner(&self, shard: ShardId) -> Option<&Ownership> {
-        self.owners.binary_search_by_key(&shard, |it| it.shard).ok().map(|at| &self.owners[at])
+        self.owners.binary_search_by_key(&shard, |owner| owner.shard).ok().map(|at| &self.owners[at])
     }
 
     fn apply(&mut self, difference: &Configuration) {
         self.number = difference.number;
         self.date = difference.date;
         upsert(&mut self.groups, &difference.groups, |fact| fact.group);
-        upsert(&mut self.owners, &difference.owners, |it| it.shard);
+        upsert(&mut self.owners, &difference.owners, |owner| owner.shard);
     }
 
     fn is_sound(&self) -> bool {
         self.groups.is_sorted_by(|one, two| one.group < two.group)
             && self.groups.iter().all(GroupFact::is_sound)
             && self.owners.is_sorted_by(|one, two| one.shard < two.shard)
-            && self.owners.iter().all(|it| usize::from(it.shard.0) < SHARDS_LIMIT)
+            && self.owners.iter().all(|owner| usize::from(owner.shard.0) < SHARDS_LIMIT)
     }
 }
 
@@ -105,7 +106,7 @@ impl Configurations {
     /// A configuration in full, if it is kept.
     pub fn get(&self, number: u64) -> Option<Configuration> {
         let mut found = Configuration::default();
-        for difference in self.kept.iter().take_while(|it| it.number <= number) {
+        for difference in self.kept.iter().take_while(|kept| kept.number <= number) {
             found.apply(difference);
         }
         (found.number == number && number > 0).then_some(found)
@@ -121,7 +122,8 @@ impl Configurations {
         self.kept.iter()
     }
 
-    /// Appends the next difference, and drops what exceeds the limits. Returns false if it is not the next one, or invalid.
+    /// Appends the next difference, and drops what exceeds the limits. Returns false if it is not the next one, or
+    /// invalid.
     pub(super) fn push(&mut self, difference: Configuration, policy: &Policy) -> bool {
         let before = self.newest.clone();
         let date = difference.date;
@@ -130,11 +132,11 @@ impl Configurations {
             return false;
         }
         for now in owners {
-            let Some(from) = before.owner(now.shard).map(|it| it.owner).filter(|from| *from != now.owner) else {
+            let Some(from) = before.owner(now.shard).map(|old| old.owner).filter(|from| *from != now.owner) else {
                 continue;
             };
-            let rest = Rest::after(self.rests.get(&now.shard).copied(), (from, now.owner), date, policy);
-            Arc::make_mut(&mut self.rests).insert(now.shard, rest);
+            let cooldown = Rest::after(self.rests.get(&now.shard).copied(), (from, now.owner), date, policy);
+            Arc::make_mut(&mut self.rests).insert(now.shard, cooldown);
         }
         while self.kept.len() > CONFIGURATIONS_LIMIT || self.bytes > CONFIGURATIONS_BYTES {
             let Some(next) = self.kept.remove(1) else { break };
@@ -147,7 +149,8 @@ impl Configurations {
     /// Appends a row of a snapshot. Returns false if it does not follow the last one, or is invalid.
     pub(super) fn load(&mut self, row: Arc<Configuration>) -> bool {
         let follows = self.kept.is_empty() || self.newest.number.checked_add(1) == Some(row.number);
-        let is_known = |fact: &&GroupFact| self.newest.groups.binary_search_by_key(&fact.group, |it| it.group).is_ok();
+        let is_known =
+            |fact: &&GroupFact| self.newest.groups.binary_search_by_key(&fact.group, |known| known.group).is_ok();
         let groups = self.newest.groups.len() + row.groups.iter().filter(|fact| !is_known(fact)).count();
         if !follows || !row.is_sound() || groups > GROUPS_LIMIT || row.number == u64::MAX {
             return false;
@@ -184,7 +187,7 @@ mod tests {
         assert!(!log(&mut all, &now), "a learner is no member yet");
         now.0.groups[0] = GroupFact { version: ReplicaId(3), voters: vec![NodeId(3)], ..maps().0.groups[0].clone() };
         assert!(log(&mut all, &now) && !log(&mut all, &maps()), "a map that lags takes nothing back");
-        let voters = |number| all.get(number).map(|it| it.groups[0].voters[0].0);
+        let voters = |number| all.get(number).map(|configuration| configuration.groups[0].voters[0].0);
         assert_eq!([0, 1, 2, 3].map(voters), [None, Some(1), Some(3), None]);
         assert!(
             !all.push(Configuration { number: 2, ..Configuration::default() }, &Policy::default()),

@@ -1,7 +1,8 @@
 //! Placement events: requests to change groups, members or shard owners, and the stage of each of their steps.
 //!
-//! An event is a list of [`Goal`]s, which its submitter has planned. A goal names a result, such as "s3 is in g2", so it stays
-//! meaningful while the event waits for its turn. `protocol/src/placer/mod.rs` explains how goals become orders.
+//! An event is a list of [`Goal`]s, which its submitter has planned. A goal names a result, such as "s3 is in g2", so
+//! it stays meaningful while the event waits for its turn. `protocol/src/placer/mod.rs` explains how goals become
+//! orders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,7 +27,7 @@ const SKIP_LIMIT: usize = 160;
 /// What an event is for. Only `Replace` is scheduled differently: it is a repair, and pauses all other events.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum EventKind {
-    /// Founds a group, and moves shards to it.
+    /// Bootstraps a group, and moves shards to it.
     ScaleUp,
     /// Empties a group, and closes it.
     ScaleDown,
@@ -174,7 +175,7 @@ pub enum Goal {
     Move(MoveGoal),
     /// A group has these members.
     Members(MembersGoal),
-    /// A group with this [founding order](GroupFact::founding) has a leader.
+    /// A group with this [bootstrap order](GroupFact::founding) has a leader.
     Found(Box<GroupFact>),
     /// A group without shards is closed.
     Close(GroupId),
@@ -205,8 +206,8 @@ impl Goal {
         matches!(self, Goal::Move(_) | Goal::Accounts(_))
     }
 
-    /// Whether the event's further steps still begin after this one was refused. For example, a drain continues with the
-    /// node's other groups, but a group is not closed if a shard could not leave.
+    /// Whether the event's further steps still begin after this one was refused. For example, a drain continues with
+    /// the node's other groups, but a group is not closed if a shard could not leave.
     pub(super) fn is_independent(&self) -> bool {
         matches!(self, Goal::Members(_) | Goal::Leader(_) | Goal::Accounts(_))
     }
@@ -218,7 +219,7 @@ impl Goal {
             }
             Goal::Accounts(AccountsGoal { accounts, .. }) => {
                 (1..=MOVED_ACCOUNTS_LIMIT).contains(&accounts.len())
-                    && are_distinct(accounts.iter().map(|it| it.account))
+                    && are_distinct(accounts.iter().map(|moved| moved.account))
             }
             Goal::Found(fact) => fact.is_sound(),
             Goal::Move(_) | Goal::Close(_) | Goal::Abandon(_) | Goal::Leader(_) => true,
@@ -311,7 +312,7 @@ pub enum Verb {
     Start,
     /// Pause the move.
     Pause,
-    /// Found the group, whose id a majority of the nodes has reserved.
+    /// Bootstrap the group, whose id a majority of the nodes has reserved.
     Found,
 }
 wire_tags!(Verb { 1 => Start, 2 => Pause, 3 => Found });
@@ -323,8 +324,8 @@ pub struct Order {
     pub verb: Verb,
     /// The group that gets it.
     pub group: GroupId,
-    /// The state that it starts from: the shard's term, or [`Members::last`](crate::model::Members::last). The group refuses it
-    /// in any other state. 0 for goals that need no such guard.
+    /// The state that it starts from: the shard's generation, or [`Members::last`](crate::model::Members::last). The
+    /// group refuses it in any other state. 0 for goals that need no such guard.
     pub version: u64,
 }
 wire_struct!(Order { verb, group, version });
@@ -360,7 +361,7 @@ impl Skip {
     }
 }
 
-/// The figures of a completed move, as its source last reported them. All 0 for other steps.
+/// The statistics of a completed move, as its source last reported them. All 0 for other steps.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Figures {
     /// The bytes copied.

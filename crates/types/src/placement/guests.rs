@@ -1,11 +1,11 @@
 //! Locates accounts that have moved.
 //!
-//! The layout gives each account its *birth shard*. An account that has moved to another shard is a *guest* there, and that
-//! shard is its *host*. Nodes know the guests of every shard ([`Directory`]); clients cache those that they use
-//! ([`Locations`]). Both are hints, like the shard map: a group that lacks an account says so.
+//! The layout gives each account its *birth shard*. A *moved account* lives in another shard, its *host*. Nodes know
+//! the moved accounts of every shard ([`Directory`]); clients cache those that they use ([`Locations`]). Both are
+//! hints, like the shard map: a group that lacks an account says so.
 //!
-//! An account's term is that of its present shard, and only grows (rule M2). So if two hosts are named for an account, the one
-//! with the greater term is the later one.
+//! An account's generation is that of its present shard, and grows with each move. So of two hosts that are reported
+//! for an account, the one with the greater generation is the later one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,23 +14,24 @@ use super::map::{Ownership, ShardMap};
 use crate::ids::{AccountId, GroupId, ShardId, Term};
 use crate::wire::codec::wire_struct;
 
-/// Maximum number of guests in a shard.
+/// Maximum number of moved accounts in a shard.
 pub const GUESTS_LIMIT: usize = 4096;
-/// Number of guests in a cluster from which no further move is ordered. Moves in progress may exceed it.
+/// Number of moved accounts in a cluster from which no further move is ordered. Moves in progress may exceed it.
 pub const CLUSTER_GUESTS_LIMIT: usize = 262_144;
 /// Maximum number of accounts in a move.
 pub const MOVED_ACCOUNTS_LIMIT: usize = 512;
 /// Maximum number of accounts that a client locates with one request: both accounts of a full batch.
 pub const LOCATE_LIMIT: usize = 16_384;
-/// Maximum number of guests that a client remembers.
+/// Maximum number of moved accounts that a client remembers.
 pub const CACHED_LOCATIONS: usize = 65_536;
 
-/// Knows the hosts of guests. `()` knows none.
+/// Looks up the hosts of moved accounts. `()` assumes that no account has moved.
 pub trait Hosts {
-    /// The host of an account, if it is known to be a guest. It is a shard of the cluster.
+    /// The host of an account, if it is known to have moved. It is always a valid shard of the cluster.
     fn host(&self, account: AccountId) -> Option<ShardId>;
 
-    /// The present shard of an account or a home of names: its host, or its birth shard. `None` if the id is outside all ranges.
+    /// The present shard of an account or a home of names: its host, or its birth shard. `None` if the id is outside
+    /// all ranges.
     fn shard_of(&self, map: &ShardMap, account: AccountId) -> Option<ShardId> {
         self.host(account.anchor()).or_else(|| map.shard_of(account))
     }
@@ -55,14 +56,14 @@ impl Hosts for BTreeMap<AccountId, ShardId> {
     }
 }
 
-/// Says that an account was a guest of a shard in one of its terms.
+/// The host of a moved account, as of one of that shard's generations.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Location {
     /// The account.
     pub account: AccountId,
     /// Its host.
     pub shard: ShardId,
-    /// The host's term.
+    /// The host's generation.
     pub term: Term,
 }
 wire_struct!(Location { account, shard, term });
@@ -74,22 +75,22 @@ pub struct AccountMove {
     pub account: AccountId,
     /// Its present shard, as the operator saw it.
     pub from: ShardId,
-    /// The shard of the target that gets it. With its birth shard, the account is no guest any more.
+    /// The shard of the target that gets it. Back in its birth shard, the account no longer counts as moved.
     pub host: ShardId,
 }
 wire_struct!(AccountMove { account, from, host });
 
-/// The guests of a shard. They do not change within a term.
+/// The moved accounts of a shard. They do not change within a generation.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GuestList {
-    /// The shard, the term, and the owner in that term.
+    /// The shard, the generation, and the owner in that generation.
     pub of: Ownership,
-    /// The guests, sorted; at most [`GUESTS_LIMIT`].
+    /// The moved accounts, sorted; at most [`GUESTS_LIMIT`].
     pub accounts: Arc<Vec<AccountId>>,
 }
 wire_struct!(GuestList { of, accounts });
 
-/// The guests of all shards, as far as a node knows them. About 50 bytes for each guest.
+/// The moved accounts of all shards, as far as a node knows them. About 50 bytes for each moved account.
 #[derive(Clone, Debug, Default)]
 pub struct Directory {
     lists: BTreeMap<ShardId, GuestList>,
@@ -104,8 +105,8 @@ impl Hosts for Directory {
 }
 
 impl Directory {
-    /// Takes in a list, unless a later one of its shard is known, or it is invalid for the cluster of `map`. Returns whether it
-    /// was taken.
+    /// Merges a list, unless a later one of its shard is known, or it is invalid for the cluster of `map`. Returns
+    /// whether it was taken.
     pub fn learn(&mut self, map: &ShardMap, list: GuestList) -> bool {
         let Ownership { shard, term, .. } = list.of;
         if map.ownership(shard).is_none() || list.accounts.len() > GUESTS_LIMIT || term <= self.term(shard) {
@@ -125,8 +126,8 @@ impl Directory {
         true
     }
 
-    /// Empties the lists of the shards that have no guests according to a map. Returns the owners of the shards whose lists
-    /// have to be fetched.
+    /// Empties the lists of the shards that have no moved accounts according to a map. Returns the owners of the shards
+    /// whose lists have to be fetched.
     pub fn follow(&mut self, map: &ShardMap) -> Vec<Ownership> {
         let mut lacking = map.moved();
         lacking.retain(|of| {
@@ -143,7 +144,8 @@ impl Directory {
         self.lists.get(&shard)
     }
 
-    /// The guests among the first [`LOCATE_LIMIT`] of some accounts. The home of a guest's names counts as one.
+    /// The moved accounts among the first [`LOCATE_LIMIT`] of some accounts. The home of a moved account's names counts
+    /// as one.
     pub fn locate(&self, accounts: &[AccountId]) -> Vec<Location> {
         let locate = |account: &AccountId| {
             self.host(account.anchor()).map(|shard| Location { account: *account, shard, term: self.term(shard) })
@@ -151,7 +153,7 @@ impl Directory {
         accounts.iter().take(LOCATE_LIMIT).filter_map(locate).collect()
     }
 
-    /// The number of guests.
+    /// The number of moved accounts.
     pub fn guests(&self) -> usize {
         self.hosts.len()
     }
@@ -161,13 +163,13 @@ impl Directory {
     }
 }
 
-/// A client's cache of guests. It holds [`CACHED_LOCATIONS`], and forgets the oldest first.
+/// A client's cache of moved accounts. It holds [`CACHED_LOCATIONS`], and forgets the oldest first.
 ///
 /// After the result `Moved`, a client names the request's accounts in a `MapCall`, and passes the response to
 /// [`Locations::learn`]. Session tokens name accounts by their birth shards, and never use this cache.
 #[derive(Clone, Debug, Default)]
 pub struct Locations {
-    /// `None` for a guest that has left its host since; it keeps its place in `order`.
+    /// `None` for a moved account that has left its host since; it keeps its place in `order`.
     known: BTreeMap<AccountId, Option<(ShardId, Term)>>,
     order: VecDeque<AccountId>,
 }
@@ -180,14 +182,15 @@ impl Hosts for Locations {
 }
 
 impl Locations {
-    /// Takes in a node's response about the accounts `asked`: its shard map, which must be of this cluster, and the guests that
-    /// it has `found` among them. Returns whether an account's shard has changed.
+    /// Merges a node's response about the accounts `asked`: its shard map, which must be of this cluster, and the moved
+    /// accounts that it has `found` among them. Returns whether an account's shard has changed.
     ///
-    /// A node that does not name an account may just lack a list. So that is remembered under no term, and never keeps a later
-    /// response from naming a host.
+    /// A node that does not name an account may just lack a list. So that is remembered under no generation, and never
+    /// keeps a later response from naming a host.
     pub fn learn(&mut self, asked: &[AccountId], map: &ShardMap, found: &[Location]) -> bool {
-        let found = found.iter().take(LOCATE_LIMIT).filter(|it| map.ownership(it.shard).is_some());
-        let found: BTreeMap<AccountId, (ShardId, Term)> = found.map(|it| (it.account, (it.shard, it.term))).collect();
+        let found = found.iter().take(LOCATE_LIMIT).filter(|location| map.ownership(location.shard).is_some());
+        let found: BTreeMap<AccountId, (ShardId, Term)> =
+            found.map(|location| (location.account, (location.shard, location.term))).collect();
         let mut has_changed = false;
         for account in asked.iter().take(LOCATE_LIMIT) {
             let old = self.known.get(&account.anchor()).copied().flatten();
@@ -195,7 +198,7 @@ impl Locations {
             let is_later = match (old, new) {
                 (None, new) => new.is_some(),
                 (Some((_, old)), Some((_, new))) if new > old => true,
-                // A departure raises the host's term. Only a node that knows of that can contradict.
+                // A departure raises the host's generation. Only a node that knows of that can contradict.
                 (Some((host, term)), _) => map.ownership(host).is_none_or(|now| now.term > term),
             };
             if is_later {
@@ -300,7 +303,7 @@ mod tests {
         for asked in [A, home] {
             let mut cache = Locations::default();
             assert!(cache.learn(&[asked], &map, &directory.locate(&[asked])));
-            assert_eq!([A, home].map(|it| cache.shard_of(&map, it)), [Some(ShardId(host)); 2]);
+            assert_eq!([A, home].map(|account| cache.shard_of(&map, account)), [Some(ShardId(host)); 2]);
         }
     }
 

@@ -1,7 +1,8 @@
-//! Keeps a node's cluster map, and decides what to exchange with its peers.
+//! Keeps a node's cluster map in sync with those of its peers, by gossip and anti-entropy (Demers and others, 1987).
 //!
-//! Facts go into a draft. Peers and operators only see a map that is on disk, so no crash takes back what they have seen. Shard
-//! owners are the exception: they are hints from a committed log, and requests wait for them, so they are passed on at once.
+//! Facts go into a draft. Peers and operators only see a map that is on disk, so no crash takes back what they have
+//! seen. Shard owners are the exception: they are hints from a committed log, and requests wait for them, so they are
+//! passed on at once.
 //!
 //! | when | the node sends | to |
 //! |---|---|---|
@@ -12,15 +13,15 @@
 //! | every second | a *digest* of its map | one neighbour |
 //! | a peer's digest differs from its own | its map | that peer |
 //! | a peer's map lacks facts | news with them, and the *reports* of its replicas | that peer |
-//! | it starts, or hears of a newer [access list](super::access) | a request for it | voters of the placement group |
+//! | it starts, or hears of a newer [access list](super::access) | a request for it | placement voters |
 //! | a peer asks for the access list | the list if it is newer (once a round), or else its map | that peer |
 //!
-//! So a change costs a few small messages for each node, and an idle node sends one digest a second. For example, the leader that
-//! commits a move announces the new owner to all nodes. If it dies first, the next digest of any replica that has applied the move
-//! reveals it, and the news spreads from there.
+//! So a change costs a few small messages for each node, and an idle node sends one digest a second. For example, the
+//! leader that commits a move announces the new owner to all nodes. If it dies first, the next digest of any replica
+//! that has applied the move reveals it, and the news spreads from there.
 //!
-//! News and reports are never answered, so two maps that cannot be merged cost one exchange per digest. [`Trust`] decides what is
-//! believed.
+//! News and reports are never answered, so two maps that cannot be merged cost one exchange per digest. [`Trust`]
+//! decides what is trusted.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -56,13 +57,14 @@ pub fn neighbours(map: &ClusterMap, node: NodeId) -> BTreeSet<NodeId> {
     distances.flat_map(|distance| [next + distance - 1, next + count - distance]).map(|at| others[at % count]).collect()
 }
 
-/// The nodes to which a node stays connected even when it has nothing to send: its neighbours, and the members of its groups.
+/// The nodes to which a node stays connected even when it has nothing to send: its neighbours, and the members of its
+/// groups.
 pub fn kept_peers(map: &ClusterMap, node: NodeId) -> BTreeSet<NodeId> {
     let members = map.open_groups().filter(|fact| fact.has(node)).flat_map(GroupFact::nodes);
     members.filter(|other| *other != node).chain(neighbours(map, node)).collect()
 }
 
-/// A message between the keepers of two nodes.
+/// A gossip message about the cluster map or the access list.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum MapMessage {
     /// The sender's whole map.
@@ -71,7 +73,7 @@ pub enum MapMessage {
     Digest(u64),
     /// Groups as the sender's own replicas have applied them.
     Report(Arc<ClusterMap>),
-    /// Facts that the sender tells all nodes.
+    /// Facts that the sender broadcasts to all nodes.
     Announcement(Arc<ClusterMap>),
     /// Facts that the receiver passes on if it lacked them.
     News(Arc<ClusterMap>),
@@ -137,7 +139,7 @@ impl Encode for MapMessage {
     }
 }
 
-/// Something that a keeper asks of its node.
+/// An effect that the node must execute for its `Keeper`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Output {
     /// Send a message to these nodes. It may be lost.
@@ -146,14 +148,14 @@ pub enum Output {
     Owners(Vec<Ownership>),
     /// Write this map to disk, and then call [`Keeper::on_saved`]. At most one is being written.
     Save(Arc<ClusterMap>),
-    /// Put this access list in force, write it to disk, and then call [`Keeper::on_access_saved`]. Lists must be written in order,
-    /// but one may be skipped for the next.
+    /// Put this access list in force, write it to disk, and then call [`Keeper::on_access_saved`]. Lists must be
+    /// written in order, but one may be skipped for the next.
     Access(Arc<AccessList>),
     /// Report a refused fact; see [`Merged::conflicts`].
     Conflict(String),
 }
 
-/// Changed facts, by who gets them once they are on disk.
+/// Changed facts, grouped by the peers that get them once they are on disk.
 #[derive(Clone, Debug, Default)]
 struct Unsent {
     for_all: ClusterMap,
@@ -176,7 +178,7 @@ pub struct Keeper {
     node: NodeId,
     draft: ClusterMap,
     saved: Arc<ClusterMap>,
-    // That of `saved`.
+    // The digest of `saved`.
     digest: u64,
     trust: Trust,
     access: AccessKeeper,
@@ -196,7 +198,7 @@ fn merged(is_new: bool) -> Merged {
 }
 
 impl Keeper {
-    /// The keeper of a node that starts with this map on its disk.
+    /// The state of a node that starts with this map on its disk.
     pub fn new(node: NodeId, saved: Arc<ClusterMap>, seed: u64) -> Keeper {
         Keeper {
             node,
@@ -232,7 +234,8 @@ impl Keeper {
         &self.access
     }
 
-    /// The node starts with this access list on its disk. Afterwards [`AccessKeeper::held`] has the list to put in force.
+    /// The node starts with this access list on its disk. Afterwards [`AccessKeeper::held`] has the list to put in
+    /// force.
     pub fn on_stored_access(&mut self, stored: Option<Arc<AccessList>>) {
         let voters = self.access.on_start(&self.draft, stored);
         self.ask_for_access(voters);
@@ -393,7 +396,8 @@ impl Keeper {
         self.change(Source::Operator, |_, draft| merged(draft.assert_address(node, address, zone, now)));
     }
 
-    /// Executes an operator's order. Respond only after [`Self::writes_left`] writes, also if it repeats an earlier one.
+    /// Executes an operator's order. Respond only after [`Self::writes_left`] writes, also if it repeats an earlier
+    /// one.
     pub fn order(&mut self, order: ClusterOrder) -> ClusterResult {
         let mut changed = self.draft.clone();
         let result = changed.order(order);
@@ -406,6 +410,7 @@ impl Keeper {
         result
     }
 
+    /// Applies a change to the draft, and queues the new facts for the disk and for the peers that `source` implies.
     fn change(&mut self, source: Source, change: impl FnOnce(&mut Trust, &mut ClusterMap) -> Merged) {
         let before = self.draft.clone();
         let Merged { is_new, conflicts } = change(&mut self.trust, &mut self.draft);
@@ -479,7 +484,7 @@ mod tests {
         ClusterMap::founding((1..=nodes).map(|n| (NodeId(n), format!("host:{n}"))), (1..=nodes / 3).map(group))
     }
 
-    /// Keepers with instant disks and links.
+    /// Nodes with instant disks and links.
     struct Cluster {
         keepers: Vec<Keeper>,
         sent: BTreeMap<Kind, usize>,
@@ -500,7 +505,7 @@ mod tests {
         /// Executes all outputs; returns the number of messages of each kind.
         fn settle(&mut self) -> Vec<(Kind, usize)> {
             while let Some((at, output)) =
-                self.keepers.iter_mut().enumerate().find_map(|(at, it)| Some((at, it.pop()?)))
+                self.keepers.iter_mut().enumerate().find_map(|(at, node)| Some((at, node.pop()?)))
             {
                 let from = self.keepers[at].node;
                 match output {
@@ -525,14 +530,14 @@ mod tests {
         }
 
         fn round(&mut self) -> Vec<(Kind, usize)> {
-            for keeper in self.keepers.iter_mut() {
-                keeper.next_round(|_| true);
+            for node in self.keepers.iter_mut() {
+                node.next_round(|_| true);
             }
             self.settle()
         }
 
         fn agrees(&self) -> bool {
-            self.keepers.iter().all(|keeper| keeper.saved == self.keepers[0].saved)
+            self.keepers.iter().all(|node| node.saved == self.keepers[0].saved)
         }
     }
 
@@ -548,17 +553,17 @@ mod tests {
 
     #[test]
     fn owners_do_not_wait_for_the_disk_but_members_do() {
-        let mut keeper = Keeper::new(NodeId(1), Arc::new(map(6)), 1);
-        keeper.on_own_owners(vec![MOVED]);
-        keeper.on_own_report(&Hosted::new(), &GroupFact { version: ReplicaId(3), ..map(6).groups.remove(0) });
-        let outputs: Vec<Output> = std::iter::from_fn(|| keeper.pop()).collect();
+        let mut sync = Keeper::new(NodeId(1), Arc::new(map(6)), 1);
+        sync.on_own_owners(vec![MOVED]);
+        sync.on_own_report(&Hosted::new(), &GroupFact { version: ReplicaId(3), ..map(6).groups.remove(0) });
+        let outputs: Vec<Output> = std::iter::from_fn(|| sync.pop()).collect();
         let [Output::Owners(_), Output::Send(_, MapMessage::Announcement(first)), Output::Save(_)] = &outputs[..]
         else {
             panic!("{outputs:?}")
         };
-        keeper.on_saved(|_| true);
-        let Some(Output::Send(_, MapMessage::Announcement(second))) = keeper.pop() else { panic!() };
-        assert_eq!([first, &second].map(|it| (it.owners.len(), it.groups.len())), [(1, 0), (0, 1)]);
+        sync.on_saved(|_| true);
+        let Some(Output::Send(_, MapMessage::Announcement(second))) = sync.pop() else { panic!() };
+        assert_eq!([first, &second].map(|facts| (facts.owners.len(), facts.groups.len())), [(1, 0), (0, 1)]);
     }
 
     #[test]
@@ -607,7 +612,7 @@ mod tests {
             let messages: usize = cluster.round().into_iter().map(|(_, count)| count).sum();
             assert!(messages <= 6 + 3 * 7, "maps that stay different cause no endless exchange");
         }
-        assert!(cluster.keepers[..6].iter().all(|keeper| keeper.draft.owners.is_empty()));
+        assert!(cluster.keepers[..6].iter().all(|node| node.draft.owners.is_empty()));
     }
 
     #[test]

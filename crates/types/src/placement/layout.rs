@@ -1,4 +1,4 @@
-//! How accounts and keys are divided into shards. Fixed when a cluster is founded.
+//! How accounts and keys are divided into shards. Fixed when a cluster is bootstrapped.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -15,8 +15,8 @@ pub const LOCALITY_LIMIT: u8 = 127;
 /// How accounts and keys are divided into shards.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Layout {
-    /// By ranges of account ids, one per shard, in ascending order. Accounts outside all ranges cannot exist, except for
-    /// named ones, which are spread over the shards in both layouts.
+    /// By ranges of account ids, one per shard, in ascending order. Accounts outside all ranges cannot exist, except
+    /// for named ones, which are spread over the shards in both layouts.
     Range(Vec<AccountRange>),
     /// By a hash of the account id.
     Hash(HashLayout),
@@ -104,8 +104,8 @@ impl Layout {
         }
     }
 
-    /// The birth shard of a home of names. That of an account outside all ranges has one, too, so that one group answers for
-    /// every name: none would judge a condition on it otherwise, and each could cancel it.
+    /// The birth shard of a home of names. Even the home of an account outside all ranges has one, so that exactly one
+    /// group is responsible for each name. Otherwise no group would check a condition on it, and each could cancel it.
     fn shard_of_home(&self, home: AccountId) -> Option<ShardId> {
         if home.anchor() != home {
             return self.shard_of(home.anchor()).or_else(|| Some(self.spread(home.anchor().0)));
@@ -114,7 +114,8 @@ impl Layout {
         (usize::from(shard.0) < self.shards() && home == AccountId::name_home(shard)).then_some(shard)
     }
 
-    /// The first account of a name's identity: the home of the names of the account that it says, or else of its id's shard.
+    /// The `first` account of a name's `TxnId`. It is derived from the name's explicit home, or else from the shard of
+    /// its id.
     pub fn home_of(&self, name: &TxnName) -> AccountId {
         name.first_at_home().unwrap_or_else(|| AccountId::name_home(self.spread(name.id().0)))
     }

@@ -6,26 +6,27 @@ use crate::model::Key;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::wire_struct;
 
-/// The owner of a shard in one term.
+/// The owner of a shard in one generation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Ownership {
     /// The shard.
     pub shard: ShardId,
-    /// The term.
+    /// The generation.
     pub term: Term,
-    /// The group that owns it in this term.
+    /// The group that owns it in this generation.
     pub owner: GroupId,
-    /// What account moves have done to it.
+    /// A summary of the accounts that have moved to or from it.
     pub guests: GuestTally,
 }
 wire_struct!(Ownership { shard, term, owner, guests });
 
-/// The sums over the accounts that have moved to or from a shard. They only change with its term.
+/// The sums over the accounts that have moved to or from a shard. They only change with its generation.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct GuestTally {
-    /// The number of its [guests](super::guests).
+    /// The number of its [moved accounts](super::guests).
     pub count: u32,
-    /// A hash of move and account for each departure, less the same for each arrival, modulo 2^64 (rule M8).
+    /// A hash of move and account for each departure, less the same for each arrival, modulo 2^64. Over all shards,
+    /// they cancel out unless an account is in transit.
     pub crossings: u64,
 }
 wire_struct!(GuestTally { count, crossings });
@@ -33,7 +34,7 @@ wire_struct!(GuestTally { count, crossings });
 /// The assignment of shards to groups, as far as its holder knows.
 ///
 /// A map is only a hint: a group that lacks a shard says so, whatever the map says. Two maps are merged shard by shard,
-/// by the greater term, so no map overrules another as a whole (hazard G42).
+/// by the greater generation, so no map overrules another as a whole.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ShardMap {
     /// Grows whenever this map learns of a move. Two maps with the same epoch may know different moves.
@@ -42,9 +43,9 @@ pub struct ShardMap {
     pub layout: Layout,
     /// The group that owns each shard, indexed by shard id.
     pub owners: Vec<GroupId>,
-    /// The term of each shard, indexed by shard id.
+    /// The generation of each shard, indexed by shard id.
     pub terms: Vec<Term>,
-    /// The guests of each shard in that term, indexed by shard id.
+    /// The moved accounts of each shard in that generation, indexed by shard id.
     pub guests: Vec<GuestTally>,
 }
 wire_struct!(ShardMap { epoch, layout, owners, terms, guests });
@@ -72,7 +73,7 @@ impl ShardMap {
         if is_complete { Ok(()) } else { Err("there is not one owner for each shard") }
     }
 
-    /// The owner and term of a shard; `None` if there is no such shard.
+    /// The owner and generation of a shard; `None` if there is no such shard.
     pub fn ownership(&self, shard: ShardId) -> Option<Ownership> {
         let index = usize::from(shard.0);
         Some(Ownership { shard, term: *self.terms.get(index)?, owner: self.owners[index], guests: self.guests[index] })
@@ -81,10 +82,10 @@ impl ShardMap {
     /// The owners of all shards that have moved, or whose accounts have.
     pub fn moved(&self) -> Vec<Ownership> {
         let all = (0..self.owners.len()).filter_map(|index| self.ownership(ShardId(index as u16)));
-        all.filter(|it| it.term > Term(1)).collect()
+        all.filter(|ownership| ownership.term > Term(1)).collect()
     }
 
-    /// Takes in the owners with a greater term than this map knows. Returns whether there were any.
+    /// Merges the owners with a greater generation than this map knows. Returns whether there were any.
     pub fn learn(&mut self, owners: impl IntoIterator<Item = Ownership>) -> bool {
         let mut is_new = false;
         for Ownership { shard, term, owner, guests } in owners {
@@ -100,16 +101,17 @@ impl ShardMap {
         is_new
     }
 
-    /// Whether each account is in exactly one shard at the terms of this map (rule M8). If not, an account is on its way, or the
-    /// map knows only one end of its move. A read of all shards at these terms would then miss it, or see it twice.
+    /// Whether each account is in exactly one shard at the generations of this map. If not, an account is on its way,
+    /// or the map knows only one end of its move. A read of all shards at these generations would then miss it, or see
+    /// it twice.
     pub fn has_each_account_once(&self) -> bool {
         planted!(Bug::CrossingsIgnored => return true, else {});
-        self.guests.iter().fold(0, |sum: u64, it| sum.wrapping_add(it.crossings)) == 0
+        self.guests.iter().fold(0, |sum: u64, tally| sum.wrapping_add(tally.crossings)) == 0
     }
 
-    /// The number of guests in all shards.
+    /// The number of moved accounts in all shards.
     pub fn guest_count(&self) -> u64 {
-        self.guests.iter().map(|it| u64::from(it.count)).sum()
+        self.guests.iter().map(|tally| u64::from(tally.count)).sum()
     }
 
     /// The reserved account of a shard, which balances the opening balances of the others.
@@ -146,7 +148,8 @@ impl ShardMap {
         self.shard_of(account).map(|shard| self.owner(shard))
     }
 
-    /// The shards of a group to and from which no account has moved. Their accounts are those that the layout gives them.
+    /// The shards of a group to and from which no account has moved. Their accounts are those that the layout gives
+    /// them.
     pub fn plain_shards_of(&self, group: GroupId) -> Vec<ShardId> {
         let mut shards = self.shards_of(group);
         shards.retain(|shard| self.guests[usize::from(shard.0)] == GuestTally::default());
@@ -182,15 +185,15 @@ mod tests {
 
     #[test]
     fn maps_are_merged_shard_by_shard() {
-        let founded = ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]);
+        let initial = ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]);
         let at = |shard, term, owner| Ownership {
             shard: ShardId(shard),
             term: Term(term),
             owner: GroupId(owner),
             guests: Default::default(),
         };
-        let mut one = founded.clone();
-        let mut two = founded;
+        let mut one = initial.clone();
+        let mut two = initial;
         assert!(one.learn([at(0, 9, 2), at(1, 2, 2), at(7, 2, 2)]) && two.learn([at(1, 3, 3)]));
         assert!(one.epoch > two.epoch && one.clone().learn(two.moved()));
         assert!(two.learn(one.moved()) && !two.learn(one.moved()));

@@ -16,22 +16,23 @@ use super::map::ShardMap;
 pub struct Participant {
     /// The group.
     pub group: GroupId,
-    /// The shards that it answers for, sorted.
+    /// The shards for which it is responsible, sorted.
     pub shards: SmallVec<[ShardId; 8]>,
 }
 
-/// The groups that take part in an attempt, each with the shards that it answers for: first the coordinator, which owns
-/// the first account or key, then the others.
+/// The groups that take part in an attempt, each with the shards for which it is responsible: first the coordinator,
+/// which owns the first account or key, then the others.
 ///
-/// A group carries out an attempt on the shards that are listed for it, and on nothing else, whatever it owns by then
-/// (hazards G1, G2). A list received from another node may be empty or contain duplicates.
+/// A group carries out an attempt on exactly the shards that are listed for it, whatever it owns by then. Otherwise a
+/// shard move could make it skip a part, or repeat that of another group. A list received from another node may be
+/// empty or contain duplicates.
 #[derive(Clone, Default, Eq, PartialEq)]
 pub struct Participants {
     /// Each group, with the end of its shards in `shards`.
     groups: SmallVec<[(GroupId, u32); 4]>,
     shards: SmallVec<[ShardId; 8]>,
-    /// The accounts that the coordinator takes for guests, sorted, each with its host. All groups derive an account's shard from
-    /// this and the layout, so they agree on it even if the account moves (rule M4).
+    /// The moved accounts as the coordinator knew them, sorted, each with its host. All groups derive an account's
+    /// shard from this and the layout, so they agree on it even if the account moves.
     relocated: Vec<(AccountId, ShardId)>,
 }
 
@@ -40,7 +41,7 @@ pub struct Participants {
 pub struct Share<'a> {
     /// The shards that are listed for it.
     pub shards: &'a [ShardId],
-    /// The accounts that the attempt takes for guests, in any group.
+    /// The moved accounts of the attempt, in any group.
     pub relocated: &'a [(AccountId, ShardId)],
 }
 
@@ -98,8 +99,8 @@ impl Participants {
     fn of<'a>(subjects: impl Iterator<Item = Subject<'a>>, map: &ShardMap, hosts: &impl Hosts) -> Participants {
         let mut all = Vec::<Participant>::with_capacity(2);
         let mut relocated = Vec::new();
-        subjects.for_each(|subject| {
-            let Some(shard) = subject.shard(map, hosts) else { return };
+        for subject in subjects {
+            let Some(shard) = subject.shard(map, hosts) else { continue };
             relocated.extend(subject.anchor().and_then(|account| Some((account, hosts.host(account)?))));
             let group = map.owners[usize::from(shard.0)];
             match all.iter_mut().find(|participant| participant.group == group) {
@@ -110,7 +111,7 @@ impl Participants {
                     }
                 }
             }
-        });
+        }
         relocated.sort_unstable();
         relocated.dedup();
         Participants { relocated, ..all.into() }
@@ -127,7 +128,8 @@ impl Participants {
         })
     }
 
-    /// Whether each shard of an action is listed, none for two groups, and that of the transaction's identity for `home`.
+    /// Whether each shard of an action is listed, none for two groups, and that of the transaction's identity for
+    /// `home`.
     pub fn are_complete(&self, home: GroupId, action: &Action, map: &ShardMap) -> bool {
         let hosts = &self.relocated[..];
         let first = hosts.shard_of(map, action.txn(map).first);
@@ -202,7 +204,8 @@ impl Subject<'_> {
         if let Subject::Account(account) = self { Some(account) } else { None }
     }
 
-    /// The account with which it moves, if any: itself, or the home that a name says. That account's host decides where it is.
+    /// The account with which it moves, if any: itself, or the home that a name says. That account's host decides where
+    /// it is.
     pub fn anchor(self) -> Option<AccountId> {
         match self {
             Subject::Account(account) => Some(account.anchor()),
@@ -225,7 +228,7 @@ impl Subject<'_> {
         self.owner_with(map, &())
     }
 
-    /// As [`Subject::owner`], with guests in their hosts.
+    /// As [`Subject::owner`], with moved accounts in their hosts.
     pub fn owner_with(self, map: &ShardMap, hosts: &impl Hosts) -> Option<GroupId> {
         self.shard(map, hosts).map(|shard| map.owner(shard))
     }
@@ -239,14 +242,14 @@ impl TxnName {
 }
 
 impl Transaction {
-    /// The transaction's identity: [that of its name](TxnName::txn), or else its id and first account. If it begins with a key, or
-    /// with a condition on a name, the reserved account of that shard takes the account's place.
+    /// The transaction's identity: [that of its name](TxnName::txn), or else its id and first account. If it begins
+    /// with a key, or with a condition on a name, the reserved account of that shard takes the account's place.
     pub fn txn(&self, map: &ShardMap) -> TxnId {
         let first = match self.subjects().next() {
             Some(Subject::Account(account)) => account,
             Some(Subject::Key(key)) => ShardMap::reserved(map.shard_of_key(key)),
             Some(Subject::Name(name)) if self.naming.is_some() => return name.txn(map),
-            // Never the home of names: the id is the client's choice (hazard H19).
+            // The client chooses the id, so under the home of names it could use up the id of a name.
             Some(Subject::Name(name)) => ShardMap::reserved(map.layout.shard_of_name(name)),
             None => AccountId(0),
         };
@@ -258,7 +261,7 @@ impl Transaction {
         self.shards_with(map, &())
     }
 
-    /// As [`Transaction::shards`], with guests in their hosts.
+    /// As [`Transaction::shards`], with moved accounts in their hosts.
     pub fn shards_with<'a, H: Hosts>(
         &'a self,
         map: &'a ShardMap,
@@ -272,7 +275,7 @@ impl Transaction {
         self.participants_with(map, &())
     }
 
-    /// As [`Transaction::participants`], with guests in their hosts.
+    /// As [`Transaction::participants`], with moved accounts in their hosts.
     pub fn participants_with(&self, map: &ShardMap, hosts: &impl Hosts) -> Participants {
         Participants::of(self.subjects(), map, hosts)
     }
@@ -304,7 +307,7 @@ impl Action {
         self.participants_with(map, &())
     }
 
-    /// As [`Action::participants`], with guests in their hosts.
+    /// As [`Action::participants`], with moved accounts in their hosts.
     pub fn participants_with(&self, map: &ShardMap, hosts: &impl Hosts) -> Participants {
         Participants::of(self.subjects(), map, hosts)
     }

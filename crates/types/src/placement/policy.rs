@@ -1,4 +1,5 @@
-//! The settings of balancing and repair, which operators change with `drachma cluster placement set`, and the rest of moved shards.
+//! The settings of balancing and repair, which operators change with `drachma cluster placement set`, and the cooldown
+//! of moved shards.
 
 use crate::ids::GroupId;
 use crate::planted::{Bug, planted};
@@ -7,7 +8,7 @@ use crate::wire::codec::{wire_struct, wire_tags};
 
 const SECOND: u64 = 1_000_000;
 const DAY: u64 = 86_400 * SECOND;
-/// How often a shard's rest doubles at most: an hour becomes 43 days.
+/// How often a shard's cooldown doubles at most: an hour becomes 43 days.
 const DOUBLINGS_LIMIT: u8 = 10;
 
 /// What the placer does about uneven load.
@@ -140,7 +141,8 @@ impl Policy {
     }
 }
 
-/// The last move of a shard, after which balancing leaves it alone for a while (hazard P8).
+/// The period after a shard's move in which balancing leaves it alone, so that an unsteady load cannot send it back and
+/// forth.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Rest {
     /// The date of the move.
@@ -153,12 +155,12 @@ pub struct Rest {
 wire_struct!(Rest { since, from, doublings });
 
 impl Rest {
-    /// The rest of a shard that moves `from` one group `to` another. It doubles if the shard returns, or moves on before
-    /// twice its last rest is over, because it may be circling through three groups.
+    /// The cooldown of a shard that moves `from` one group `to` another. It doubles if the shard returns, or moves on
+    /// before twice its last cooldown is over, because it may be circling through three groups.
     pub fn after(last: Option<Rest>, (from, to): (GroupId, GroupId), now: Date, policy: &Policy) -> Rest {
         let doublings = last.map_or(0, |last| {
-            let is_restless = last.from == to || now < last.since + Span(last.length(policy).0.saturating_mul(2));
-            last.doublings.saturating_add(is_restless.into()).min(DOUBLINGS_LIMIT)
+            let is_oscillating = last.from == to || now < last.since + Span(last.length(policy).0.saturating_mul(2));
+            last.doublings.saturating_add(is_oscillating.into()).min(DOUBLINGS_LIMIT)
         });
         Rest { since: now, from, doublings }
     }

@@ -85,8 +85,8 @@ impl Routes {
         }
         // Ignore one hint to a node that failed to respond: the hint may be outdated, or the node may lead by now.
         // Otherwise two nodes in a minority partition would redirect a client to each other forever.
-        let knows = |node: &NodeId| *node != from && !self.down.contains(node) && !route.vain.remove(node);
-        let hinted = leader.filter(knows);
+        let is_usable = |node: &NodeId| *node != from && !self.down.contains(node) && !route.vain.remove(node);
+        let hinted = leader.filter(is_usable);
         match hinted.and_then(|node| route.nodes.iter().position(|n| *n == node)) {
             Some(index) => route.current = index,
             None => self.advance(group),

@@ -1,8 +1,9 @@
 //! Decides which parts of a peer's cluster map to trust.
 //!
-//! A certificate proves who a node is, not what it knows. So a peer is judged by the map that the receiver already has:
+//! A certificate proves who a node is, but not that its facts are true. So the map that the receiver already has
+//! decides which facts a peer is trusted with:
 //!
-//! | fact | is believed from |
+//! | fact | is trusted from |
 //! |---|---|
 //! | the members of a group, or its end | a member of that group |
 //! | a new group, a shard's owner, a node's address | a member of any group; an address also from its node |
@@ -11,10 +12,11 @@
 //! | the removal of a node | a member of every group that still has the node |
 //! | a fact that takes a replica from the receiver | no map: only that replica's log, or the *report* of a member |
 //!
-//! Read-only members are not believed about their group or its nodes.
+//! Read-only members are not trusted about their group or its nodes.
 //!
-//! A report is a fact that the sender's own replica has applied and has on disk. It is never passed on, so no chain of honest
-//! nodes turns one false map into a report. Until it has one, the receiver's map stays as it is and its replica runs.
+//! A report is a fact that the sender's own replica has applied and has on disk. It is never passed on, so no chain of
+//! honest nodes turns one false map into a report. Until it has one, the receiver's map stays as it is and its replica
+//! runs.
 //!
 //! A node that missed the replacement of all members of a group that it knew cannot verify the new ones. It says so
 //! ([`Trust::unverified`]), and an operator gives it another node's map ([`ClusterOrder::AdoptMap`]).
@@ -35,7 +37,7 @@ const UNVERIFIED_ROUNDS: u32 = 10;
 /// The replicas of a node.
 pub type Hosted = BTreeMap<GroupId, Incarnation>;
 
-/// What a node has heard about groups and does not believe yet, and what it can report itself.
+/// The unverified claims that a node has received about groups, and the facts that it can report itself.
 #[derive(Clone, Debug, Default)]
 pub struct Trust {
     node: NodeId,
@@ -48,7 +50,7 @@ pub struct Trust {
     confirmed: BTreeSet<GroupId>,
 }
 
-/// A newer fact about a group that was not believed.
+/// A newer fact about a group that was not trusted.
 #[derive(Clone, Debug)]
 struct Claim {
     from: NodeId,
@@ -59,8 +61,8 @@ struct Claim {
 }
 
 impl GroupFact {
-    /// Whether a node is believed about this group. A read-only member cannot harm the group through its log, so it must not
-    /// through the map either.
+    /// Whether a node is trusted about this group. A read-only member cannot harm the group through its log, so it must
+    /// not through the map either.
     fn is_spoken_for_by(&self, node: NodeId) -> bool {
         self.has(node) && (!self.read_only.contains(&node) || self.joining.contains(&node))
     }
@@ -72,8 +74,9 @@ impl ClusterMap {
         planted!(Bug::StrangerHeard => true, else self.group(group).is_some_and(|fact| fact.has(node)))
     }
 
-    /// Merges what a node without replicas would believe of the [valid](Self::check) maps of several nodes, beginning with the
-    /// first one whose placement group is not closed in most of them. Also returns the nodes that have contributed.
+    /// Merges what a node without replicas would believe of the [valid](Self::check) maps of several nodes, beginning
+    /// with the first one whose placement group is not closed in most of them. Also returns the nodes that have
+    /// contributed.
     pub fn gather(maps: &[(NodeId, ClusterMap)]) -> (ClusterMap, BTreeSet<NodeId>) {
         // No log records the end of a placement group, so no member's word would correct a node that has missed it.
         let is_replaced = |open: &GroupFact| {
@@ -84,7 +87,7 @@ impl ClusterMap {
         let Some((first, map)) = current.or(maps.first()) else { return Default::default() };
         let mut map = map.clone();
         let mut sources = BTreeSet::from([*first]);
-        // One map may name the members that are believed about the next change.
+        // One map may name the members that are trusted about the next change.
         loop {
             let mut is_new = false;
             for (node, other) in maps {
@@ -96,7 +99,7 @@ impl ClusterMap {
             if !is_new {
                 let voters = map.access_sources();
                 let open = map.placement_group().map(|fact| fact.group);
-                let lists = maps.iter().filter(|(node, _)| voters.contains(node)).filter_map(|(_, it)| it.access);
+                let lists = maps.iter().filter(|(node, _)| voters.contains(node)).filter_map(|(_, other)| other.access);
                 map.access = lists.max_by_key(|list| (Some(list.group) == open, list.number)).or(map.access);
                 return (map, sources);
             }
@@ -112,13 +115,14 @@ impl ClusterMap {
         self.group(fact.group).is_none_or(|known| (known.stage, known.version) < (fact.stage, fact.version))
     }
 
-    /// Whether a peer is believed about a group.
+    /// Whether a peer is trusted about a group.
     pub fn believes(&self, from: NodeId, fact: &GroupFact) -> bool {
         match self.group(fact.group) {
-            // Nodes obey the placement group, so no node may found a second one.
+            // Nodes obey the placement group, so no node may bootstrap a second one.
             _ if !fact.is_data() && self.placement_group().is_some_and(|open| open.group != fact.group) => false,
             Some(known) if known.is_spoken_for_by(from) => true,
-            // Operators reserve, found and abandon groups. No log knows of that, so any group's member may pass it on.
+            // Operators reserve, bootstrap and abandon groups. No log records that, so any group's member may pass it
+            // on.
             Some(known) if known.stage > GroupStage::Reserved && !(known.may_found() && fact.may_found()) => false,
             _ => self.is_in_any_group(from),
         }
@@ -131,7 +135,7 @@ impl Trust {
         Trust { node, ..Trust::default() }
     }
 
-    /// Merges what is believed of a peer's [valid](ClusterMap::check) map, or of a part of it, into `map`.
+    /// Merges the trusted facts of a peer's [valid](ClusterMap::check) map, or of a part of it, into `map`.
     pub fn on_map(&mut self, map: &mut ClusterMap, hosted: &Hosted, from: NodeId, other: &ClusterMap) -> Merged {
         planted!(Bug::HearsayBelieved => return map.merge(other), else {});
         let was_member = map.is_in_any_group(from);
@@ -165,7 +169,8 @@ impl Trust {
 
     /// The reports for a peer that has sent `other`: what this node knows first hand, and the peer does not.
     pub fn reports_for(&self, map: &ClusterMap, other: &ClusterMap) -> Vec<GroupFact> {
-        // A member's map only has the end of a group once that is confirmed, and it outlasts the replica and the process.
+        // A member's map only has the end of a group once that is confirmed, and it outlasts the replica and the
+        // process.
         let ended = map.groups.iter().filter(|fact| fact.stage == GroupStage::Closed && fact.has(self.node));
         let mut reports = self.reports.clone();
         reports.extend(ended.map(|fact| (fact.group, fact.clone())));
@@ -193,8 +198,8 @@ impl Trust {
         merged
     }
 
-    /// Handles a peer that refuses this node as removed, and so sends no map. It must share a group with this node, if that
-    /// has any.
+    /// Handles a peer that refuses this node as removed, and so sends no map. It must share a group with this node, if
+    /// that has any.
     pub fn on_removal(&self, map: &mut ClusterMap, from: NodeId) -> Merged {
         let has_groups = map.is_in_any_group(self.node);
         let is_believed =
@@ -203,12 +208,12 @@ impl Trust {
         Merged { is_new: own.is_some_and(|fact| !std::mem::replace(&mut fact.is_removed, true)), conflicts: Vec::new() }
     }
 
-    /// Begins a round, about once a second. Returns the peers that should get this node's map: those that can verify a claim,
-    /// which then see that this node is behind.
+    /// Begins a round, about once a second. Returns the peers that should get this node's map: those that can verify a
+    /// claim, which then see that this node is behind.
     pub fn next_round(&mut self, map: &ClusterMap) -> BTreeSet<NodeId> {
         self.claims.retain(|_, claim| {
             claim.age = claim.age.saturating_add(1);
-            claim.silence = claim.silence + 1;
+            claim.silence += 1;
             claim.silence <= FORGET_ROUNDS && map.lacks(&claim.fact)
         });
         self.successors.retain(|group, _| self.claims.contains_key(group));
@@ -271,8 +276,8 @@ mod tests {
     }
 
     fn g1(version: u32, voters: &[u16]) -> GroupFact {
-        let founding = GroupFact::founding(G1, ids(&[1, 2, 3]), Vec::new());
-        GroupFact { version: ReplicaId(version), voters: ids(voters), ..founding }
+        let initial = GroupFact::founding(G1, ids(&[1, 2, 3]), Vec::new());
+        GroupFact { version: ReplicaId(version), voters: ids(voters), ..initial }
     }
 
     fn closed() -> GroupFact {

@@ -6,26 +6,27 @@ use super::cluster::{ClusterMap, GroupFact};
 use crate::ids::{GroupId, NodeId};
 use crate::quorum::Quorum;
 
-/// The id of the placement group with which a cluster is founded. A successor has another one, so ask
+/// The id of the placement group with which a cluster is bootstrapped. A successor has another one, so ask
 /// [`ClusterMap::placement_group`] instead of comparing with this.
 pub const FIRST_PLACEMENT_GROUP: GroupId = GroupId(0);
 
-/// The number of replicas with which a placement group is founded, if there are enough nodes.
+/// The number of replicas with which a placement group is bootstrapped, if there are enough nodes.
 const PLACEMENT_REPLICAS: usize = 3;
 
 impl ClusterMap {
     /// The zone that has a majority of these voters, so that its outage stops their group. A single voter has none.
     pub fn majority_zone(&self, voters: &[NodeId]) -> Option<&str> {
         let zones = || voters.iter().filter_map(|node| self.zone(*node));
-        let has_majority = |zone: &&str| Quorum::new(voters.len()).is_quorum(zones().filter(|it| it == zone).count());
+        let has_majority =
+            |zone: &&str| Quorum::new(voters.len()).is_quorum(zones().filter(|other| other == zone).count());
         zones().find(has_majority).filter(|_| voters.len() > 1)
     }
 
-    /// Chooses the nodes of a new placement group among `candidates`: three, or one if there are fewer. The result is sorted, and
-    /// depends only on the map and the set of candidates.
+    /// Chooses the nodes of a new placement group among `candidates`: three, or one if there are fewer. The result is
+    /// sorted, and depends only on the map and the set of candidates.
     ///
-    /// It prefers another zone, then a node that votes in a data group, then other groups. Of a group it takes the last full
-    /// replica, which is the least likely to lead: n3, n6 and n9 in three groups of three.
+    /// It prefers another zone, then a node that votes in a data group, then other groups. Of a group it takes the last
+    /// full replica, which is the least likely to lead: n3, n6 and n9 in three groups of three.
     pub fn placement_founders(&self, candidates: &[NodeId]) -> Vec<NodeId> {
         let wanted = if candidates.len() < PLACEMENT_REPLICAS { 1 } else { PLACEMENT_REPLICAS };
         let mut chosen = self.complete_placement(&[], candidates, wanted);
@@ -33,17 +34,18 @@ impl ClusterMap {
         chosen
     }
 
-    /// Chooses up to `wanted` further nodes for a placement group that has the voters `staying`, as [`Self::placement_founders`]
-    /// does. Returns only the new ones.
+    /// Chooses up to `wanted` further nodes for a placement group that has the voters `staying`, as
+    /// [`Self::placement_founders`] does. Returns only the new ones.
     pub fn complete_placement(&self, staying: &[NodeId], candidates: &[NodeId], wanted: usize) -> Vec<NodeId> {
         let groups_of = |node: NodeId| self.data_groups().filter(move |fact| fact.voters.contains(&node));
         let mut chosen = staying.to_vec();
         for _ in 0..wanted {
             let cost = |node: &NodeId| {
-                let in_zone = chosen.iter().filter(|it| self.zone(**it).is_some_and(|it| Some(it) == self.zone(*node)));
-                let shared = groups_of(*node).filter(|fact| chosen.iter().any(|it| fact.voters.contains(it)));
+                let zone = self.zone(*node);
+                let in_zone = chosen.iter().filter(|other| zone.is_some() && self.zone(**other) == zone);
+                let shared = groups_of(*node).filter(|fact| chosen.iter().any(|other| fact.voters.contains(other)));
                 let full = groups_of(*node).find(|fact| !fact.witnesses.contains(node));
-                let place = full.map(|fact| (fact.group, Reverse(fact.voters.iter().position(|it| it == node))));
+                let place = full.map(|fact| (fact.group, Reverse(fact.voters.iter().position(|voter| voter == node))));
                 let is_idle = groups_of(*node).next().is_none();
                 (in_zone.count(), is_idle, full.is_none(), shared.count(), place, *node)
             };
@@ -106,7 +108,8 @@ mod tests {
     #[test]
     fn a_majority_in_one_zone_is_found() {
         let map = map("aab--", &[]);
-        let found = [&[1, 2, 3][..], &[1, 3, 4], &[3, 4, 5], &[1], &[1, 2, 3, 4]].map(|it| map.majority_zone(&ids(it)));
+        let found =
+            [&[1, 2, 3][..], &[1, 3, 4], &[3, 4, 5], &[1], &[1, 2, 3, 4]].map(|voters| map.majority_zone(&ids(voters)));
         assert_eq!(found, [Some("a"), None, None, None, None]);
     }
 }

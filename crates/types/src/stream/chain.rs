@@ -1,7 +1,7 @@
-//! The format of a backup: a founding, and a chain of numbered objects that are each written once.
+//! The format of a backup: a header object, and a hash chain of numbered objects that are each written once.
 //!
-//! Changes, key scans and checks are [`Part`]s of the same chain, so none can be lost unnoticed (hazard B12). Every object has the
-//! [`Tip`] after it, which is all that a writer needs to continue, even in the middle of another writer's scan (hazard B13).
+//! Changes, key scans and checks are [`Part`]s of the same chain, so none can be lost unnoticed. Every object has the
+//! [`Tip`] after it, which is all that a writer needs to continue, even in the middle of another writer's scan.
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
@@ -20,45 +20,46 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, from_stored, to_v
 use super::{Replay, ReplayError, Window};
 
 const MAGIC: &[u8; 8] = b"DRACHMAB";
-/// The size of an encoded [`Part`] that every reader accepts, in bytes. Only the ledger's rows of one timestamp can exceed it.
+/// The size of an encoded [`Part`] that every reader accepts, in bytes. Only the ledger's rows of one timestamp can
+/// exceed it.
 pub const PART_LIMIT: u32 = 48 << 20;
 /// The size that no part exceeds. The format stores sizes in 32 bits, and LZ4 makes some data a little longer.
 pub const LARGEST_PART: u32 = 3 << 30;
 /// The size of an object that every reader accepts, in bytes.
 pub const OBJECT_LIMIT: usize = 64 << 20;
-/// The first timestamp in a backup. The opening accounts, at 0, follow from the founding.
+/// The first timestamp in a backup. The opening accounts, at 0, are derived from the header.
 pub const FIRST: Timestamp = Timestamp(1);
 
-/// What is wrong with an object. The text follows the object's name.
+/// The reason why an object cannot be read. The message continues a sentence that begins with the object's name.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum Flaw {
     /// Its bytes are not those that were written.
     #[error("is damaged: its SHA-256 does not match")]
     Checksum,
-    /// A newer release wrote it (hazard B27).
+    /// A newer release wrote it.
     #[error("has format level {0}, but this build only reads up to level {FORMAT}")]
     Level(u8),
     /// Reading it needs a machine with at least this many GiB of memory.
     #[error("is too large for this machine: reading it needs at least {0} GiB of memory")]
     Large(u64),
-    /// It has another founding.
+    /// It has the id of another backup.
     #[error("belongs to another backup")]
     Foreign,
     /// It has another number, or another predecessor.
     #[error("does not continue the object before it")]
     Unlinked,
-    /// It was written wrongly.
+    /// Its checksum matches, but its content breaks a rule of the format.
     #[error("is invalid: {0}")]
     Invalid(&'static str),
-    /// It was written wrongly.
+    /// Its checksum matches, but its content is malformed.
     #[error("cannot be decoded: {0}")]
     Decode(#[from] DecodeError),
 }
 
-/// What surrounds the content of every object. This layout is the same at every format level.
+/// The framing of every object. Its layout is the same in every format version.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Envelope {
-    /// The format level of the content.
+    /// The format version of the content.
     pub level: u8,
     /// Whether the content is encrypted.
     pub is_encrypted: bool,
@@ -67,7 +68,7 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// The bytes of the object: magic, level, whether it is encrypted, content, and the SHA-256 of all that.
+    /// The bytes of the object: magic, version, whether it is encrypted, content, and the SHA-256 of all that.
     pub fn seal(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(self.content.len() + 64);
         for part in [&MAGIC[..], &[self.level, self.is_encrypted.into()], &self.content] {
@@ -80,16 +81,16 @@ impl Envelope {
     /// Reads the bytes of an object.
     ///
     /// # Errors
-    /// If they are damaged, or of a higher format level.
+    /// If they are damaged, or of a higher format version.
     pub fn open(bytes: &Bytes) -> Result<Envelope, Flaw> {
         let (sealed, hash) = bytes.split_last_chunk::<32>().ok_or(Flaw::Checksum)?;
         if Sha256::digest(sealed)[..] != hash[..] {
             return Err(Flaw::Checksum);
         }
         match sealed.strip_prefix(MAGIC) {
-            Some([level, ..]) if *level > FORMAT => Err(Flaw::Level(*level)),
-            Some([level, flag @ (0 | 1), content @ ..]) => {
-                Ok(Envelope { level: *level, is_encrypted: *flag == 1, content: bytes.slice_ref(content) })
+            Some([version, ..]) if *version > FORMAT => Err(Flaw::Level(*version)),
+            Some([version, flag @ (0 | 1), content @ ..]) => {
+                Ok(Envelope { level: *version, is_encrypted: *flag == 1, content: bytes.slice_ref(content) })
             }
             _ => Err(Flaw::Invalid("it is not part of a backup")),
         }
@@ -183,13 +184,13 @@ pub struct UsersAt {
 }
 wire_struct!(UsersAt { object, confirmed });
 
-/// A step of a backup.
+/// A unit of a backup's content.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Part {
     /// The next changes.
     Changes(Stretch),
-    /// The answer to [`Tip::next_scan`]. It is at least as new as the changes before it, and later changes replace its values
-    /// (hazard B11).
+    /// The answer to [`Tip::next_scan`]. It is at least as new as the changes before it, and later changes replace its
+    /// values.
     Keys(ShardKeys),
     /// Digests of the cluster's live state after exactly the changes before it.
     Check(Check),
@@ -220,22 +221,23 @@ impl Stretch {
 }
 
 impl From<Window> for Part {
-    /// The rows of one timestamp cannot be divided, and may have more values than fit into a part: a transaction that appends a byte to
-    /// large values records all of them. Those become a gap in the keys, which a scan closes. The ledger's rows stay, in a larger part.
+    /// The rows of one timestamp cannot be divided, and may have more values than fit into a part: a transaction that
+    /// appends a byte to large values records all of them. Those become a gap in the keys, which a scan closes. The
+    /// ledger's rows stay, in a larger part.
     fn from(Window { until, complete, trimmed, rows, lost, .. }: Window) -> Part {
         let is_large = rows.iter().map(Change::bytes).sum::<usize>() > PART_LIMIT as usize / 2;
         let mut part = Part::Changes(Stretch { until, complete, trimmed, rows, lost });
         if is_large
             && part.encoded_len() > PART_LIMIT as usize
-            && let Part::Changes(stretch) = &mut part
+            && let Part::Changes(batch) = &mut part
         {
-            for row in stretch.rows.extract_if(.., |row| matches!(row.what, Changed::Key(_))) {
+            for row in batch.rows.extract_if(.., |row| matches!(row.what, Changed::Key(_))) {
                 let Changed::Key((key, _)) = &row.what else { continue };
-                match stretch.trimmed {
-                    Some(_) => stretch.lost.add(&KeyParts::of(key), KeyParts::LIMIT),
-                    None => stretch.lost = KeyParts::of(key),
+                match batch.trimmed {
+                    Some(_) => batch.lost.add(&KeyParts::of(key), KeyParts::LIMIT),
+                    None => batch.lost = KeyParts::of(key),
                 }
-                stretch.trimmed = stretch.trimmed.max(Some(row.at.timestamp));
+                batch.trimmed = batch.trimmed.max(Some(row.at.timestamp));
             }
         }
         part
@@ -251,15 +253,13 @@ impl Part {
         pack(self, LARGEST_PART)
     }
 
-    /// The transactions of it that are below a cut; `None` if a replay up to that cut ends before it. `since` is the end of the
-    /// parts before it. Keys and checks at the very cut follow its last changes, so they still count.
+    /// The transactions of it that are below a cut; `None` if a replay up to that cut ends before it. `since` is the
+    /// end of the parts before it. Keys and checks at the very cut follow its last changes, so they still count.
     pub fn below(&self, since: Timestamp, cut: Timestamp) -> Option<Vec<&[Change]>> {
         match self {
             _ if since > cut => None,
-            Part::Changes(stretch) if since == cut && stretch.until > cut => None,
-            Part::Changes(stretch) => {
-                Some(stretch.transactions().take_while(|rows| rows[0].at.timestamp < cut).collect())
-            }
+            Part::Changes(batch) if since == cut && batch.until > cut => None,
+            Part::Changes(batch) => Some(batch.transactions().take_while(|rows| rows[0].at.timestamp < cut).collect()),
             Part::Keys(_) | Part::Check(_) => Some(Vec::new()),
         }
     }
@@ -270,13 +270,13 @@ impl Part {
     /// If it is a check, and the books differ from it.
     pub fn settle(&self, tip: &Tip, books: &mut Replay) -> Result<(), ReplayError> {
         match self {
-            Part::Changes(stretch) if stretch.trimmed.is_some() => {
+            Part::Changes(batch) if batch.trimmed.is_some() => {
                 if books.is_in_gap {
-                    books.lost.add(&stretch.lost, KeyParts::LIMIT)
+                    books.lost.add(&batch.lost, KeyParts::LIMIT)
                 } else {
-                    books.lost.clone_from(&stretch.lost)
+                    books.lost.clone_from(&batch.lost)
                 }
-                // Keys that were deleted in the gap must not return (hazard B24).
+                // Keys that were deleted in the gap must not return.
                 planted!(Bug::ScanKeepsOldKeys => {}, else books.keys.retain(|key, _| !books.lost.has(key)));
             }
             Part::Changes(_) => {}
@@ -312,10 +312,13 @@ impl Packed {
     pub fn add(&mut self, mut part: Part, tip: &mut Tip, shards: usize) -> Result<(), Flaw> {
         let idle = self.idle.take();
         tip.pass(&part, shards)?;
+
+        // A batch without rows is held back, because the next batch covers its span, too. It is only written if a gap,
+        // a scan or a check must begin exactly at its end.
         let before = match &mut part {
-            Part::Changes(stretch) if stretch.trimmed.is_none() => {
-                stretch.complete = tip.complete;
-                if stretch.rows.is_empty() {
+            Part::Changes(batch) if batch.trimmed.is_none() => {
+                batch.complete = tip.complete;
+                if batch.rows.is_empty() {
                     self.idle = Some(part);
                     return Ok(());
                 }
@@ -336,7 +339,7 @@ impl Packed {
     /// # Errors
     /// Those of [`Part::pack`].
     pub fn finish(mut self) -> Result<Vec<Bytes>, Flaw> {
-        self.parts.extend(self.idle.map(|it| it.pack()).transpose()?);
+        self.parts.extend(self.idle.map(|part| part.pack()).transpose()?);
         Ok(self.parts)
     }
 }
@@ -353,7 +356,7 @@ pub enum KeyState {
 }
 wire_enum!(KeyState { 1 => Valid, 2 => Missing, 3 => Scanning });
 
-/// How far a backup is.
+/// The state of a backup after its last part.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Tip {
     /// It has all changes below this timestamp.
@@ -370,7 +373,7 @@ pub struct Tip {
 wire_struct!(Tip { end, complete, newest, checked, keys });
 
 impl Tip {
-    /// That of a backup with only its founding.
+    /// The tip of a backup that has only its header.
     pub const EMPTY: Tip = Tip {
         end: FIRST,
         complete: Date(0),

@@ -1,4 +1,4 @@
-//! Places in the change stream.
+//! Positions in the change stream.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,11 +10,12 @@ use crate::model::Change;
 use crate::planted::{Bug, planted};
 use crate::time::Timestamp;
 
-/// A place between two transactions of the change stream. It survives failovers and moves. Store it in the same transaction as the
-/// results of the changes before it, and each change takes effect exactly once.
+/// A position between two transactions of the change stream. It survives failovers and moves. Store it in the same
+/// transaction as the results of the changes before it, and each change takes effect exactly once.
 ///
-/// A cursor with a `txn` is also a proof: the stream has a transaction at its timestamp. A cluster whose disks were set back lacks that
-/// transaction, and refuses the cursor (hazard B30). So a reader's cursor stays at the last transaction, however far it has read.
+/// A cursor with a `txn` is also a proof: the stream has a transaction at its timestamp. A cluster whose disks were set
+/// back lacks that transaction, and refuses the cursor. So a reader's cursor stays at the last transaction, however far
+/// it has read.
 ///
 /// Its text has hexadecimal digits and hyphens, and at most 115 characters.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -39,12 +40,12 @@ pub enum CursorError {
     /// It belongs to an unrelated cluster.
     #[error("the cursor belongs to another cluster, {0}; read this one from the start")]
     Foreign(ClusterId),
-    /// It belongs to a cluster from whose backup this one was restored, and is beyond the restored cut (hazard B15).
+    /// It belongs to a cluster from whose backup this one was restored, and is beyond the restored cut.
     #[error(
         "the cursor is beyond the cut to which this cluster was restored; undo what came after {0}, and continue from there"
     )]
     Diverged(ChangeCursor),
-    /// The transaction before it is not in the stream (hazard B30).
+    /// The transaction before it is not in the stream.
     #[error(
         "the transaction before this cursor is not in the history, as after a return to old disks; reconcile what you have processed, \
          and read again from the start"
@@ -53,34 +54,41 @@ pub enum CursorError {
 }
 
 impl ChangeCursor {
-    /// The place before everything, even before the opening accounts.
+    /// The position before everything, even before the opening accounts.
     pub fn start(cluster: ClusterId) -> ChangeCursor {
         ChangeCursor::before(cluster, Timestamp(0))
     }
 
-    /// The place after all changes below a timestamp.
+    /// The position after all changes below a timestamp.
     pub fn before(cluster: ClusterId, timestamp: Timestamp) -> ChangeCursor {
         ChangeCursor { cluster, timestamp, txn: None }
     }
 
-    /// The place after the transaction of a row.
+    /// The position after the transaction of a row.
     pub fn after(cluster: ClusterId, row: &Change) -> ChangeCursor {
         ChangeCursor { cluster, timestamp: row.at.timestamp, txn: Some(row.txn) }
     }
 
-    /// The place after all transactions with a timestamp. There must be one.
+    /// The position after all transactions with a timestamp. There must be one.
     pub fn through(cluster: ClusterId, timestamp: Timestamp) -> ChangeCursor {
         ChangeCursor { cluster, timestamp, txn: Some(LAST) }
     }
 
-    /// The place after a window that continues from this cursor. It names its transaction if it can, which proves more. A reader of keys
-    /// must pass the whole timestamp instead, or a dropped change of that timestamp would look like a gap.
+    /// The position after a window that continues from this cursor. It names its transaction if it can, which proves
+    /// more. A reader of keys must pass the whole timestamp instead, or a dropped change of that timestamp would look
+    /// like a gap.
     #[must_use]
     pub fn past(self, window: &Window, has_keys: bool) -> ChangeCursor {
         let last = window.rows.last().map(|row| ChangeCursor::after(self.cluster, row));
-        let is_beyond = window.newest > Timestamp(0) && last.is_none_or(|it| has_keys || it.timestamp < window.newest);
+        let is_beyond =
+            window.newest > Timestamp(0) && last.is_none_or(|cursor| has_keys || cursor.timestamp < window.newest);
         let whole = is_beyond.then(|| ChangeCursor::through(self.cluster, window.newest));
-        [last, whole].into_iter().flatten().chain([self]).max_by_key(|it| (it.timestamp, it.txn)).unwrap_or(self)
+        [last, whole]
+            .into_iter()
+            .flatten()
+            .chain([self])
+            .max_by_key(|cursor| (cursor.timestamp, cursor.txn))
+            .unwrap_or(self)
     }
 
     /// Whether it claims a transaction. Those of the opening accounts are the same on any disks.
@@ -93,7 +101,8 @@ impl ChangeCursor {
         self.txn == Some(LAST)
     }
 
-    /// Whether a window shows the transaction that it claims. Only one of all rows of that timestamp can show the opposite.
+    /// Whether a window contains the transaction that the cursor claims. `false` only refutes the cursor if the window
+    /// has all rows of that timestamp.
     pub fn is_proved_by(&self, window: &Window) -> bool {
         let is_own =
             |row: &Change| row.at.timestamp == self.timestamp && (self.is_through() || self.txn == Some(row.txn));
@@ -105,7 +114,7 @@ impl ChangeCursor {
         (row.at.timestamp, Some(row.txn)) <= (self.timestamp, self.txn)
     }
 
-    /// The same place in the stream of a cluster with this origin.
+    /// The same position in the stream of a cluster with this origin.
     ///
     /// # Errors
     /// If that stream does not have it.
@@ -132,7 +141,8 @@ impl FromStr for ChangeCursor {
     type Err = CursorError;
 
     fn from_str(text: &str) -> Result<ChangeCursor, CursorError> {
-        let numbers: Option<Vec<u128>> = text.splitn(4, '-').map(|it| u128::from_str_radix(it, 16).ok()).collect();
+        let numbers: Option<Vec<u128>> =
+            text.splitn(4, '-').map(|digits| u128::from_str_radix(digits, 16).ok()).collect();
         let (cluster, timestamp, txn) = match numbers.as_deref() {
             Some(&[cluster, timestamp]) => (cluster, timestamp, None),
             Some(&[cluster, timestamp, id, first]) => {

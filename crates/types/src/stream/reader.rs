@@ -1,11 +1,12 @@
 //! Merges the rows of all groups into one sequence, without IO. It repeats:
 //!
-//! 1. Ask a replica of each group for its mark. The marks count only if together they cover each shard and account once.
-//! 2. Fetch the rows below the lowest mark, or fewer if they would not fit the window. If something has moved, begin again.
+//! 1. Ask a replica of each group for its watermark. Together they must cover each shard and account exactly once.
+//! 2. Fetch the rows below the lowest watermark, or fewer if they would not fit the window. If data has moved, restart.
 //! 3. Sort them, and join the sides of transfers. A side without its partner ends the stream, so every reader audits.
 //!
-//! A mark stays true, so the reader keeps the best one of each group, and a stale replica does no harm. If a quiet group holds
-//! the others back, its leader is asked to advance (hazard B8).
+//! No group ever gets another row below its watermark, so a window is complete, and never changes. A watermark stays
+//! valid, so the reader keeps the highest one of each group, and a stale replica does no harm. If an idle group holds
+//! the others back, its leader is asked to advance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,11 +25,11 @@ use crate::wire::codec::Nothing;
 
 /// The factor by which a window may be wider than the one before.
 const GROWTH: u64 = 16;
-/// After this many pages of a group, a window ends with what has been examined. Otherwise a filter that selects little would make the
-/// first window as long as the history.
+/// After this many pages of a group, a window ends with what has been examined. Otherwise a filter that selects little
+/// would make the first window as long as the history.
 const PAGES: usize = 32;
 
-/// What a reader asks a group.
+/// A reader's request to a group.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Question {
     /// Ask any replica with a state. After any refusal but `Moved`, try another.
@@ -53,7 +54,7 @@ pub enum Step {
 /// Why the stream cannot continue.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum StreamError {
-    /// The cluster writes rows of a newer format, whose new fields this build would drop (hazard B27).
+    /// The cluster writes rows of a newer format, whose new fields this build would drop.
     #[error("the cluster has format level {0}, but this build only reads up to {FORMAT}; upgrade this program")]
     Level(u8),
     /// A transfer or a hold has only one side.
@@ -115,7 +116,8 @@ struct Fetching {
 }
 
 impl Reader {
-    /// A reader of the changes from `since` on. A window takes at most `window_bytes` of memory, unless it has only one timestamp.
+    /// A reader of the changes from `since` on. A window takes at most `window_bytes` of memory, unless it has only one
+    /// timestamp.
     pub fn new(layout: &Layout, since: Timestamp, filter: ChangeFilter, window_bytes: usize) -> Reader {
         Reader {
             holdings: all_holdings(layout),
@@ -160,12 +162,14 @@ impl Reader {
         self.skipped = cursor.txn.map(|txn| (cursor.timestamp, txn));
     }
 
-    /// Notes a cut that the leaders have given. The reader does not wait, and no window is current, until it has got there.
+    /// Notes a cut that the leaders have given. The reader does not wait, and no window is current, until it has got
+    /// there.
     pub fn expect(&mut self, cut: Timestamp) {
         self.expected = self.expected.max(Timestamp(cut.0.saturating_sub(1)));
     }
 
-    /// Forgets all marks and bookmarks, which do not hold for a cluster that has restarted on older disks. Call [`Reader::begin`] next.
+    /// Forgets all watermarks and bookmarks, which do not hold for a cluster that has restarted on older disks. Call
+    /// [`Reader::begin`] next.
     pub fn forget(&mut self) {
         self.groups = BTreeMap::new();
         self.expected = Timestamp(0);
@@ -188,11 +192,11 @@ impl Reader {
         Window { since, until: since, complete: self.complete, is_current, ..Window::default() }
     }
 
-    /// A second reader for the window that will begin at `since`, and where that will end unless it is too large. `None` unless all
-    /// groups are known to be past that end. Pass its first window to [`Reader::adopt`].
+    /// A second reader for the window that will begin at `since`, and where that will end unless it is too large.
+    /// `None` unless all groups are known to be past that end. Pass its first window to [`Reader::adopt`].
     pub fn ahead(&self, since: Timestamp) -> Option<(Reader, Timestamp)> {
         let until = Timestamp(since.0.checked_add(self.width)?);
-        let reached = self.marks().map(|(_, it)| it.mark.timestamp).min()?.min(self.newest());
+        let reached = self.marks().map(|(_, latest)| latest.mark.timestamp).min()?.min(self.newest());
         // Bookmarks only hold from the own position on.
         let is_known = self.since <= since && until <= self.end.map_or(reached, |end| end.min(reached));
         is_known.then(|| {
@@ -202,8 +206,8 @@ impl Reader {
         })
     }
 
-    /// Takes the window of a reader [ahead](Reader::ahead) as its own next one; `None` if it does not begin at the position, or passes the
-    /// end. Call [`Reader::begin`] next.
+    /// Takes the window of a reader [ahead](Reader::ahead) as its own next one; `None` if it does not begin at the
+    /// position, or passes the end. Call [`Reader::begin`] next.
     pub fn adopt(&mut self, ahead: Reader, window: Window) -> Option<Window> {
         if window.since != self.since || self.end.is_some_and(|end| window.until > end) {
             return None;
@@ -215,7 +219,8 @@ impl Reader {
         Some(self.pass(window))
     }
 
-    /// Begins the next window, and drops an unfinished one. `groups` are those that own shards, as far as the driver knows.
+    /// Begins the next window, and drops an unfinished one. `groups` are those that own shards, as far as the driver
+    /// knows.
     pub fn begin(&mut self, groups: &[GroupId]) -> Step {
         self.groups =
             groups.iter().map(|group| (*group, self.groups.get(group).cloned().unwrap_or_default())).collect();
@@ -245,49 +250,57 @@ impl Reader {
     }
 
     fn newest(&self) -> Timestamp {
-        self.marks().map(|(_, it)| it.last).fold(self.expected, Timestamp::max)
+        self.marks().map(|(_, latest)| latest.last).fold(self.expected, Timestamp::max)
     }
 
     fn on_marks(&mut self, answers: Vec<Option<Response>>) -> Result<Step, StreamError> {
         let is_answered = !answers.contains(&None);
         for (group, answer) in self.groups.values_mut().zip(answers) {
-            let progress = |it: ReplicaMark| (it.epoch, it.mark.timestamp, it.mark.date, it.last);
+            let progress = |latest: &ReplicaMark| (latest.epoch, latest.mark.timestamp, latest.mark.date, latest.last);
             match answer {
-                Some(Response::Changes(ChangesAnswer::Mark(new))) if planted!(Bug::NewerLevelRead => false, else new.level > FORMAT) =>
-                {
-                    return Err(StreamError::Level(new.level));
-                }
                 Some(Response::Changes(ChangesAnswer::Mark(new))) => {
-                    group.mark = group.mark.into_iter().chain([new]).max_by_key(|it| progress(*it));
+                    if planted!(Bug::NewerLevelRead => false, else new.level > FORMAT) {
+                        return Err(StreamError::Level(new.level));
+                    }
+                    group.mark = group.mark.into_iter().chain([new]).max_by_key(progress);
                 }
                 Some(_) => return Err(StreamError::Protocol),
                 None => {}
             }
         }
-        let holdings = self.marks().fold(0, |sum: u64, (_, it)| sum.wrapping_add(it.holdings));
-        let mark = self.marks().map(|(_, it)| it.mark).reduce(Moment::earliest);
-        let is_whole = planted!(Bug::HoldingsIgnored => true, else holdings == self.holdings);
-        let Some(mark) = mark.filter(|_| is_answered && is_whole) else { return Ok(Step::Remap) };
+
+        // Unless the groups together own everything exactly once, the rows of moving data could be missed or repeated.
+        let checksum = self.marks().fold(0, |sum: u64, (_, latest)| sum.wrapping_add(latest.holdings));
+        let lowest = self.marks().map(|(_, latest)| latest.mark).reduce(Moment::earliest);
+        let is_whole = planted!(Bug::HoldingsIgnored => true, else checksum == self.holdings);
+        let Some(lowest) = lowest.filter(|_| is_answered && is_whole) else { return Ok(Step::Remap) };
         let newest = self.newest();
-        self.note_complete(Some((mark.date, newest)));
-        let until = mark.timestamp.min(Timestamp(self.since.0.saturating_add(self.width)));
+        self.note_complete(Some((lowest.date, newest)));
+
+        // Everything below the lowest watermark is final, and can be fetched.
+        let until = lowest.timestamp.min(Timestamp(self.since.0.saturating_add(self.width)));
         let until = self.end.map_or(until, |end| end.min(until));
         if until > self.since {
             let open = self.groups.iter().map(|(id, group)| (*id, group.position.clone())).collect();
             let window = Window { since: self.since, until, ..Window::default() };
-            let (examined, seen) = Default::default();
+            let examined = BTreeMap::new();
+            let seen = BTreeSet::new();
             return Ok(self.ask_rows(Fetching { window, bytes: 0, open, pages: 0, examined, seen }));
         }
         if newest < self.since || self.has_ended() {
             return Ok(Step::Wait);
         }
+
+        // There are newer changes, but some watermarks have not passed them yet.
         self.phase = Phase::Advancing;
         let reach = Question::Leader(CutQuestion::Reach(Moment { timestamp: newest.next(), date: Date(0) }));
-        let behind = self.marks().filter(|(_, it)| it.mark.timestamp <= newest);
+        let behind = self.marks().filter(|(_, latest)| latest.mark.timestamp <= newest);
         Ok(Step::Ask(behind.map(|(group, _)| (group, reach.clone())).collect()))
     }
 
-    /// All rows that are dated before the date marks are applied, so none of them is above the newest timestamp of that time.
+    /// Advances the date before which the stream is complete. All rows that are dated before the watermarks were
+    /// applied when those were read, so the date is complete once the stream has passed the newest timestamp of that
+    /// time.
     fn note_complete(&mut self, new: Option<(Date, Timestamp)>) {
         for (date, newest) in [self.completing.take(), new].into_iter().flatten() {
             if newest < self.since {
@@ -342,8 +355,11 @@ impl Reader {
                 open.push((group, Some(page.position)))
             }
         }
+
+        // Shorten the window if it takes too many pages, or too much memory.
         *pages += 1;
-        let reached = open.iter().map(|(group, _)| examined[group]).filter(|it| *it >= window.since).min();
+        let reached =
+            open.iter().map(|(group, _)| examined[group]).filter(|timestamp| *timestamp >= window.since).min();
         if let Some(reached) = reached.filter(|_| pages.is_multiple_of(PAGES)) {
             window.until = window.until.min(reached.next());
             window.is_long = true;
@@ -360,7 +376,7 @@ impl Reader {
         if !window::merge(&mut window.rows) {
             self.end_before_unpaired(&mut window)?;
         }
-        let last = window.rows.last().map(|row| &row.at.timestamp).filter(|it| **it < window.until);
+        let last = window.rows.last().map(|row| &row.at.timestamp).filter(|timestamp| **timestamp < window.until);
         let newest = seen.range(window.since..window.until).next_back().max(last);
         window.newest = newest.copied().unwrap_or_default();
         if !self.keeps_commits {
@@ -382,8 +398,8 @@ impl Reader {
         Window { complete: self.complete, is_current: self.newest() < self.since, ..window }
     }
 
-    /// Ends a window before its first side without a partner. So a consumer has all earlier transactions when the stream fails, and
-    /// loses only that one if it continues after it.
+    /// Ends a window before its first side without a partner. So a consumer has all earlier transactions when the
+    /// stream fails, and loses only that one if it continues after it.
     fn end_before_unpaired(&mut self, window: &mut Window) -> Result<(), StreamError> {
         let place = |row: &Change| Some((row.at.timestamp, row.txn));
         let skipped = self.skipped;
@@ -408,7 +424,8 @@ impl Reader {
 /// Drops about the later half of a window's rows, unless they all have one timestamp.
 fn halve(window: &mut Window) -> bool {
     let mut timestamps: Vec<_> = window.rows.iter().map(|row| row.at.timestamp).collect();
-    let (count, Some(first)) = (timestamps.len(), timestamps.iter().min().copied()) else { return false };
+    let count = timestamps.len();
+    let Some(first) = timestamps.iter().min().copied() else { return false };
     window.until = first.next().max(*timestamps.select_nth_unstable(count / 2).1);
     window.rows.retain(|row| row.at.timestamp < window.until);
     window.rows.len() < count

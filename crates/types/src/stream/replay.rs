@@ -24,7 +24,7 @@ pub enum ReplayError {
         at: Timestamp,
         /// Its id.
         txn: TxnId,
-        /// Why not.
+        /// The rule that it breaks.
         fault: String,
     },
     /// The changes lead to another state than the cluster had.
@@ -37,8 +37,8 @@ pub enum ReplayError {
     },
 }
 
-/// Postings that have joined a closed period. A manager causes them by recording a closing that some groups have no fence for. They
-/// are no [`ReplayError`], or that would ruin every later backup (hazard R13).
+/// Postings that have joined a closed period. A manager causes them by recording a closing that some groups have no
+/// fence for. They are no [`ReplayError`], or that would ruin every later backup.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LatePostings {
     /// The number of their transactions.
@@ -63,7 +63,7 @@ pub struct Replay {
     outcomes: u128,
     /// The commits that may have set a chart, by the account that defines its ledger.
     charted: BTreeMap<AccountId, Vec<(TransferId, ContentDigest)>>,
-    /// Whether any account was updated. Until then none has terms.
+    /// Whether any account was updated. Until then, all have the default controls.
     has_updates: bool,
     /// The postings in closed periods, if there are any.
     pub late: Option<LatePostings>,
@@ -75,7 +75,9 @@ impl Replay {
         let mut books = Replay::empty(64);
         for window in Opening::with_reserved(origin) {
             // An origin from outside may overflow a reserved account. A check then finds that the books differ.
-            window.transactions().for_each(|rows| _ = books.apply(rows));
+            for rows in window.transactions() {
+                _ = books.apply(rows);
+            }
         }
         for (_, has_posted) in books.accounts.iter_mut() {
             *has_posted = false;
@@ -99,8 +101,8 @@ impl Replay {
         }
     }
 
-    /// Whether the accounts, their rules and the closed periods allow these rows as the next transaction. This is stricter than
-    /// [`apply`](Replay::apply), which must take everything that old backups have.
+    /// Whether the accounts, their rules and the closed periods allow these rows as the next transaction. This is
+    /// stricter than [`apply`](Replay::apply), which must take everything that old backups have.
     pub fn allows(&self, transaction: &[Change]) -> bool {
         let rows = || transaction.iter().map(|row| &row.what);
         let mut trial = Replay { has_updates: self.has_updates, ..Replay::empty(1) };
@@ -155,10 +157,12 @@ impl Replay {
         self.outcomes
     }
 
-    /// Removes the reserved keys that were not set as charts, and returns their number. An old backup may begin at a
-    /// time when any poster could write them. It has the digest of every commit, and [`Chart::put`] has only ever
-    /// committed while these keys were protected. So has an update, which comes with all metadata and before all kept
-    /// totals. It proves every key, because the protection only began in a cluster that had none.
+    /// Removes the reserved keys that may be forged, and returns their number.
+    ///
+    /// An old backup may begin at a time when any poster could write reserved keys. A chart is genuine if the backup
+    /// has the digest of its [`Chart::put`], which has only ever committed while these keys were protected. The same
+    /// holds for updates, which accompany all metadata and precede all closing totals. One update proves every key,
+    /// because the protection only began in a cluster that had none.
     pub fn remove_planted_keys(&mut self) -> usize {
         if self.has_updates {
             return 0;
@@ -189,71 +193,87 @@ impl Replay {
 
     /// The date before which a ledger's periods are closed; 0 if none is.
     pub fn closed_before(&self, ledger: u32) -> Date {
-        self.account(AccountId::of_ledger(ledger)).map_or(Date(0), |it| it.terms.closed_before)
+        self.account(AccountId::of_ledger(ledger)).map_or(Date(0), |account| account.terms.closed_before)
     }
 
     /// Whether the next transaction, with these rows and this date, posts into a closed period.
     fn is_late<'a>(&self, mut rows: impl Iterator<Item = &'a Changed>, at: Date) -> bool {
-        let is_closed = |it: &Transfer| it.effective_date(at) < self.closed_before(it.ledger);
-        self.has_updates && rows.any(|row| matches!(row, Changed::Posted(it) if is_closed(&it.transfer)))
+        let is_closed = |transfer: &Transfer| transfer.effective_date(at) < self.closed_before(transfer.ledger);
+        self.has_updates && rows.any(|row| matches!(row, Changed::Posted(posting) if is_closed(&posting.transfer)))
     }
 
-    /// The accounts whose freezes forbid the rows of the next transaction. A forced update lifts the whole freeze here, because a
-    /// recovery by version 0.3.0 marked credits and holds that way, too.
+    /// The accounts whose freezes forbid the rows of the next transaction. A forced update lifts the whole freeze here,
+    /// because a recovery by version 0.3.0 marked credits and holds that way, too.
     fn frozen_against<'a>(&self, rows: impl Iterator<Item = &'a Changed> + Clone) -> BTreeSet<AccountId> {
         let mut against = BTreeSet::new();
         if !self.has_updates {
             return against;
         }
-        let freeze = |id| self.account(id).map_or(Freeze::No, |it| it.terms.frozen);
+        let freeze = |id| self.account(id).map_or(Freeze::No, |account| account.terms.frozen);
         // For each account whose debits are frozen: what is posted from it, and how much of that is captured.
         let mut debits = BTreeMap::<AccountId, [u128; 2]>::new();
         for row in rows.clone() {
-            let Some((it, _)) = row.sided() else { continue };
+            let Some((transfer, _)) = row.sided() else { continue };
             let hold = row.hold();
             let is_new = hold.is_none_or(|hold| hold.state == PendingState::Open);
-            against.extend([it.debit, it.credit].into_iter().filter(|id| is_new && freeze(*id) == Freeze::All));
-            if freeze(it.debit) == Freeze::Debits {
-                let sum = &mut debits.entry(it.debit).or_default()[usize::from(!is_new)];
-                *sum = sum.saturating_add(hold.filter(|_| !is_new).map_or(it.amount, |hold| hold.posted));
+            against.extend(
+                [transfer.debit, transfer.credit].into_iter().filter(|id| is_new && freeze(*id) == Freeze::All),
+            );
+            if freeze(transfer.debit) == Freeze::Debits {
+                let sum = &mut debits.entry(transfer.debit).or_default()[usize::from(!is_new)];
+                *sum = sum.saturating_add(hold.filter(|_| !is_new).map_or(transfer.amount, |hold| hold.posted));
             }
         }
         against.extend(debits.into_iter().filter(|(_, [all, captured])| all > captured).map(|(id, _)| id));
-        rows.filter_map(Changed::updated).filter(|it| it.forced).for_each(|it| _ = against.remove(&it.account));
+        for updated in rows.filter_map(Changed::updated).filter(|updated| updated.forced) {
+            against.remove(&updated.account);
+        }
         against
     }
 
-    /// Rules hold between transactions, not between their rows, and the terms are those from before.
+    /// Balance rules are checked after the whole transaction, against the controls from before it.
     fn apply_rows(&mut self, transaction: &[Change]) -> Result<(), String> {
         let rows = || transaction.iter().map(|row| &row.what);
-        let touched = || rows().filter_map(Changed::sided).flat_map(|(it, _)| [it.debit, it.credit]);
+        let touched = || rows().filter_map(Changed::sided).flat_map(|(transfer, _)| [transfer.debit, transfer.credit]);
         if let Some(id) = self.frozen_against(rows()).first() {
             return Err(format!("account {id} is frozen"));
         }
+
+        // Note how far each account may be overdrawn, before the rows change that.
         let mut overdrafts = BTreeMap::new();
         if self.has_updates {
             let accounts = touched().filter_map(|id| self.account(id));
-            overdrafts.extend(accounts.map(|it| (it.id, it.greatest_overdraft())).filter(|(_, most)| *most > 0));
+            overdrafts.extend(
+                accounts.map(|account| (account.id, account.greatest_overdraft())).filter(|(_, most)| *most > 0),
+            );
         }
-        overdrafts.extend(rows().filter_map(Changed::updated).filter(|it| it.forced).map(|it| (it.account, u128::MAX)));
+        overdrafts.extend(
+            rows()
+                .filter_map(Changed::updated)
+                .filter(|update| update.forced)
+                .map(|update| (update.account, u128::MAX)),
+        );
         transaction.iter().try_for_each(|row| self.apply_row(row, transaction))?;
         let mut accounts = touched().filter_map(|id| self.account(id));
-        accounts.try_for_each(|it| obeys_rules(it, overdrafts.get(&it.id).copied().unwrap_or(0)))
+        accounts.try_for_each(|account| obeys_rules(account, overdrafts.get(&account.id).copied().unwrap_or(0)))
     }
 
     fn apply_row(&mut self, row: &Change, transaction: &[Change]) -> Result<(), String> {
-        if row.what.sided().is_some_and(|(it, sides)| sides != Sides::Both || it.debit == it.credit) {
+        if row.what.sided().is_some_and(|(transfer, sides)| sides != Sides::Both || transfer.debit == transfer.credit) {
             return Err("a transfer has only one side".to_owned());
         }
         match &row.what {
             Changed::Posted(posting) => self.post(&posting.transfer, transaction)?,
-            Changed::Outcome(it) => {
-                self.outcomes = self.outcomes.wrapping_add(checksum::of_outcome(row.at, row.txn, it));
-                if it.id.first.is_definition()
-                    && it.outcome == Outcome::Committed
+            Changed::Outcome(decided) => {
+                self.outcomes = self.outcomes.wrapping_add(checksum::of_outcome(row.at, row.txn, decided));
+                if decided.id.first.is_definition()
+                    && decided.outcome == Outcome::Committed
                     && transaction.iter().all(|row| matches!(row.what, Changed::Key(_) | Changed::Outcome(_)))
                 {
-                    self.charted.entry(it.id.first).or_default().extend(it.digest.map(|digest| (it.id.id, digest)));
+                    self.charted
+                        .entry(decided.id.first)
+                        .or_default()
+                        .extend(decided.digest.map(|digest| (decided.id.id, digest)));
                 }
             }
             Changed::Key((key, Some(value))) => drop(self.keys.insert(key.detached(), value.detached())),
@@ -281,7 +301,9 @@ impl Replay {
 
     fn in_ledger(&mut self, id: AccountId, ledger: u32) -> Result<&mut (Account, bool), String> {
         let found = self.places.get(&id).map(|place| &mut self.accounts[*place]);
-        found.filter(|(it, _)| it.ledger == ledger).ok_or_else(|| format!("ledger {ledger} has no account {id}"))
+        found
+            .filter(|(account, _)| account.ledger == ledger)
+            .ok_or_else(|| format!("ledger {ledger} has no account {id}"))
     }
 
     fn update(&mut self, &Updated { account: id, ledger, before, after, .. }: &Updated) -> Result<(), String> {
@@ -301,7 +323,7 @@ impl Replay {
         for id in [transfer.debit, transfer.credit] {
             let (account, has_posted) = self.in_ledger(id, transfer.ledger)?;
             let switches = |row: &Change| match &row.what {
-                Changed::Transition(it) => matches!(**it, Transition::Switched(switch) if switch.account == id),
+                Changed::Transition(inner) => matches!(**inner, Transition::Switched(switch) if switch.account == id),
                 _ => false,
             };
             if account.flags.has(Flags::CLOSED) && !transaction.iter().any(switches) {
@@ -335,7 +357,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Compares the books, which must have exactly the changes below the check's cut, with the state that the cluster had.
+    /// Compares the books, which must have exactly the changes below the check's cut, with the state that the cluster
+    /// had.
     ///
     /// # Errors
     /// If they differ.
@@ -402,7 +425,7 @@ mod tests {
             Update { closed_before: Some(Date(50)), ..Update::of(definition, 1) }.applied_to(Terms::default());
         let [defined, closed] =
             [Transition::Created((NewAccount::new(definition, 1), None)), Transition::Updated(closing)]
-                .map(|it| Changed::Transition(Box::new(it)));
+                .map(|transition| Changed::Transition(Box::new(transition)));
         for (id, what) in (1..).zip([defined, paid(49), closed, paid(50), paid(0), paid(49), paid(1)]) {
             books.apply(&[Change { at: Date(100).into(), txn: txn(id), by: None, what }]).unwrap();
         }

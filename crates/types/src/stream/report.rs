@@ -1,15 +1,16 @@
 //! Computes a report, or a sorted page of accounts, from all groups at one cut, without IO.
 //!
 //! 1. A replica of each group loads the ledger's names. That may take long, so it comes before the cut.
-//! 2. The leaders give the cut; for a period that has ended, once their marks have passed its end (hazard R7).
-//! 3. They advance their marks to the cut.
-//! 4. Any replicas return pages. The totals of the accounts, less the postings that are not below the cut, are the totals at the cut.
-//!    Those, less the postings since a date, are the totals at that date.
+//! 2. The leaders give the cut; for a period that has ended, once their watermarks have passed its end.
+//! 3. They advance their watermarks to the cut.
+//! 4. Any replicas return pages. The totals of the accounts, less the postings that are not below the cut, are the
+//!    totals at the cut. Those, less the postings since a date, are the totals at that date.
 //!
-//! Names that appear only after the period may be too many to keep until they drop out. Then it begins again, and goes *forward*: it
-//! adds up the named lines from the first posting to the period's end. Opening balances have no postings, but no names either.
+//! Names that appear only after the period may be too many to keep until they drop out. Then it begins again, and goes
+//! *forward*: it adds up the named lines from the first posting to the period's end. Opening balances have no postings,
+//! but no names either.
 //!
-//! If something moves meanwhile, it begins again (hazard R5).
+//! If something moves meanwhile, it begins again.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +77,7 @@ pub struct Summed {
     pub cut: Timestamp,
     /// Whether no posting can join the period: it goes by the dates of posting, and has ended in all groups.
     pub is_complete: bool,
-    /// The lines with any sums (hazard R8); at most [`LINES_LIMIT`]. Without `balances`, those before the period are zero.
+    /// The lines with any sums; at most [`LINES_LIMIT`]. Without `balances`, those before the period are zero.
     pub lines: BTreeMap<LineKey, LineSums>,
 }
 
@@ -111,11 +112,11 @@ pub struct Sorted {
     pub has_more: bool,
 }
 
-/// What a reporter asks a group.
+/// A reporter's request to a group.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Question {
-    /// Ask any replica with a state, and another one after any refusal but `Moved`. Prefer the same one, because each loads names for
-    /// itself.
+    /// Ask any replica with a state, and another one after any refusal but `Moved`. Prefer the same one, because each
+    /// loads names for itself.
     Replica(ReportCall),
     /// Ask the leader.
     Leader(CutQuestion),
@@ -142,16 +143,16 @@ pub enum ReportError {
         "the report has more than {LINES_LIMIT} lines; lower its depth, narrow it by a pattern, or use `drachma ledger report`"
     )]
     TooManyLines,
-    /// The replica that was asked has no memory for the ledger's names (hazard R34).
+    /// The replica that was asked has no memory for the ledger's names.
     #[error(
         "the nodes of {0} lack the memory for the ledger's names; give them more, add a read-only member, or report by code or \
          from a backup"
     )]
     NoMemory(GroupId),
-    /// A replica lacks an account that has postings, or its name (hazard R32).
+    /// A replica lacks an account that has postings, or its name.
     #[error("the history lacks the creation of account {0}, so its money has no line; run `drachma cluster audit`")]
     Missing(AccountId),
-    /// The sums contradict each other, so the history lacks postings (hazard R32).
+    /// The sums contradict each other, so the history lacks postings.
     #[error("the postings do not add up to the accounts' totals; run `drachma cluster audit`")]
     Unbalanced,
     /// An answer does not fit its question.
@@ -193,7 +194,7 @@ enum Phase {
     Pages,
 }
 
-/// How far a group is read.
+/// The progress of reading one group.
 #[derive(Clone, Debug)]
 struct Part {
     group: GroupId,
@@ -205,8 +206,8 @@ struct Part {
 }
 
 impl Reporter {
-    /// A report on a cluster with this many shards. If its period ends by `today`, the driver's date, it waits until that is so in all
-    /// groups.
+    /// A report on a cluster with this many shards. If its period ends by `today`, the driver's date, it waits until
+    /// that is so in all groups.
     pub fn sums(shards: usize, request: SumsRequest, today: Date) -> Reporter {
         let ended = request.until.filter(|until| *until <= today);
         Reporter::new(shards, Job::Sums { request, ended, goes_forward: false, lines: BTreeMap::new() })
@@ -221,7 +222,8 @@ impl Reporter {
         Reporter { shards, job, groups: Vec::new(), phase: Phase::Names, cut: Timestamp(0), open: Vec::new() }
     }
 
-    /// Begins, and drops what an earlier attempt has found. `groups` are those that own shards, as far as the driver knows.
+    /// Begins, and drops what an earlier attempt has found. `groups` are those that own shards, as far as the driver
+    /// knows.
     pub fn begin(&mut self, groups: &[GroupId]) -> Step {
         self.groups = groups.to_vec();
         let needs_names = match &mut self.job {
@@ -255,9 +257,9 @@ impl Reporter {
             Phase::Advancing => self.ask_pages(),
             Phase::Pages if answers.len() != self.open.len() => Err(ReportError::Protocol),
             Phase::Pages => {
-                for (part, answer) in std::mem::take(&mut self.open).into_iter().zip(answers) {
-                    let answer = of_replica(part.group, answer)?;
-                    self.open.extend(self.job.add(part, answer)?);
+                for (scan, answer) in std::mem::take(&mut self.open).into_iter().zip(answers) {
+                    let answer = of_replica(scan.group, answer)?;
+                    self.open.extend(self.job.add(scan, answer)?);
                 }
                 if self.job.turns_forward()? { Ok(self.begin(&self.groups.clone())) } else { self.ask_pages() }
             }
@@ -280,19 +282,21 @@ impl Reporter {
     }
 
     fn on_cut(&mut self, answers: Vec<Response>) -> Result<Step, ReportError> {
-        let now = |answer| if let Response::Cut(CutAnswer::Now(now)) = answer { Some(now) } else { None };
-        let nows: Vec<_> = answers.into_iter().map(now).collect::<Option<_>>().ok_or(ReportError::Protocol)?;
-        let Some(cut) = cut_after(nows.iter(), self.shards) else { return Ok(Step::Remap) };
+        let position =
+            |answer| if let Response::Cut(CutAnswer::Now(position)) = answer { Some(position) } else { None };
+        let positions: Vec<_> =
+            answers.into_iter().map(position).collect::<Option<_>>().ok_or(ReportError::Protocol)?;
+        let Some(cut) = cut_after(positions.iter(), self.shards) else { return Ok(Step::Remap) };
         let pass = self.job.first_pass();
-        let parts = self.groups.iter().zip(nows).map(|(group, now)| Part {
+        let scans = self.groups.iter().zip(positions).map(|(group, position)| Part {
             group: *group,
-            bookmark: now.bookmark,
+            bookmark: position.bookmark,
             pass: pass.clone(),
             from: 0,
             readings: Vec::new(),
         });
         self.cut = cut;
-        self.open = parts.collect();
+        self.open = scans.collect();
         let reach = CutQuestion::Reach(Moment { timestamp: cut, ..Moment::default() });
         Ok(self.ask_all(Phase::Advancing, &Question::Leader(reach)))
     }
@@ -304,11 +308,11 @@ impl Reporter {
         }
         let ledger = self.job.ledger();
         let cut = self.cut;
-        let question = |part: &Part| {
-            let bookmark = part.bookmark.clone();
-            let pass = part.pass.clone();
-            let question = ReportQuestion { ledger, cut, bookmark, pass, from: part.from };
-            (part.group, Question::Replica(ReportCall::Page(Box::new(question))))
+        let question = |scan: &Part| {
+            let bookmark = scan.bookmark.clone();
+            let pass = scan.pass.clone();
+            let question = ReportQuestion { ledger, cut, bookmark, pass, from: scan.from };
+            (scan.group, Question::Replica(ReportCall::Page(Box::new(question))))
         };
         Ok(Step::Ask(self.open.iter().map(question).collect()))
     }
@@ -358,16 +362,19 @@ impl Job {
     }
 
     /// Adds a group's page; returns how the group continues, if it does.
-    fn add(&mut self, mut part: Part, answer: ReportAnswer) -> Result<Option<Part>, ReportError> {
+    fn add(&mut self, mut scan: Part, answer: ReportAnswer) -> Result<Option<Part>, ReportError> {
         match (self, answer) {
-            (_, ReportAnswer::Loading(_)) => Ok(Some(part)),
+            (_, ReportAnswer::Loading(_)) => Ok(Some(scan)),
             (Job::Sums { request, goes_forward, lines, .. }, ReportAnswer::Lines(page)) => {
                 let LinesPage { lines: found, next, posted } = page;
-                let is_of_accounts = matches!(part.pass, ReportPass::Accounts(_));
-                let forward_from = match &part.pass {
+                let is_of_accounts = matches!(scan.pass, ReportPass::Accounts(_));
+                let forward_from = match &scan.pass {
                     ReportPass::Postings(pass) if *goes_forward && !pass.with_later => Some(pass.since),
                     _ => None,
                 };
+
+                // Going backward, `before` starts with the accounts' totals, and later postings are subtracted. Going
+                // forward, it is the sum of the earlier postings. Each line is computed in only one direction.
                 let is_forward = |key: &LineKey| *goes_forward && matches!(key, LineKey::Name(_));
                 for line in found.into_iter().filter(|line| is_forward(&line.key) == forward_from.is_some()) {
                     let sums = lines.entry(line.key).or_default();
@@ -380,14 +387,16 @@ impl Job {
                         }
                     }
                 }
-                if is_of_accounts && part.readings.last().is_none_or(|(_, last)| *last != posted) {
-                    part.readings.push((part.from, posted));
+                if is_of_accounts && scan.readings.last().is_none_or(|(_, last)| *last != posted) {
+                    scan.readings.push((scan.from, posted));
                 }
                 if let Some(from) = next {
-                    return Ok(Some(Part { from, ..part }));
+                    return Ok(Some(Part { from, ..scan }));
                 }
-                let readings = std::mem::take(&mut part.readings);
-                let pass = match part.pass {
+
+                // This pass is complete; choose the next one.
+                let readings = std::mem::take(&mut scan.readings);
+                let pass = match scan.pass {
                     ReportPass::Accounts(grouping) => Some(ReportPass::Beyond(BeyondPass { grouping, readings })),
                     ReportPass::Beyond(_) => request.postings(),
                     ReportPass::Postings(_) => forward_from.map(|since| match request.start() {
@@ -396,8 +405,8 @@ impl Job {
                     }),
                     ReportPass::Sorted(_) => None,
                 };
-                let group = part.group;
-                let bookmark = part.bookmark;
+                let group = scan.group;
+                let bookmark = scan.bookmark;
                 Ok(pass.map(|pass| Part { group, bookmark, pass, from: 0, readings: Vec::new() }))
             }
             (Job::Sorted(request, accounts), ReportAnswer::Sorted(page)) => {
@@ -406,10 +415,10 @@ impl Job {
                 while accounts.len() > wanted {
                     accounts.pop_last();
                 }
-                if let ReportPass::Sorted(pass) = &mut part.pass {
+                if let ReportPass::Sorted(pass) = &mut scan.pass {
                     pass.before = accounts.keys().next_back().filter(|_| accounts.len() == wanted).cloned();
                 }
-                Ok(page.next.map(|from| Part { from, ..part }))
+                Ok(page.next.map(|from| Part { from, ..scan }))
             }
             _ => Err(ReportError::Protocol),
         }
@@ -447,10 +456,10 @@ fn finished(
         total.before += sums.before;
         total.during += sums.during;
         // A sum that has fallen below zero has wrapped around.
-        is_negative |= [sums.before, sums.during].iter().any(|it| it.debits.max(it.credits).carries > u64::MAX / 2);
+        is_negative |= [sums.before, sums.during].iter().any(|sum| sum.debits.max(sum.credits).carries > u64::MAX / 2);
     }
     let is_whole = request.grouping.selects_all();
-    if is_negative || (is_whole && [total.before, total.during].iter().any(|it| it.debits != it.credits)) {
+    if is_negative || (is_whole && [total.before, total.during].iter().any(|sum| sum.debits != sum.credits)) {
         return Err(ReportError::Unbalanced);
     }
     // The opening accounts have no postings that could be subtracted.

@@ -42,19 +42,21 @@ impl Verifier {
         Verifier { books, layout, periods: vec![(FIRST, FIRST)], transactions: 0, checks: 0 }
     }
 
-    /// Applies the next part; `tip` is the state after it. Appends each id that gets its outcome to `decided`. There are too
-    /// many to remember here, so the caller must check that none comes twice.
+    /// Applies the next part; `tip` is the state after it. Appends each id that gets its outcome to `decided`. There
+    /// are too many to remember here, so the caller must check that none comes twice.
     ///
     /// # Errors
     /// The first rule that is broken.
     pub fn apply(&mut self, part: &Part, tip: &Tip, decided: &mut Vec<TxnId>) -> Result<(), String> {
-        if let Part::Changes(stretch) = part {
-            for rows in stretch.transactions() {
+        if let Part::Changes(batch) = part {
+            for rows in batch.transactions() {
                 self.books.apply(rows).map_err(|error| error.to_string())?;
                 agrees_with_outcome(rows).map_err(|fault| format!("transaction {} {fault}", rows[0].txn))?;
                 decided.extend(rows.iter().filter_map(|row| match &row.what {
-                    Changed::Posted(it) if it.kind == PostingKind::Alone => Some(TxnId::from(&it.transfer)),
-                    Changed::Outcome(it) => Some(it.id),
+                    Changed::Posted(posting) if posting.kind == PostingKind::Alone => {
+                        Some(TxnId::from(&posting.transfer))
+                    }
+                    Changed::Outcome(outcome) => Some(outcome.id),
                     _ => None,
                 }));
                 self.transactions += 1;
@@ -83,13 +85,14 @@ impl Verifier {
     pub fn sums(&self) -> Result<BTreeMap<u32, LedgerSums>, String> {
         // Each total is a number of overflows and a remainder.
         let mut totals = BTreeMap::<u32, (u64, [(u64, u128); 4])>::new();
-        for it in self.books.accounts() {
-            let (accounts, totals) = totals.entry(it.ledger).or_default();
-            *accounts += u64::from(!self.layout.is_reserved(it.id));
-            let amounts = [it.debits_posted, it.credits_posted, it.debits_pending, it.credits_pending];
+        for account in self.books.accounts() {
+            let (accounts, totals) = totals.entry(account.ledger).or_default();
+            *accounts += u64::from(!self.layout.is_reserved(account.id));
+            let amounts =
+                [account.debits_posted, account.credits_posted, account.debits_pending, account.credits_pending];
             for ((overflows, total), amount) in totals.iter_mut().zip(amounts) {
                 let (sum, has_overflowed) = total.overflowing_add(amount);
-                *overflows = *overflows + u64::from(has_overflowed);
+                *overflows += u64::from(has_overflowed);
                 *total = sum;
             }
         }
@@ -105,16 +108,17 @@ impl Verifier {
     }
 }
 
-/// Compares the postings of a transaction with its outcome and its record. A lost transfer leaves the ledger balanced
-/// (hazard B12), and a lost outcome lets a retry pay again (hazard B2).
+/// Compares the postings of a transaction with its outcome and its record. A lost transfer leaves the ledger balanced,
+/// and a lost outcome lets a retry pay again.
 fn agrees_with_outcome(rows: &[Change]) -> Result<(), &'static str> {
-    let postings = rows.iter().filter_map(|row| if let Changed::Posted(it) = &row.what { Some(it) } else { None });
+    let postings =
+        rows.iter().filter_map(|row| if let Changed::Posted(posting) = &row.what { Some(posting) } else { None });
     let outcome = rows.iter().find_map(|row| match &row.what {
-        Changed::Outcome(it) if it.id == row.txn => Some(it),
+        Changed::Outcome(decided) if decided.id == row.txn => Some(decided),
         _ => None,
     });
     let Some(outcome) = outcome else {
-        let needs_one = postings.clone().any(|it| it.kind != PostingKind::Alone);
+        let needs_one = postings.clone().any(|posting| posting.kind != PostingKind::Alone);
         return if needs_one { Err("has postings, but no outcome") } else { Ok(()) };
     };
     if outcome.outcome != Outcome::Committed {
@@ -123,23 +127,26 @@ fn agrees_with_outcome(rows: &[Change]) -> Result<(), &'static str> {
     if outcome.record.is_none() {
         return Ok(());
     }
+
+    // Match the postings with the record's transfers. Only captures may remain.
     let record = outcome.decoded().ok_or("has a record that cannot be decoded")?;
     let mut unlisted = BTreeMap::<(AccountId, AccountId, u128), u32>::new();
-    for it in postings {
-        *unlisted.entry((it.transfer.debit, it.transfer.credit, it.transfer.amount)).or_default() += 1;
+    for posting in postings {
+        *unlisted.entry((posting.transfer.debit, posting.transfer.credit, posting.transfer.amount)).or_default() += 1;
     }
-    let updated: BTreeSet<_> = rows.iter().filter_map(|row| row.what.updated()).map(|it| it.account).collect();
+    let updated: BTreeSet<_> = rows.iter().filter_map(|row| row.what.updated()).map(|update| update.account).collect();
     let mut captures = 0;
     for (_, operation) in &record.operations {
         match operation {
-            Operation::Transfer(it) => {
-                let left = unlisted.get_mut(&(it.debit, it.credit, it.amount)).filter(|left| **left > 0);
+            Operation::Transfer(transfer) => {
+                let left =
+                    unlisted.get_mut(&(transfer.debit, transfer.credit, transfer.amount)).filter(|left| **left > 0);
                 *left.ok_or("lacks a posting that its record lists")? -= 1;
             }
             // The amount may be that of the hold, which is not in the record.
             Operation::Post(_) => captures += 1,
             // A recovery by version 0.3.0 could drop a closing, and keep its record.
-            Operation::Update(it) if it.closed_before.is_none() && !updated.contains(&it.account) => {
+            Operation::Update(update) if update.closed_before.is_none() && !updated.contains(&update.account) => {
                 return Err("lacks an update that its record lists");
             }
             _ => {}

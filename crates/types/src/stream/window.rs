@@ -16,7 +16,7 @@ use crate::time::{Date, Moment, Timestamp};
 
 /// The maximum number of opening accounts in a window.
 const OPENING_ACCOUNTS: usize = 4096;
-/// The memory that the rows of one take.
+/// The memory that the rows of one opening account take.
 const OPENING_BYTES: usize = 2 * size_of::<Change>() + size_of::<Transition>();
 
 /// All selected changes with `since <= timestamp < until`.
@@ -26,8 +26,8 @@ pub struct Window {
     pub since: Timestamp,
     /// The first timestamp of the next window.
     pub until: Timestamp,
-    /// Whole transactions, sorted by timestamp and id. Within one: new accounts, holds that begin, holds that end, closings and
-    /// reopenings, postings, keys, outcomes. Each transfer has both sides.
+    /// Whole transactions, sorted by timestamp and id. Within one: new accounts, holds that begin, holds that end,
+    /// closings and reopenings, postings, keys, outcomes. Each transfer has both sides.
     pub rows: Vec<Change>,
     /// Every change that is dated before this is below `until`.
     pub complete: Date,
@@ -35,11 +35,11 @@ pub struct Window {
     pub trimmed: Option<Timestamp>,
     /// With `trimmed`: the keys that they may have changed.
     pub lost: KeyParts,
-    /// The timestamp of its last transaction, selected or not; 0 if it has none. After a window was shortened, it may be that of an
-    /// earlier one, but never below that of its last row.
+    /// The timestamp of its last transaction, selected or not; 0 if it has none. After a window was shortened, it may
+    /// be that of an earlier one, but never below that of its last row.
     pub newest: Timestamp,
-    /// Whether it reaches everything that the replicas had applied when they were asked. The client library only says so if the leaders
-    /// have confirmed that within the last second.
+    /// Whether it reaches everything that the replicas had applied when they were asked. The client library only says
+    /// so if the leaders have confirmed that within the last second.
     pub is_current: bool,
     /// Whether the reader ended it early, at its limit of pages.
     pub is_long: bool,
@@ -77,13 +77,13 @@ impl Window {
                 selected = own;
                 return true;
             }
-            selected == own && matches!(&row.what, Changed::Outcome(it) if it.outcome == Outcome::Committed)
+            selected == own && matches!(&row.what, Changed::Outcome(decided) if decided.outcome == Outcome::Committed)
         });
     }
 }
 
-/// The place of a row in its transaction, but for its key and sides. It does not depend on where the accounts are. At format level
-/// 1, several postings may have one place (hazard B28).
+/// The sort key of a row within its transaction, apart from its key and sides. It does not depend on where the accounts
+/// are. In format version 1, several postings may have the same one.
 pub fn rank(row: &Changed) -> (u8, TxnId) {
     let of = |first| TxnId { id: TransferId(0), first };
     match row {
@@ -91,7 +91,7 @@ pub fn rank(row: &Changed) -> (u8, TxnId) {
             Transition::Created((new, _)) => (0, of(new.id)),
             Transition::Hold(hold) => (1 + u8::from(hold.state != PendingState::Open), TxnId::from(&hold.transfer)),
             Transition::Switched(switch) => (3, of(switch.account)),
-            // Last, because the postings of its transaction are judged by the terms from before it.
+            // After the postings, because those are checked against the previous controls.
             Transition::Updated(updated) => (5, of(updated.account)),
         },
         Changed::Posted(posting) => (4, TxnId::from(&posting.transfer)),
@@ -117,8 +117,9 @@ fn sides(row: &Change) -> Option<Sides> {
     row.what.sided().map(|(_, sides)| sides)
 }
 
-/// Makes the debit sides among rows of one place and content whole. There may be several, if a transaction has posted the same
-/// transfer under its derived id and as an operation with that id. Returns whether every side has its partner.
+/// Pairs the sides among rows of equal rank and content, and marks each debit side as the whole transfer. There may be
+/// several pairs, if a transaction has posted the same transfer under its derived id and as an operation with that id.
+/// Returns whether every side has its partner.
 fn join(rows: &mut [Change]) -> bool {
     let of = |wanted| rows.iter().filter(move |row| sides(row) == Some(wanted));
     let mut debits = of(Sides::Debit);
@@ -145,12 +146,13 @@ fn join(rows: &mut [Change]) -> bool {
     true
 }
 
-/// Puts the rows of all groups into the order of the stream, and joins their sides. Returns whether every side has its partner; a
-/// transaction in which one has none keeps all its rows.
+/// Puts the rows of all groups into the order of the stream, and joins their sides. Returns whether every side has its
+/// partner; a transaction in which one has none keeps all its rows.
 pub(super) fn merge(rows: &mut Vec<Change>) -> bool {
     let place = |row: &Change| (row.at.timestamp, row.txn);
     let mut broken = Vec::new();
-    // Rows are large, and this sort moves each only once. Both are stable, because a transaction may close an account and open it again.
+    // Rows are large, and this sort moves each only once. Both are stable, because a transaction may close an account
+    // and open it again.
     rows.sort_by_cached_key(place);
     for rows in rows.chunk_by_mut(is_one_transaction) {
         if rows.len() > 1 {
@@ -169,8 +171,9 @@ pub(super) fn merge(rows: &mut Vec<Change>) -> bool {
     broken.is_empty()
 }
 
-/// The opening accounts as transactions at timestamp 0, in windows. No group has rows for them, but a consumer needs them to get the
-/// balances right: the reserved accounts are created, and then each account, with a transfer from the reserved one of its shard.
+/// The opening accounts as transactions at timestamp 0, in windows. No group has rows for them, but a consumer needs
+/// them to get the balances right: the reserved accounts are created, and then each account, with a transfer from the
+/// reserved one of its shard.
 #[derive(Clone, Debug)]
 pub struct Opening {
     origin: StreamOrigin,
@@ -180,7 +183,7 @@ pub struct Opening {
 }
 
 impl Opening {
-    /// Those after a cursor.
+    /// The opening transactions after a cursor.
     pub fn new(origin: &StreamOrigin, from: &ChangeCursor) -> Opening {
         let is_wanted = from.timestamp == Timestamp(0) && origin.accounts > 0;
         let first = if is_wanted { from.txn.map_or(0, |txn| txn.id.0.saturating_add(1)) } else { u128::MAX };
@@ -205,11 +208,10 @@ impl Opening {
         let created = |new| Changed::Transition(Box::new(Transition::Created((new, None))));
         if id == 0 {
             let reserved = (0..layout.shards() as u16).rev().map(|shard| ShardMap::reserved(ShardId(shard)));
-            return {
-                for id in reserved {
-                    push(created(NewAccount { id, ledger, code, ..NewAccount::default() }));
-                }
-            };
+            for id in reserved {
+                push(created(NewAccount { id, ledger, code, ..NewAccount::default() }));
+            }
+            return;
         }
         let Some(shard) = layout.shard_of(txn.first) else { return };
         push(created(NewAccount { code, ..NewAccount::new(txn.first, ledger) }));
@@ -229,7 +231,7 @@ impl Iterator for Opening {
     fn next(&mut self) -> Option<Window> {
         // The first transaction has a row for each shard.
         let count = if *self.ids.start() == 0 { 1 } else { self.per_window };
-        let ids: Vec<_> = self.ids.by_ref().take(count).into_iter().collect();
+        let ids: Vec<_> = self.ids.by_ref().take(count).collect();
         let mut rows = Vec::new();
         for id in ids.iter() {
             self.transaction(*id, &mut rows);

@@ -1,7 +1,9 @@
-//! Claims that a group has chosen certain entries. A group whose log lacks them has lost acknowledged writes, and must stop.
+//! Claims that a group has chosen certain entries. A group whose log lacks them has lost acknowledged writes, and must
+//! stop.
 //!
-//! A true claim is harmless in a healthy group, however late or often it arrives, because every later leader has its entries.
-//! The state of a claim only advances, so replicas can merge their claims in any order. Their number and size are bounded.
+//! A true claim is harmless in a healthy group, however late or often it arrives, because every later leader has its
+//! entries. The state of a claim only advances, so replicas can merge their claims in any order. Their number and size
+//! are bounded.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,12 +13,13 @@ use crate::ids::NodeId;
 use crate::time::Date;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct};
 
-/// The maximum number of open claims, and also of dismissed ones. One is enough to stop a group, and sources repeat theirs.
+/// The maximum number of open claims, and also of dismissed ones. One is enough to stop a group, and sources repeat
+/// theirs.
 const LIMIT: usize = 64;
 /// The maximum length of the reason for a dismissal, in bytes.
 pub const REASON_LIMIT: usize = 200;
 
-/// Who makes a claim.
+/// The origin of a claim.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ClaimSource {
     /// A replica on this node, of any group.
@@ -63,10 +66,10 @@ pub struct Dismissal {
 }
 wire_struct!(Dismissal { user, date, reason });
 
-/// Says that a group has chosen the entries of a mark.
+/// A statement that a group has chosen the entries up to a log mark.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Claim {
-    /// Who says so.
+    /// The origin of the claim.
     pub source: ClaimSource,
     /// The entries.
     pub mark: LogMark,
@@ -107,12 +110,12 @@ impl Claims {
         &self.claims
     }
 
-    /// Those that are not dismissed.
+    /// The claims that are not dismissed.
     pub fn open(&self) -> impl Iterator<Item = &Claim> {
         self.claims.iter().filter(|claim| claim.is_open())
     }
 
-    /// The marks of those that are dismissed.
+    /// The marks of the dismissed claims.
     pub fn dismissed_marks(&self) -> Vec<LogMark> {
         self.claims.iter().filter(|claim| !claim.is_open()).map(|claim| claim.mark).collect()
     }
@@ -136,7 +139,9 @@ impl Claims {
         if is_too_long || self.claims.iter().any(|known| known.implies(&claim)) {
             return false;
         }
+
         self.claims.retain(|known| !claim.implies(known));
+        // At the limit, a new open claim is dropped, while a dismissal replaces the oldest dismissal.
         if self.claims.iter().filter(|known| known.is_open() == claim.is_open()).count() >= LIMIT {
             if claim.is_open() {
                 return false;

@@ -12,37 +12,37 @@ const FIELDS: u32 = 4;
 /// The tag of a leader's first entry.
 const LEADER_START: u64 = 1;
 
-/// The format level of an entry. At every level, an entry is an array that begins with it.
+/// The format version of an entry. In every version, an entry is an array that begins with it.
 pub fn level(bytes: &[u8]) -> Option<u8> {
     let mut reader = Reader::new(bytes);
     reader.array_len().ok()?;
     u8::decode(&mut reader).ok()
 }
 
-/// The first level among some entries that is above `known`.
+/// The first format version in `entries` that is newer than `known`.
 pub fn newer<'a>(entries: impl IntoIterator<Item = &'a Bytes>, known: u8) -> Option<u8> {
     entries.into_iter().filter_map(|entry| level(entry)).find(|level| *level > known)
 }
 
 /// Writes everything before the content.
-pub(crate) fn encode_start((level, time, date): (u8, LogTime, Date), out: &mut Vec<u8>) {
+pub(crate) fn encode_start((version, time, date): (u8, LogTime, Date), out: &mut Vec<u8>) {
     encode_array_len(out, FIELDS as usize);
-    level.encode(out);
+    version.encode(out);
     time.encode(out);
     date.encode(out);
 }
 
-/// Reads everything before the content: the level, and the leader's log time and date.
+/// Reads everything before the content: the format version, and the leader's log time and date.
 pub(crate) fn decode_start(reader: &mut Reader<'_>) -> Result<(u8, LogTime, Date), DecodeError> {
     reader.array_of(FIELDS)?;
-    let level = u8::decode(reader)?;
-    Ok((level, LogTime::decode(reader)?, Date::decode(reader)?))
+    let version = u8::decode(reader)?;
+    Ok((version, LogTime::decode(reader)?, Date::decode(reader)?))
 }
 
 /// Reads the leader's log time and date, and the tag of the content, which follows.
 pub fn head(reader: &mut Reader<'_>) -> Result<(LogTime, Date, u64), DecodeError> {
-    let (level, time, date) = decode_start(reader)?;
-    if level > NEXT {
+    let (version, time, date) = decode_start(reader)?;
+    if version > NEXT {
         return Err(DecodeError::Expected("a format level that this build knows"));
     }
     reader.array_of(2)?;

@@ -1,15 +1,15 @@
 //! Detects whether two logs share their chosen entries, without comparing the entries.
 //!
-//! A log consists of leaderships: a leader's first entry, and the entries up to the next such entry. One leader writes one
-//! sequence, so two logs that have the same leadership at a position are equal up to there. Chosen entries never differ,
-//! unless a majority has forgotten them: with old copies of disks, or after a power loss without `fsync`.
+//! A log consists of leaderships: a leader's first entry, and the entries up to the next such entry. One leader writes
+//! one sequence, so two logs that have the same leadership at a position are equal up to there. Chosen entries never
+//! differ, unless a majority has forgotten them: with old copies of disks, or after a power loss without `fsync`.
 
 use super::entry;
 use crate::ids::{Ballot, Slot};
 use crate::time::Date;
 use crate::wire::codec::wire_struct;
 
-/// Number of leaderships that a [`Lineage`] keeps. A log that left another one before those is not recognised.
+/// The number of leaderships that a [`Lineage`] keeps. A fork that is older than these goes undetected.
 const KEEP: usize = 64;
 
 /// Identifies a leader's first entry.
@@ -40,9 +40,9 @@ impl Leadership {
 /// Identifies the chosen entries of a log.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct LogMark {
-    /// The leadership of the last one.
+    /// The leadership of the last chosen entry.
     pub leadership: Leadership,
-    /// Their number.
+    /// The number of chosen entries.
     pub length: Slot,
 }
 wire_struct!(LogMark { leadership, length });
@@ -101,7 +101,8 @@ impl Lineage {
         mark.length <= length && !self.contradicts(length, mark)
     }
 
-    /// A mark of this log without the leaderships at its end that have only their first entry. Losing those loses no write.
+    /// Shortens `mark` by the trailing leaderships that consist of only their first entry, because those contain no
+    /// write.
     pub fn last_write(&self, mut mark: LogMark) -> LogMark {
         for pair in self.leaderships.windows(2).rev() {
             if pair[1] == mark.leadership && mark.length.0 <= pair[1].slot.0.saturating_add(1) {
@@ -111,13 +112,16 @@ impl Lineage {
         mark
     }
 
-    /// Whether no log can contain both the entries of `mark` and this log's first `length` entries. Either may be longer.
+    /// Whether the entries of `mark` and this log's first `length` entries have forked: neither is a prefix of the
+    /// other.
     pub fn contradicts(&self, length: Slot, mark: LogMark) -> bool {
         let all = &self.leaderships;
         let other = mark.leadership;
         let (Some(first), Some(last)) = (all.first(), all.last()) else { return false };
         match all.iter().position(|own| *own == other) {
+            // Both logs have the leadership. They fork if ours replaces it before the mark.
             Some(index) => all.get(index + 1).is_some_and(|next| next.slot < mark.length),
+            // It is older than all that we remember, so it must end before our first one, and have a lower ballot.
             None if other.slot < first.slot => first.slot < mark.length || first.ballot <= other.ballot,
             // It can only follow this log, and the ballots in a log rise.
             None => other.slot <= last.slot || other.slot < length || other.ballot <= last.ballot,

@@ -28,17 +28,17 @@ pub enum Record {
     /// Recovery found a possibly truncated log. Cleared by the next `Synchronise`.
     Doubt(DoubtRecord),
     /// Summary of all previous records, without the chosen entries. Every segment except the first begins with one per
-    /// group, so that earlier segments can be deleted (hazard S30).
+    /// group, so that earlier segments can be deleted.
     Base(BaseRecord),
     /// A durable snapshot has the state after this many entries. All of them are chosen, and the log begins there:
     /// earlier entries are no longer needed. A witness has no snapshot: the full replicas have these entries.
     Snapshot(Slot),
     /// The other replicas' acknowledged lengths, as far as this one knows. Replaces the previous such record.
     Remember(Vec<Remembered>),
-    /// How far the other groups have come, as far as this replica knows. Replaces the previous such record.
+    /// The progress of the other groups, as far as this replica knows. Replaces the previous such record.
     Neighbours(Vec<Neighbour>),
-    /// A witness continues from this log of a full replica, without the entries before it. Precedes that `Snapshot`, and
-    /// replaces the previous such record.
+    /// A witness continues from this log of a full replica, without the entries before it. Precedes that `Snapshot`,
+    /// and replaces the previous such record.
     Skip(LogStart),
     /// The claims about this group that are open or dismissed. Replaces the previous such record.
     Claims(Claims),
@@ -173,7 +173,7 @@ wire_struct!(LearnRecord { start, entries });
 /// See [`Record::Base`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct BaseRecord {
-    /// The id of the replica, from when the group entered.
+    /// The id that the replica got when it was created.
     pub incarnation: Incarnation,
     /// The highest promise.
     pub promise: Ballot,
@@ -195,7 +195,7 @@ pub struct BaseRecord {
     pub reached: Slot,
     /// The other replicas' acknowledged lengths.
     pub remembered: Vec<Remembered>,
-    /// How far the other groups have come.
+    /// The progress of the other groups.
     pub neighbours: Vec<Neighbour>,
     /// The last [`Record::Skip`]; all zero without one.
     pub skipped: LogStart,
@@ -225,7 +225,7 @@ wire_struct!(BaseRecord {
 /// The recovered state of a group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Recovered {
-    /// The id of the replica, from when the group entered.
+    /// The id that the replica got when it was created.
     pub incarnation: Incarnation,
     /// The first slot of the log; the snapshot at this slot has the state before it. 0 means that there is no snapshot.
     pub start: Slot,
@@ -237,7 +237,7 @@ pub struct Recovered {
     pub chosen: Slot,
     /// The entries from `chosen` on. Earlier ones are read when they are needed.
     pub tail: Vec<Bytes>,
-    /// The log may be truncated (hazard S28).
+    /// The log may have lost acknowledged entries, because damage at its end looks like an interrupted write.
     pub maybe_truncated: bool,
     /// The log has provably lost synced records at its end. Implies `maybe_truncated`.
     pub lost_tail: bool,
@@ -251,7 +251,7 @@ pub struct Recovered {
     pub reached: Slot,
     /// The other replicas' acknowledged lengths.
     pub remembered: Vec<Remembered>,
-    /// How far the other groups have come.
+    /// The progress of the other groups.
     pub neighbours: Vec<Neighbour>,
     /// The last [`Record::Skip`]; all zero without one.
     pub skipped: LogStart,

@@ -59,7 +59,8 @@ pub trait Encode {
 
     /// The number of bytes that [`encode`](Encode::encode) appends. Every limit on a size uses this, never an estimate.
     ///
-    /// By default it encodes the value. Numbers, containers and the types that the macros of this module define only count.
+    /// By default it encodes the value. Numbers, containers and the types that the macros of this module define only
+    /// count.
     fn encoded_len(&self) -> usize {
         to_vec(self).len()
     }
@@ -93,8 +94,9 @@ impl<'a> Reader<'a> {
         Reader { bytes, shared: None, array_memory: ARRAY_MEMORY }
     }
 
-    /// As [`new`](Self::new), for data that Drachma has stored, and whose checksum is verified. Its arrays grow with a group's
-    /// state, so they may have any length. Only the length of `bytes` then limits the memory, so the caller must limit that.
+    /// As [`new`](Self::new), for data that Drachma has stored, and whose checksum is verified. Its arrays grow with a
+    /// group's state, so they may have any length. Only the length of `bytes` then limits the memory, so the caller
+    /// must limit that.
     pub fn stored(bytes: &'a [u8]) -> Reader<'a> {
         Reader { array_memory: usize::MAX, ..Reader::new(bytes) }
     }
@@ -277,7 +279,8 @@ impl<'a> Reader<'a> {
             Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => Plain::Bin(self.bin()?),
             Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => Plain::Text(self.text()?),
             Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => match self.array_len()? as usize {
-                // Every element has at least one byte. Without this check, a `Vec` would allocate for the announced length.
+                // Every element has at least one byte. Without this check, a `Vec` would allocate for the announced
+                // length.
                 len if len > self.remaining() => return Err(DecodeError::Truncated),
                 len => Plain::Array(len),
             },
@@ -607,7 +610,8 @@ impl<T: Decode> Decode for Option<T> {
 /// Maximum number of elements for which memory is allocated in advance.
 const PREALLOCATE: usize = 256;
 
-/// Maximum memory of an array in a message, in bytes. An element of three bytes may take fifty times as much once it is decoded.
+/// Maximum memory of an array in a message, in bytes. An element of three bytes may take fifty times as much once it is
+/// decoded.
 const ARRAY_MEMORY: usize = 16 * 1024 * 1024;
 
 impl<T: Encode> Encode for [T] {
@@ -772,8 +776,9 @@ pub fn is_set<T: Default + PartialEq>(field: &T) -> bool {
 
 /// `wire_struct!(Name { field, field })`: encodes a struct as an array of its fields in that order.
 ///
-/// Fields after a semicolon, as in `Name { field; later, later }`, are *trailing*: the array ends with the last of them that
-/// does not have its default. So adding one changes neither the encoding nor the digest of a value that does not use it.
+/// Fields after a semicolon, as in `Name { field; later, later }`, are *trailing*: the array ends with the last of them
+/// that does not have its default. So adding one changes neither the encoding nor the digest of a value that does not
+/// use it.
 #[macro_export]
 macro_rules! wire_struct {
     ($name:ident { $($field:ident),+ ; $($later:ident),+ $(,)? }) => {

@@ -35,8 +35,7 @@ pub const GUARDED: usize = 12;
 pub const LIMIT_HELLO: usize = 4 * 1024;
 /// The maximum size of a client's frame in bytes, including the header.
 pub const LIMIT_CLIENT: usize = 4 * 1024 * 1024;
-/// The maximum size of a frame between nodes. It must have room for a client's frame wrapped in an entry and an accept
-/// (hazard L9).
+/// The maximum size of a frame between nodes. It must fit a client's frame wrapped in an entry and an accept.
 pub const LIMIT_PEER: usize = LIMIT_CLIENT + 64 * 1024;
 
 /// The type of a frame's body.
@@ -55,7 +54,8 @@ pub enum Kind {
     Request = 16,
     /// The response to a request.
     Response = 17,
-    /// A client asks for a tunnel to the node in the body, or has got it. The rest of the connection belongs to that node.
+    /// A client asks for a tunnel to the node in the body, or has got it. The rest of the connection belongs to that
+    /// node.
     Tunnel = 18,
     /// A message between the replicas of a group.
     Paxos = 32,
@@ -67,7 +67,7 @@ pub enum Kind {
     Digest = 35,
     /// What the sender's own replicas have applied: a cluster map with only groups.
     Report = 40,
-    /// Facts of a cluster map that the sender tells all nodes.
+    /// Facts of a cluster map that the sender broadcasts to all nodes.
     Announcement = 41,
     /// Facts of a cluster map that the receiver passes on if it lacked them.
     News = 42,
@@ -98,7 +98,7 @@ impl Kind {
         Kind::AccessList,
     ];
 
-    /// The version of such a frame on a connection for which `agreed` was agreed on.
+    /// The version that such a frame has on a connection that has negotiated `agreed`.
     fn version(self, agreed: u8) -> u8 {
         if matches!(self, Kind::Hello | Kind::Welcome | Kind::Goodbye) { HANDSHAKE } else { agreed }
     }
@@ -149,8 +149,8 @@ pub struct Frame<'a> {
     pub body: &'a [u8],
 }
 
-/// Appends a frame to `out`. `version` is the one that was agreed on for the connection; it does not concern the frames of
-/// the handshake.
+/// Appends a frame to `out`. `version` is the one that was agreed on for the connection; it does not concern the frames
+/// of the handshake.
 pub fn encode<T: Encode + ?Sized>(out: &mut Vec<u8>, version: u8, kind: Kind, correlation: u64, body: &T) {
     let start = out.len();
     out.extend_from_slice(&[0; 8]);
@@ -192,7 +192,7 @@ pub fn length(bytes: &[u8], limit: usize) -> Result<Option<usize>, FrameError> {
 }
 
 impl Frame<'_> {
-    /// Whether the frame may arrive on a connection for which `agreed` was agreed on.
+    /// Whether the frame may arrive on a connection that has negotiated `agreed`.
     pub fn has_version(&self, agreed: u8) -> bool {
         self.version == self.kind.version(agreed)
     }

@@ -1,4 +1,5 @@
-//! The most frequent first bytes of MessagePack values. `Marker::to_u8` is not inlined, and a transfer needs dozens of them.
+//! The most frequent first bytes of MessagePack values. `Marker::to_u8` is not inlined, and a transfer needs dozens of
+//! them.
 
 pub(super) const FIX_ARRAY: u8 = 0x90;
 pub(super) const NIL: u8 = 0xc0;

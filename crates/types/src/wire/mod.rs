@@ -1,5 +1,5 @@
-//! Encoding: the [`codec`] converts values to bytes and back, [`tolerant`] does so for messages that may get more fields,
-//! and [`frame`]s carry them.
+//! Encoding: the [`codec`] converts values to bytes and back, [`tolerant`] does so for messages that may get more
+//! fields, and [`frame`]s carry them.
 
 pub mod codec;
 pub mod frame;

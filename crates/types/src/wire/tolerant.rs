@@ -1,9 +1,9 @@
-//! Messages that may get more fields in later versions: `serde` derives their encoding, which is the same as that of the
-//! strict [`codec`](super::codec).
+//! Messages that may get more fields in later versions: `serde` derives their encoding, which is the same as that of
+//! the strict [`codec`](super::codec).
 //!
 //! `rmp-serde` encodes them, but does not decode them: it rejects a record with more fields than the type has, which is
-//! what a newer program sends. So the codec's [`Reader`] is also a `Deserializer`, with the same limits as for everything
-//! else.
+//! what a newer program sends. So the codec's [`Reader`] is also a `Deserializer`, with the same limits as for
+//! everything else.
 
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
@@ -15,8 +15,8 @@ use super::codec::{DecodeError, Plain, Reader};
 
 /// A message that programs of other versions can send and receive, with more or fewer fields.
 ///
-/// Append new fields to a record, with `#[serde(default)]`: older programs ignore them, and newer ones use the default if
-/// they are missing.
+/// Append new fields to a record, with `#[serde(default)]`: older programs ignore them, and newer ones use the default
+/// if they are missing.
 ///
 /// All other types with [`Encode`] and [`Decode`] are strict: they have exactly one valid encoding. Everything that is
 /// hashed or logged must be strict, and so is the throughput path.
@@ -75,8 +75,8 @@ macro_rules! strict_field {
 }
 pub(crate) use strict_field;
 
-/// For fields with `#[serde(with = "strict")]`: encodes them with the strict codec, so that no type defines its encoding
-/// twice.
+/// For fields with `#[serde(with = "strict")]`: encodes them with the strict codec, so that no type defines its
+/// encoding twice.
 pub(crate) mod strict {
     use serde::{Deserializer, Serializer};
 

@@ -41,7 +41,7 @@ fn sent_by(user: u64, prepare: Prepare) -> Prepare {
 fn sizes(commands: &[Command], group: GroupId) -> Vec<usize> {
     let bundles: Vec<Command> = from_slice(&to_vec(&bundled(commands.to_vec(), group))).unwrap();
     assert_eq!(bundles.iter().flat_map(Command::steps).collect::<Vec<_>>(), commands);
-    assert!(bundles.iter().all(|it| matches!(it, Command::TxnBundle(_)) == (it.steps().count() > 1)));
+    assert!(bundles.iter().all(|bundle| matches!(bundle, Command::TxnBundle(_)) == (bundle.steps().count() > 1)));
     bundles.iter().map(|bundle| bundle.steps().count()).collect()
 }
 
@@ -109,7 +109,7 @@ fn the_steps_of_a_malformed_bundle_end_at_its_first_fault() {
     let count = |bundle: TxnBundle| bundle.steps().count();
     let with = |body: Vec<u8>| TxnBundle { body: body.into(), ..good.clone() };
     for length in 0..good.body.len() {
-        let steps: Vec<_> = with(good.body[..length].to_vec()).steps().into_iter().collect();
+        let steps: Vec<_> = with(good.body[..length].to_vec()).steps().collect();
         assert!(steps.len() < 3 && steps.iter().zip(0..).all(|(step, number)| *step == prepare(number)));
     }
     let (txn, attempt) = key(1);
@@ -140,7 +140,7 @@ fn votes_that_travel_together_have_their_latest_date_and_greatest_timestamp() {
     }
     let at = Moment { date: Date(3), timestamp: moments[2].timestamp };
     let expected = [0, 1, 2].map(|number| Vote { counter: 10, ..vote(number, VoteKind::Yes, at) });
-    assert_eq!(reply.votes().into_iter().collect::<Vec<_>>(), expected);
+    assert_eq!(reply.votes().collect::<Vec<_>>(), expected);
 }
 
 #[test]

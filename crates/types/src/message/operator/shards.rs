@@ -15,7 +15,8 @@ use crate::wire::tolerant::strict;
 /// The shards of a group.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ShardsPage {
-    /// The shard map according to the group's log: exact for its own shards, with the epoch of [`Totals`](super::Totals).
+    /// The shard map according to the group's log: exact for its own shards, with the epoch of
+    /// [`Totals`](super::Totals).
     #[serde(with = "strict")]
     pub map: ShardMap,
     /// Its own shards, sorted.
@@ -29,7 +30,7 @@ pub struct ShardsPage {
 pub struct ShardStatus {
     /// The shard.
     pub shard: ShardId,
-    /// Its term.
+    /// Its generation.
     pub term: Term,
     /// The number of accounts, without the reserved one.
     pub accounts: u64,
@@ -37,7 +38,8 @@ pub struct ShardStatus {
     pub keys: u64,
     /// The size of all keys and values in bytes.
     pub key_bytes: u64,
-    /// An estimate of its rows in the history. Those of accounts that have left it still count, and a record counts by its size.
+    /// An estimate of its rows in the history. Those of accounts that have left it still count, and a record counts by
+    /// its size.
     #[serde(default)]
     pub rows: u64,
     /// An estimate of the bytes that it takes on the disk of each replica.
@@ -97,7 +99,7 @@ pub struct RestoreDone {
 impl RestoreDone {
     /// The response with this progress.
     pub fn new(progress: Option<CopyProgress>) -> RestoreDone {
-        RestoreDone { progress: progress.map(|it| to_vec(&it).into()).unwrap_or_default() }
+        RestoreDone { progress: progress.map(|progress| to_vec(&progress).into()).unwrap_or_default() }
     }
 
     /// The progress; `None` if the group does not wait for the shard.
@@ -117,7 +119,7 @@ pub struct MovesPage {
     /// The moves of accounts that are in progress. [`AccountOrderCall`] also knows those that have ended.
     #[serde(default)]
     pub accounts: Vec<AccountMoveStatus>,
-    /// The owners of the shards that have left their first term, according to the group's log at the same moment.
+    /// The owners of the shards that have left their first generation, according to the group's log at the same moment.
     #[serde(default, with = "strict")]
     pub owners: Vec<Ownership>,
 }
@@ -151,7 +153,8 @@ pub struct AccountOrderCall {
 /// The response to [`AccountOrderCall`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AccountOrderPage {
-    /// `None` if the replica has not applied the order, or [many others](crate::message::moves::REMEMBERED_ORDERS) have finished since.
+    /// `None` if the replica has not applied the order, or [many others](crate::message::moves::REMEMBERED_ORDERS) have
+    /// finished since.
     pub order: Option<AccountOrderStatus>,
 }
 
@@ -171,17 +174,17 @@ pub struct AccountOrderStatus {
     pub skipped: Vec<(AccountId, Skip)>,
 }
 
-/// Selects a page of guests.
+/// Selects a page of moved accounts.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct GuestsCall {
     /// The first shard.
     pub from: ShardId,
 }
 
-/// A page of the guests of a group's shards.
+/// A page of the moved accounts of a group's shards.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct GuestsPage {
-    /// The lists of the shards that have guests, sorted by shard.
+    /// The lists of the shards that have moved accounts, sorted by shard.
     #[serde(with = "strict")]
     pub lists: Vec<GuestList>,
     /// The start of the next page; `None` at the end.
@@ -221,7 +224,7 @@ pub struct Whereabouts {
 pub struct MoveStatus {
     /// The shard.
     pub shard: ShardId,
-    /// Its term before the move.
+    /// Its generation before the move.
     pub term: Term,
     /// The group that gets it.
     pub target: GroupId,
@@ -245,7 +248,7 @@ pub struct MoveStatus {
     pub cancelled: Option<CancelReason>,
 }
 
-/// What a move does.
+/// The phase of a move, as operators see it.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum MovePhase {
     /// It copies the shard.

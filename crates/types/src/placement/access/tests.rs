@@ -20,7 +20,7 @@ fn map() -> ClusterMap {
     ClusterMap::founding((1..=7).map(|n| (NodeId(n), format!("host:{n}"))), [g0, g1])
 }
 
-/// The keeper of n5, with an instant disk.
+/// The cluster map sync of n5, with an instant disk.
 struct Node(Keeper);
 
 impl Node {
@@ -66,7 +66,7 @@ impl Node {
         self.settle()
     }
 
-    /// Lets rounds pass in which two voters name this list, until the node has forgotten all hearsay.
+    /// Runs rounds in which two voters name this list, until the node has forgotten all unverified claims.
     fn confirm(&mut self, list: &AccessList) {
         for _ in 0..=FORGET_ROUNDS {
             self.hear_of(1, list);

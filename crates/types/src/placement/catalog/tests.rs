@@ -137,7 +137,9 @@ fn a_repeated_request_finds_its_event_and_sets_the_pace() {
     let pace = Pace { bytes_per_second: Some(9), longest_pause: None };
     let more = EventRequest { pace, ..log.request(EventKind::Move, &[shard(0, 1, 2), shard(2, 1, 2)]) };
     assert_eq!((log.order(CatalogOrder::Submit(more.into())), log.catalog.open[&1].request.pace), (Submitted(2), pace));
-    (0..2).for_each(|step| _ = log.advance(1, step, done()));
+    for step in 0..2 {
+        log.advance(1, step, done());
+    }
     assert_eq!(log.order(CatalogOrder::Submit(first.into())), Repeated(1), "a late retry");
 }
 

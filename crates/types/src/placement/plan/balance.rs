@@ -11,8 +11,8 @@ const SMALLEST_SAMPLE: usize = 2_000;
 /// The capacity that a choice by traffic must add, on transfers that it has not seen.
 const LEAST_GAIN: f64 = 1.05;
 
-/// New owners for the shards, so that only `groups` have any, and their counts differ by at most one. No such assignment
-/// changes fewer owners. Returns `None` if there is no group.
+/// New owners for the shards, so that only `groups` have any, and their counts differ by at most one. No such
+/// assignment changes fewer owners. Returns `None` if there is no group.
 pub fn even_out(owners: &[GroupId], groups: &BTreeSet<GroupId>) -> Option<Vec<GroupId>> {
     let share = owners.len().checked_div(groups.len())?;
     let extra = owners.len() % groups.len();
@@ -20,14 +20,14 @@ pub fn even_out(owners: &[GroupId], groups: &BTreeSet<GroupId>) -> Option<Vec<Gr
     let mut fullest: Vec<GroupId> = groups.iter().copied().collect();
     fullest.sort_by_cached_key(|group| Reverse(owners.iter().filter(|owner| *owner == group).count()));
     let quota = |(rank, group)| (group, share + usize::from(rank < extra));
-    let mut room: BTreeMap<GroupId, usize> = fullest.into_iter().enumerate().map(quota).collect();
+    let mut capacity: BTreeMap<GroupId, usize> = fullest.into_iter().enumerate().map(quota).collect();
     let keep = |owner: &GroupId| {
-        let room = room.get_mut(owner)?;
-        *room = room.checked_sub(1)?;
+        let capacity = capacity.get_mut(owner)?;
+        *capacity = capacity.checked_sub(1)?;
         Some(*owner)
     };
     let kept: Vec<Option<GroupId>> = owners.iter().map(keep).collect();
-    let mut free = room.into_iter().flat_map(|(group, room)| std::iter::repeat_n(group, room));
+    let mut free = capacity.into_iter().flat_map(|(group, capacity)| std::iter::repeat_n(group, capacity));
     kept.into_iter().map(|owner| owner.or_else(|| free.next())).collect()
 }
 
@@ -44,9 +44,9 @@ pub fn too_few_shards(shards: usize, groups: usize) -> Option<String> {
     })
 }
 
-/// Improves an assignment that changes `owners` to `planned`. Each group gives as many shards to each other one, but those that
-/// even out the load, and keep shards that pay each other together. It is `planned` itself, unless the choice, made on half of
-/// the sample, raises the capacity by 5 % on the other half.
+/// Improves an assignment that changes `owners` to `planned`. It keeps the number of moves between each pair of groups,
+/// but picks the shards that even out the load and keep trading partners together. The choice is made on half of the
+/// sample, and only replaces `planned` if it raises the capacity by 5 % on the other half.
 pub fn choose_by_traffic(owners: &[GroupId], planned: Vec<GroupId>, traffic: &Traffic) -> Vec<GroupId> {
     let Traffic::Sampled(pairs) = traffic else { return planned };
     if pairs.len() < SMALLEST_SAMPLE {
@@ -66,6 +66,8 @@ fn choose(owners: &[GroupId], planned: &[GroupId], pairs: &[(ShardId, ShardId)])
     for (from, to) in owners.iter().zip(planned).filter(|(from, to)| from != to) {
         quotas.entry(*from).or_default().push(*to);
     }
+
+    // Count each shard's internal transfers and partners, and each group's present load.
     let mut within = vec![0.0; owners.len()];
     let mut partners = vec![Vec::new(); owners.len()];
     let mut loads: BTreeMap<GroupId, f64> = owners.iter().chain(planned).map(|group| (*group, 0.0)).collect();
@@ -112,7 +114,7 @@ mod tests {
     fn is_even(owners: &[GroupId], groups: &BTreeSet<GroupId>) -> bool {
         let allowed = owners.len() / groups.len()..=owners.len().div_ceil(groups.len());
         owners.iter().all(|owner| groups.contains(owner))
-            && groups.iter().all(|it| allowed.contains(&count(owners, *it)))
+            && groups.iter().all(|group| allowed.contains(&count(owners, *group)))
     }
 
     fn moves(before: &[GroupId], after: &[GroupId]) -> usize {

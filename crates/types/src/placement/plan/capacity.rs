@@ -1,8 +1,8 @@
-//! Predicts a cluster's capacity from its shard placement (hazard G46).
+//! Predicts a cluster's capacity from its shard placement.
 //!
-//! A transfer across groups costs more than one within a group, and the more groups there are, the more transfers cross. So
-//! with a share x of them at c times the cost, n equal groups carry only n / (1 + (c - 1) x) times what one does. Groups are
-//! rarely equal, so the busiest one is taken as the limit.
+//! A transfer across groups costs more than one within a group, and the more groups there are, the more transfers
+//! cross. So with a share x of them at c times the cost, n equal groups carry only n / (1 + (c - 1) x) times what one
+//! does. Groups are rarely equal, so the busiest one is taken as the limit.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,8 @@ pub struct Kind {
 }
 
 impl Kind {
-    /// The payments of this kind that a cluster can carry, relative to a single group. `owners` has the group of each shard.
+    /// The payments of this kind that a cluster can carry, relative to a single group. `owners` has the group of each
+    /// shard.
     pub fn capacity(&self, traffic: &Traffic, owners: &[GroupId]) -> f64 {
         let load = traffic.load(owners);
         if self.has_hashed_home { load.with_hashed_homes(owners) } else { load }.capacity(self.cost)
@@ -85,13 +86,15 @@ fn parts(owners: &[GroupId]) -> BTreeMap<GroupId, f64> {
 }
 
 impl Load {
-    /// The load of some transfers, each with the shards of its two accounts and of its id. That of a name without a home is
-    /// anywhere, so such payments cross groups more often than others.
+    /// The load of some transfers, each with the shards of its two accounts and of its id. That of a name without a
+    /// home is anywhere, so such payments cross groups more often than others.
     pub fn of(transfers: impl ExactSizeIterator<Item = [ShardId; 3]>, owners: &[GroupId]) -> Load {
         let mut groups = BTreeMap::<GroupId, Shares>::new();
         let share = 1.0 / transfers.len() as f64;
         for shards in transfers {
-            let [Some(one), Some(two), Some(three)] = shards.map(|it| owners.get(usize::from(it.0))) else { continue };
+            let [Some(one), Some(two), Some(three)] = shards.map(|shard| owners.get(usize::from(shard.0))) else {
+                continue;
+            };
             let distinct = [Some(one), (two != one).then_some(two), (three != one && three != two).then_some(three)];
             let count = distinct.iter().flatten().count();
             for group in distinct.into_iter().flatten() {
@@ -123,8 +126,8 @@ impl Load {
         (1.0 - sum(|shares| shares.within)).min(sum(|shares| shares.across)).max(0.0)
     }
 
-    /// The transfers that the cluster can carry, relative to a single group. Each group of a transfer across groups bears half
-    /// of `cost`.
+    /// The transfers that the cluster can carry, relative to a single group. Each group of a transfer across groups
+    /// bears half of `cost`.
     pub fn capacity(&self, cost: f64) -> f64 {
         1.0 / self.0.values().map(|shares| shares.within + shares.across * cost / 2.0).fold(f64::EPSILON, f64::max)
     }

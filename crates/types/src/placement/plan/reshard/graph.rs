@@ -86,11 +86,11 @@ impl Graph {
         self.loads.len()
     }
 
-    /// Finds clusters with at most `limit` load, by label propagation (Raghavan and others, 2007). Returns the cluster of each
-    /// vertex, and their number.
+    /// Finds clusters with at most `limit` load, by label propagation (Raghavan and others, 2007). Returns the cluster
+    /// of each vertex, and their number.
     ///
-    /// A vertex joins the cluster with which it trades the most beyond chance. Without that penalty, which is modularity's, a
-    /// hub would swallow everything.
+    /// A vertex joins the cluster with which it trades the most beyond chance. Without that penalty, which is
+    /// modularity's, a hub would swallow everything.
     pub(super) fn cluster(&self, limit: u64) -> (Vec<u32>, usize) {
         const ROUNDS: usize = 5;
         let total = self.loads.iter().sum::<u64>() as f64;

@@ -9,36 +9,37 @@ use crate::ids::{AccountId, GroupId, ShardId};
 use crate::placement::guests::{CLUSTER_GUESTS_LIMIT, GUESTS_LIMIT, Hosts};
 use crate::placement::map::ShardMap;
 
-/// The room for guests in each shard. A guest that is about to leave still takes its place, because moves run in any order.
+/// The remaining capacity of each shard for moved accounts. One that is about to leave still counts, because moves run
+/// in any order.
 #[derive(Clone, Debug)]
 pub struct Vacancies<'a> {
     map: &'a ShardMap,
-    /// The guests of each shard, including those that have been given a place.
+    /// The moved accounts of each shard, including those that have been given a place.
     guests: Vec<usize>,
 }
 
 impl<'a> Vacancies<'a> {
-    /// The room according to a map.
+    /// The capacity according to a map.
     pub fn new(map: &'a ShardMap) -> Vacancies<'a> {
         Vacancies { map, guests: map.guests.iter().map(|tally| tally.count as usize).collect() }
     }
 
-    /// The number of further guests that the cluster takes.
+    /// The number of further moved accounts that the cluster takes.
     pub fn in_cluster(&self) -> usize {
         CLUSTER_GUESTS_LIMIT.saturating_sub(self.guests.iter().sum())
     }
 
     /// Gives an account a place in a shard of the map; returns whether there is one. Its birth shard always has one.
     pub fn take(&mut self, account: AccountId, host: ShardId) -> bool {
-        let is_guest = self.map.shard_of(account) != Some(host);
-        let guests = &mut self.guests[usize::from(host.0)];
-        let fits = !is_guest || *guests < GUESTS_LIMIT;
-        *guests += usize::from(is_guest && fits);
+        let is_moved = self.map.shard_of(account) != Some(host);
+        let count = &mut self.guests[usize::from(host.0)];
+        let fits = !is_moved || *count < GUESTS_LIMIT;
+        *count += usize::from(is_moved && fits);
         fits
     }
 
-    /// The host for an account without partners in a group: its birth shard if that is there, otherwise the shard with the fewest
-    /// guests. `None` if the group has no shard.
+    /// The host for an account without partners in a group: its birth shard if that is there, otherwise the shard with
+    /// the fewest moved accounts. `None` if the group has no shard.
     pub fn emptiest(&self, account: AccountId, group: GroupId) -> Option<ShardId> {
         let fewest = || self.map.shards_of(group).into_iter().min_by_key(|shard| self.guests[usize::from(shard.0)]);
         self.birth_shard(account, group).or_else(fewest)
@@ -49,10 +50,10 @@ impl<'a> Vacancies<'a> {
     }
 }
 
-/// The shard of each account in its target group; `None` if that has no room.
+/// The shard of each account in its target group; `None` if that has no capacity.
 ///
-/// An account returns to its birth shard if it can. Otherwise it joins its heaviest partner there, so that a later move of that
-/// shard takes both.
+/// An account returns to its birth shard if it can. Otherwise it joins its heaviest partner there, so that a later move
+/// of that shard takes both.
 pub(super) fn choose(
     graph: &Graph,
     accounts: &[AccountId],
@@ -80,8 +81,8 @@ pub(super) fn choose(
         near.sort_by_key(|(_, weight)| Reverse(*weight));
         let account = accounts[vertex];
         let beside = near.into_iter().map(|(shard, _)| shard).find(|shard| vacancies.take(account, *shard));
-        hosts[vertex] =
-            beside.or_else(|| vacancies.emptiest(account, targets[vertex]).filter(|it| vacancies.take(account, *it)));
+        hosts[vertex] = beside
+            .or_else(|| vacancies.emptiest(account, targets[vertex]).filter(|shard| vacancies.take(account, *shard)));
         queue.extend(partners(vertex).map(|(other, _)| other).filter(|other| !is_done[*other]));
     }
     hosts

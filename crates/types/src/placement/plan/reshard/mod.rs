@@ -1,8 +1,8 @@
 //! Plans which accounts should move, so that accounts that pay each other share a group.
 //!
-//! The accounts of a [`Sample`] of transactions are the vertices of a graph. The planner divides it among the groups, so that few
-//! transactions cross groups, few accounts move, and no group gets more than 1.1 times the mean load. Each account that moves
-//! gets a host: a shard of its new group. The same input always gives the same plan.
+//! The accounts of a [`Sample`] of transactions are the vertices of a graph. The planner divides it among the groups,
+//! so that few transactions cross groups, few accounts move, and no group gets more than 1.1 times the mean load. Each
+//! account that moves gets a host: a shard of its new group. The same input always gives the same plan.
 
 mod graph;
 mod hosts;
@@ -54,13 +54,14 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Adds a transaction. A shard's [reserved account](ShardMap::reserved) stands for its keys, which cannot move alone,
-    /// and the [first account of a name](crate::model::TxnName::txn) for that name.
+    /// Adds a transaction. A shard's [reserved account](ShardMap::reserved) stands for its keys, which cannot move
+    /// alone, and the [first account of a name](crate::model::TxnName::txn) for that name.
     pub fn push(&mut self, accounts: impl IntoIterator<Item = AccountId>) {
         let start = self.accounts.len();
-        let accounts = SmallVec::<[AccountId; 4]>::from_iter(accounts);
+        let accounts: SmallVec<[AccountId; 4]> = accounts.into_iter().collect();
         for account in accounts.iter().copied() {
-            // A name moves with its home. But a home that is no party may not exist, so the plan must not count on moving it.
+            // A name moves with its home. But a home that is no party may not exist, so the plan must not count on
+            // moving it.
             let account = Some(account.anchor()).filter(|home| accounts.contains(home)).unwrap_or(account);
             if !self.accounts[start..].contains(&account) {
                 self.accounts.push(account);
@@ -117,7 +118,8 @@ impl Present {
 /// Moves, with their effect.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Proposal {
-    /// The moves by account, each with the account's number of transactions in the sample. Empty if there is nothing to gain.
+    /// The moves by account, each with the account's number of transactions in the sample. Empty if there is nothing to
+    /// gain.
     pub moves: Vec<(PlannedMove, u64)>,
     /// The effect of the best plan found, even if it is not worth proposing.
     pub effect: Effect,
@@ -145,7 +147,8 @@ impl Effect {
     }
 
     fn on<'a>(all: impl Iterator<Item = &'a [AccountId]>, moves: &[(PlannedMove, u64)], present: &Present) -> Effect {
-        let targets: BTreeMap<AccountId, GroupId> = moves.iter().map(|(it, _)| (it.account, it.to)).collect();
+        let targets: BTreeMap<AccountId, GroupId> =
+            moves.iter().map(|(planned, _)| (planned.account, planned.to)).collect();
         let mut loads: BTreeMap<GroupId, u64> = present.map.owners.iter().map(|group| (*group, 0)).collect();
         let mut effect = Effect::default();
         let mut groups = Vec::new();
@@ -196,13 +199,13 @@ pub fn for_workload(sample: &Sample, present: &Present, limit: usize) -> Proposa
 
 /// Plans at most `limit` moves for traffic like this.
 ///
-/// A plan fits the noise of its own sample: for 50,000 random transfers it would promise 45 % across groups, and give 65 %
-/// (hazard P6). So it is made from the older two thirds, judged on the rest, and proposed only if it gains five points there.
+/// A plan overfits its own sample: for 50,000 random transfers it would promise 45 % across groups, and give 65 %. So
+/// it is made from the older two thirds, validated on the rest, and proposed only if it gains five points there.
 pub fn from_history(sample: &Sample, present: &Present, limit: usize) -> Proposal {
     let split = sample.len() * 2 / 3;
     let moves = plan(sample, 0..split, present, limit);
-    let judged = planted!(Bug::JudgedOnOwnSample => 0..split, else split..sample.len());
-    let effect = Effect::on(sample.transactions(judged), &moves, present);
+    let held_out = planted!(Bug::JudgedOnOwnSample => 0..split, else split..sample.len());
+    let effect = Effect::on(sample.transactions(held_out), &moves, present);
     Proposal { moves: if effect.is_convincing() { moves } else { Vec::new() }, effect }
 }
 
@@ -213,13 +216,16 @@ fn plan(sample: &Sample, range: Range<usize>, present: &Present, limit: usize) -
     let mut accounts = sample.distinct(range.clone());
     accounts.retain(|account| home(*account).is_some() && !present.map.layout.is_reserved(*account));
     let homes: Vec<usize> = accounts.iter().filter_map(|account| home(*account)).collect();
+
+    // Build the graph. What cannot move, such as keys, is a fixed load of its group, and attracts its partners.
     let mut loads = vec![0; accounts.len()];
     let mut fixed = vec![0; groups.len()];
     let mut edges = Vec::new();
     let mut pulls: Vec<_> = (0..).zip(&homes).map(|(vertex, home)| (vertex, *home as u32, MOVE)).collect();
     for transaction in sample.transactions(range) {
         // A star around its first account, so that a long chain costs no more than its length.
-        let centre = transaction.iter().find_map(|account| accounts.binary_search(account).ok()).map(|it| it as u32);
+        let centre =
+            transaction.iter().find_map(|account| accounts.binary_search(account).ok()).map(|index| index as u32);
         for account in transaction {
             if let Ok(vertex) = accounts.binary_search(account) {
                 loads[vertex] += 1;
@@ -232,10 +238,12 @@ fn plan(sample: &Sample, range: Range<usize>, present: &Present, limit: usize) -
         }
     }
     let graph = Graph { loads, edges: Lists::new(accounts.len(), edges), pulls: Lists::new(accounts.len(), pulls) };
+
+    // Choose a group for each account, and then a shard within that group.
     let chosen = partition::partition(&graph, &homes, &fixed, limit.min(Vacancies::new(&present.map).in_cluster()));
     let targets: Vec<GroupId> = chosen.iter().map(|group| groups[*group]).collect();
     let hosts = hosts::choose(&graph, &accounts, &targets, present);
-    // An account whose target has no room stays.
+    // An account whose target has no capacity stays.
     let moving = (0..accounts.len()).filter(|vertex| chosen[*vertex] != homes[*vertex] && hosts[*vertex].is_some());
     let line =
         |at: usize| PlannedMove { account: accounts[at], from: groups[homes[at]], to: targets[at], host: hosts[at] };

@@ -1,14 +1,14 @@
 //! Divides a graph among groups of equal load, with few edges between them and few vertices moved.
 //!
-//! It is a multilevel scheme (Hendrickson and Leland, 1995): contract clusters until none is left, place the result, then undo
-//! the contractions one by one, and improve the placement at each level.
+//! It is a multilevel scheme (Hendrickson and Leland, 1995): contract clusters until none is left, place the result,
+//! then undo the contractions one by one, and improve the placement at each level.
 
 use std::cmp::Reverse;
 
 use super::graph::{Graph, Tally};
 
-/// A cluster has at most this part of a group's load. Small clusters can be spread evenly, and large ones keep a few big communities
-/// whole, so each is tried.
+/// A cluster has at most this part of a group's load. Small clusters can be spread evenly, and large ones keep a few
+/// big communities whole, so each is tried.
 const CLUSTERS_PER_GROUP: [u64; 3] = [8, 3, 1];
 /// Maximum number of passes over the vertices of one level.
 const PASSES: usize = 8;
@@ -24,8 +24,8 @@ pub(super) struct Partition {
     limit: u64,
 }
 
-/// Finds a group for each vertex. `homes` are the present ones, and `fixed` is each group's load that cannot move. At most
-/// `moves` vertices change their group.
+/// Finds a group for each vertex. `homes` are the present ones, and `fixed` is each group's load that cannot move. At
+/// most `moves` vertices change their group.
 pub(super) fn partition(graph: &Graph, homes: &[usize], fixed: &[u64], moves: usize) -> Vec<usize> {
     let total: u64 = graph.loads.iter().chain(fixed).sum();
     let limit = graph.loads.iter().copied().fold(total * 11 / (10 * fixed.len() as u64), u64::max);
@@ -45,6 +45,8 @@ pub(super) fn partition(graph: &Graph, homes: &[usize], fixed: &[u64], moves: us
     if best.iter().zip(homes).filter(|(group, home)| group != home).count() <= moves {
         return best;
     }
+
+    // The best partition needs too many moves. Start from the present one, and move the most rewarding clusters.
     let mut present = Partition { groups: homes.to_vec(), ..empty };
     for (home, load) in homes.iter().zip(&graph.loads) {
         present.loads[*home] += load;
@@ -59,7 +61,8 @@ pub(super) fn partition(graph: &Graph, homes: &[usize], fixed: &[u64], moves: us
 }
 
 impl Partition {
-    /// Places a graph with these clusters into groups that have only their fixed load. No cluster grows beyond the load `largest`.
+    /// Places a graph with these clusters into groups that have only their fixed load. No cluster grows beyond the load
+    /// `largest`.
     fn solve(mut self, graph: &Graph, clusters: &[u32], count: usize, largest: u64) -> Partition {
         // Each level must be smaller by a twentieth, which bounds the depth.
         if count * 20 >= graph.len() * 19 {
@@ -90,7 +93,7 @@ impl Partition {
         tally.count(graph.pulls.of(vertex).chain(partners.filter(|(group, _)| *group != NOWHERE)));
     }
 
-    /// The group with room for `load` that has the best score, and among those the least load.
+    /// The group with capacity for `load` that has the best score, and among those the least load.
     fn best(&self, candidates: impl Iterator<Item = usize>, load: u64, tally: &Tally) -> Option<usize> {
         let fitting = candidates.filter(|group| self.loads[*group] + load <= self.limit);
         fitting.max_by_key(|group| (tally.get(*group), Reverse(self.loads[*group])))
@@ -165,8 +168,8 @@ impl Partition {
         !order.is_empty()
     }
 
-    /// Makes at most `moves` moves, in whole units, those with the greatest gain for each move first. No group gets more load than
-    /// the limit: the most rewarding moves all lead to the same hub (hazard P6).
+    /// Makes at most `moves` moves, in whole units, those with the greatest gain for each move first. No group gets
+    /// more load than the limit: the most rewarding moves all lead to the same hub.
     fn take_best(&mut self, graph: &Graph, mut units: Vec<Vec<(usize, usize)>>, mut moves: usize) {
         let mut tally = Tally::new(self.loads.len());
         // A unit that does not fit or pay may do so after others.
@@ -189,8 +192,8 @@ impl Partition {
         }
     }
 
-    /// The gain of some moves. They stay in effect if the caller wants to `keep` them, they gain something, and they overload no
-    /// group; the second value says whether they do.
+    /// The gain of some moves. They stay in effect if the caller wants to `keep` them, they gain something, and they
+    /// overload no group; the second value says whether they do.
     fn try_moves(&mut self, graph: &Graph, unit: &[(usize, usize)], tally: &mut Tally, keep: bool) -> (i64, bool) {
         let before: Vec<(usize, u64)> =
             unit.iter().map(|(vertex, to)| (self.groups[*vertex], self.loads[*to])).collect();

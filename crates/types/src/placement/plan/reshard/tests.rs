@@ -10,7 +10,8 @@ fn cluster() -> Present {
     Present::new(ShardMap::new(Layout::hash(12), (0..12).map(|shard| GroupId(shard % 3 + 1)).collect()))
 }
 
-/// Transfers within communities of `size` consecutive accounts; `hub` percent of them go to one further account instead.
+/// Transfers within communities of `size` consecutive accounts; `hub` percent of them go to one further account
+/// instead.
 fn traffic(seed: u64, count: usize, (accounts, size): (u64, u64), hub: u64) -> Sample {
     let mut rng = Rng::new(seed);
     let mut sample = Sample::default();
@@ -24,7 +25,7 @@ fn traffic(seed: u64, count: usize, (accounts, size): (u64, u64), hub: u64) -> S
 }
 
 fn after(proposal: &Proposal, mut present: Present) -> Present {
-    present.hosts.extend(proposal.moves.iter().map(|(it, _)| (it.account, it.host.unwrap())));
+    present.hosts.extend(proposal.moves.iter().map(|(planned, _)| (planned.account, planned.host.unwrap())));
     present
 }
 
@@ -41,10 +42,10 @@ fn communities_come_together_and_a_second_plan_has_nothing_to_do() {
     let fresh = Effect::of(&proposal.moves, &traffic(2, 3000, (600, 10), 0), &present);
     assert!(fresh.share_now() > 0.6 && fresh.across_after == 0 && fresh.busiest < 1.15, "{fresh:?}");
     assert!(proposal.moves.len() < 360, "two thirds would move if the present groups did not count");
-    for (it, _) in &proposal.moves {
+    for (planned, _) in &proposal.moves {
         assert_eq!(
-            (present.group_of(it.account), it.host.map(|host| present.map.owner(host))),
-            (Some(it.from), Some(it.to))
+            (present.group_of(planned.account), planned.host.map(|host| present.map.owner(host))),
+            (Some(planned.from), Some(planned.to))
         );
     }
     assert_eq!(from_history(&sample, &present, usize::MAX), proposal);
@@ -55,7 +56,7 @@ fn communities_come_together_and_a_second_plan_has_nothing_to_do() {
 fn a_few_communities_stay_whole_although_each_is_a_third_of_a_group() {
     let present = cluster();
     let mut sample = Sample::default();
-    let [one, two, three] = [1, 2, 3].map(|group| born_in(&present, group).take(9).into_iter().collect::<Vec<_>>());
+    let [one, two, three] = [1, 2, 3].map(|group| born_in(&present, group).take(9).collect::<Vec<_>>());
     for at in (0..9).cycle().take(90) {
         for pair in [[one[at], two[at]], [two[at], three[at]], [three[at], one[at]]] {
             sample.push(pair);
@@ -72,8 +73,8 @@ fn a_plan_that_only_fits_the_noise_of_its_sample_is_not_proposed() {
     let fitted = for_workload(&sample, &present, usize::MAX);
     let fresh = Effect::of(&fitted.moves, &traffic(2, 6000, (1000, 1000), 0), &present);
     assert!(fitted.effect.share_after() < 0.5 && fresh.share_after() > 0.63, "{:?} {fresh:?}", fitted.effect);
-    let judged = from_history(&sample, &present, usize::MAX);
-    assert!(judged.moves.is_empty() && judged.effect.share_after() > 0.62, "{:?}", judged.effect);
+    let validated = from_history(&sample, &present, usize::MAX);
+    assert!(validated.moves.is_empty() && validated.effect.share_after() > 0.62, "{:?}", validated.effect);
     // A few transactions gain five points by luck.
     for seed in 0..100 {
         assert_eq!(from_history(&traffic(seed, 60, (12, 12), 0), &present, usize::MAX).moves, [], "seed {seed}");
@@ -104,7 +105,7 @@ fn keys_stay_and_attract_their_accounts() {
         sample.push([ShardMap::reserved(ShardId(shard)), account]);
     }
     let moves = for_workload(&sample, &present, usize::MAX).moves;
-    let targets: BTreeMap<AccountId, u16> = moves.iter().map(|(it, _)| (it.account, it.to.0)).collect();
+    let targets: BTreeMap<AccountId, u16> = moves.iter().map(|(planned, _)| (planned.account, planned.to.0)).collect();
     assert_eq!(targets, BTreeMap::from([(one, 2), (two, 1)]));
 }
 
