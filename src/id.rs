@@ -8,7 +8,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 /// If the system has no random bytes.
 pub fn random() -> std::io::Result<u128> {
     let mut bytes = [0; 16];
-    // The system returns so few bytes all at once or not at all.
+    // A request this small is never cut short by the kernel.
     let count = getrandom(&mut bytes, GetRandomFlags::empty())?;
     if count < bytes.len() {
         return Err(std::io::Error::other("the operating system returned too few random bytes"));

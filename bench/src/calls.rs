@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 pub(crate) struct Calls(Child);
 
 impl Calls {
-    /// Starts counting the system calls of these processes. Nothing without `perf`.
+    /// Starts counting the system calls of these processes; `None` if `perf` is not installed.
     pub(crate) fn begin(processes: &[u32]) -> Option<Calls> {
         let processes: Vec<String> = processes.iter().map(u32::to_string).collect();
         let mut perf = Command::new("perf");
@@ -16,10 +16,10 @@ impl Calls {
         perf.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().ok().map(Calls)
     }
 
-    /// The count. Nothing if only other users may count on this system.
+    /// Stops, and returns the count; `None` if this user may not trace system calls.
     pub(crate) fn end(self) -> Option<u64> {
         kill_process(Pid::from_child(&self.0), Signal::INT).ok()?;
-        let told = self.0.wait_with_output().ok()?.stderr;
-        String::from_utf8_lossy(&told).lines().find_map(|line| line.split(',').next()?.parse().ok())
+        let report = self.0.wait_with_output().ok()?.stderr;
+        String::from_utf8_lossy(&report).lines().find_map(|line| line.split(',').next()?.parse().ok())
     }
 }

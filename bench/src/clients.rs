@@ -17,7 +17,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 use crate::options::{Draw, IdKind, Mix, Options};
 use crate::stats::Stats;
 
-/// How long a client waits that has nothing to do until another operation has ended.
+/// How long a client waits if its next operation depends on another client's.
 const PAUSE: Duration = Duration::from_millis(1);
 /// The first account of customers, beyond those of any data set.
 const CUSTOMERS: u128 = 1 << 40;
@@ -90,12 +90,12 @@ struct Streams {
 }
 
 impl Streams {
-    fn new(stage: Arc<Stage>, seed: u64) -> Streams {
-        let transfers = match stage.play() {
-            Play::Transfer(settings) => Some(Transfers::new(settings.clone(), stage.map().clone(), seed)),
+    fn new(driver: Arc<Stage>, seed: u64) -> Streams {
+        let transfers = match driver.play() {
+            Play::Transfer(settings) => Some(Transfers::new(settings.clone(), driver.map().clone(), seed)),
             _ => None,
         };
-        Streams { stage, transfers, rng: Rng::new(seed), seed, next: 0 }
+        Streams { stage: driver, transfers, rng: Rng::new(seed), seed, next: 0 }
     }
 
     fn next(&mut self) -> Player {
@@ -150,23 +150,24 @@ impl Shared {
 
 impl Clients {
     /// Starts the clients one after the other within the ramp-up. They use the `connections` in turn.
-    pub(crate) fn start(options: &Options, seed: u64, stage: &Arc<Stage>, connections: &[Client]) -> Clients {
+    pub(crate) fn start(options: &Options, seed: u64, driver: &Arc<Stage>, connections: &[Client]) -> Clients {
         let keeps_transfers = options.workload == Name::Ledger;
         let stats = Mutex::new(Stats::new(keeps_transfers));
         let stop = AtomicBool::new(false);
-        let shared = Arc::new(Shared { stage: stage.clone(), stats, stop });
-        let mut streams = Streams::new(stage.clone(), seed);
+        let shared = Arc::new(Shared { stage: driver.clone(), stats, stop });
+        let mut streams = Streams::new(driver.clone(), seed);
         // A client with several requests in flight is simulated by several clients with one each.
         let lanes = options.clients * options.in_flight;
         let requests = options.rate.map(|rate| rate as f64 / options.batch() as f64);
         let mean = requests.map(|rate| Duration::from_secs_f64(lanes as f64 / rate));
         let mut clients = JoinSet::new();
         for (lane, client) in (0..lanes).zip(connections.iter().cycle()) {
-            let late = options.ramp_up.mul_f64(lane as f64 / lanes as f64);
-            let arrivals = mean.map(|mean| Arrivals { mean, next: Instant::now() + late, rng: streams.rng.fork() });
+            let start_delay = options.ramp_up.mul_f64(lane as f64 / lanes as f64);
+            let arrivals =
+                mean.map(|mean| Arrivals { mean, next: Instant::now() + start_delay, rng: streams.rng.fork() });
             let lane = Lane { shared: shared.clone(), client: client.clone(), player: streams.next(), arrivals };
             clients.spawn(async move {
-                sleep(late).await;
+                sleep(start_delay).await;
                 lane.run().await;
             });
         }
@@ -185,16 +186,17 @@ impl Clients {
         std::mem::replace(stats, Stats::new(false))
     }
 
-    /// Lets every client finish its operation; returns how many have not within `patience`.
-    pub(crate) async fn stop(&mut self, patience: Duration) -> usize {
+    /// Lets every client finish its operation; returns how many have not within `grace_period`.
+    pub(crate) async fn stop(&mut self, grace_period: Duration) -> usize {
         self.shared.stop.store(true, Ordering::Relaxed);
         let all = async { while self.clients.join_next().await.is_some() {} };
-        let _ = timeout(patience, all).await;
+        let _ = timeout(grace_period, all).await;
         self.clients.len()
     }
 }
 
-/// Requests that arrive at random times, independently of the response times.
+/// An open-loop Poisson process: requests arrive independently of the response times, which avoids coordinated
+/// omission.
 struct Arrivals {
     mean: Duration,
     next: Instant,
@@ -205,6 +207,7 @@ impl Arrivals {
     /// Waits for the next request; returns its arrival time, which is in the past if the last response came late.
     async fn arrival(&mut self) -> Instant {
         let due = self.next;
+        // Draw an exponentially distributed gap from a uniform number in (0, 1].
         let uniform = ((self.rng.next_u64() >> 11) + 1) as f64 / (1u64 << 53) as f64;
         self.next += self.mean.mul_f64(-uniform.ln());
         if due <= Instant::now() {

@@ -12,7 +12,7 @@ use drachma::cli::globals::Globals;
 use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
 use drachma_admin::audit::Opening;
 use drachma_bench::http::Site;
-use drachma_client::{Client, ClientError, Identity, Options as Reach};
+use drachma_client::{Client, ClientError, Identity, Options as ClientOptions};
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::{AccountId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, Totals};
@@ -118,7 +118,7 @@ impl Cluster {
         Cluster::with_http_as(embedded(), (groups, replicas, accounts), data).await
     }
 
-    /// The same with other options for its processes.
+    /// Like `with_http`, with these options for its processes.
     ///
     /// # Errors
     /// If it does not start.
@@ -174,14 +174,14 @@ impl Cluster {
     /// # Errors
     /// If no node responds.
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
-        let reach = Reach {
+        let options = ClientOptions {
             endpoints: self.endpoints.clone(),
             cluster: None,
             deadline: Some(self.deadline),
             identity: self.identity.clone(),
             token: None,
         };
-        Client::connect(reach).await.map_err(|error| match error {
+        Client::connect(options).await.map_err(|error| match error {
             ClientError::Identity(_) | ClientError::Protocol(_) => Failure::usage(error),
             ClientError::Waiting(_) => Failure::unavailable(error),
             ClientError::Unreachable(_) if self.local.is_some() => Failure::unavailable(error),
@@ -201,7 +201,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If the cluster has no TLS.
-    pub(crate) async fn add_poster(&mut self, name: &str) -> Result<Reach, Failure> {
+    pub(crate) async fn add_poster(&mut self, name: &str) -> Result<ClientOptions, Failure> {
         let name = name.parse().map_err(Failure::usage)?;
         let local = self.local()?;
         let roles = vec![UserRole::Poster];
@@ -248,7 +248,7 @@ impl Cluster {
         self.spawn_as(&std::env::current_exe()?, words, paths)
     }
 
-    /// The same with another program.
+    /// Like `spawn`, with another program.
     ///
     /// # Errors
     /// If it cannot be started.
@@ -345,8 +345,8 @@ pub(crate) async fn ensure_accounts(client: &Client, count: u64) -> Result<(), F
                     );
                 }
                 Err(status) => {
-                    let why = format!("cannot create account {}: {status:?}", account.id);
-                    return Err(Failure::unavailable(format!("{why}; --accounts sets how many are needed")));
+                    let reason = format!("cannot create account {}: {status:?}", account.id);
+                    return Err(Failure::unavailable(format!("{reason}; --accounts sets how many are needed")));
                 }
                 Ok(_) => {}
             }

@@ -187,13 +187,14 @@ fn is_node(process: u32, node: NodeId) -> bool {
     words.windows(3).any(|words| words == [b"node".as_slice(), b"--id", id.as_bytes()])
 }
 
-/// Nothing if the process does not exist.
+/// Reads the usage of a process from `/proc`; `None` if it does not exist.
 pub(crate) fn used(process: &str) -> Option<Used> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // The name before it may have any characters, including brackets, but the last bracket ends it.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
     let tick = 1_000_000 / rustix::param::clock_ticks_per_second();
     let time = |field: usize| fields.get(field)?.parse::<u64>().ok().map(|ticks| ticks * tick);
+    // These are `utime` and `stime` of proc_pid_stat(5), counted from the field after the name.
     let mut used = Used { user: time(11)?, system: time(12)?, ..Used::default() };
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
     used.memory = line(&status, "VmHWM:") * 1024;

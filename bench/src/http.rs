@@ -75,7 +75,8 @@ impl Site {
         Ok(Connection { stream: BufReader::new(stream), headers, repeats: 0 })
     }
 
-    /// Defines [`LEDGER`], and creates `count` [accounts](account) with the defaults, each with this many cents from `bank`.
+    /// Defines [`LEDGER`], and creates `count` [accounts](account) with the defaults, each with this many cents from
+    /// `bank`.
     ///
     /// # Errors
     /// If a request fails.
@@ -129,7 +130,7 @@ impl Connection {
         Ok(Response { status, body: String::from_utf8(body).map_err(io::Error::other)? })
     }
 
-    /// The same, but returns the body. It repeats the request while there is no final answer, a few times.
+    /// Like `send`, but returns the body, and retries a few times while there is no final answer.
     ///
     /// # Errors
     /// Also if the status is not 200 or 201.

@@ -1,9 +1,9 @@
 //! `drachma-bench`: the load generator.
 //!
-//! [`options`] determines what to measure, on a new [`cluster`] or a running one. The logical clients of a [`clients`]
-//! run a workload and record a [`stats`]; [`cost`] has the resources used by the processes. Together they are a
-//! [`result`], which [`page`] shows as diagrams. [`run`] makes one measurement, or one for each value of a sweep. All other
-//! measurements are [`experiments`].
+//! [`options`] determines what to measure, on a new [`cluster`] or a running one. The [`clients`] run a workload and
+//! record [`stats`]; [`cost`] has the resources used by the processes. Together they are a [`result`], which [`page`]
+//! shows as diagrams. [`run`] makes one measurement, or one for each value of a sweep. All other measurements are
+//! [`experiments`].
 //!
 //! The nodes of a new cluster run this same binary, so they are of the same build: `drachma-bench node` is `drachma
 //! node`, and so are the commands that experiments run.

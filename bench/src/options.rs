@@ -116,8 +116,8 @@ pub(crate) struct Options {
     /// Requests in flight per client
     #[arg(long, default_value_t = 1, value_name = "COUNT")]
     pub(crate) in_flight: u64,
-    /// Operations per second, at random times; latencies include the delay of late requests [default: each client sends its
-    /// next request after a response]
+    /// Operations per second, at random times; latencies include the delay of late requests [default: each client sends
+    /// its next request after a response]
     #[arg(long, value_name = "PER_SECOND")]
     pub(crate) rate: Option<u64>,
     /// Period over which the clients start
@@ -147,7 +147,8 @@ pub(crate) struct Options {
     /// transfer: transfers per request [default: 8189]
     #[arg(long, value_name = "COUNT")]
     pub(crate) batch: Option<u64>,
-    /// transfer: mean amount, exponentially distributed; with 1, every amount is 1 [default: 10000; on a running cluster 1]
+    /// transfer: mean amount, exponentially distributed; with 1, every amount is 1 [default: 10000; on a running
+    /// cluster 1]
     #[arg(long, value_name = "MEAN")]
     pub(crate) amount: Option<u64>,
     /// transfer: distribution of accounts [default: uniform]
@@ -184,8 +185,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "COUNT")]
     pub(crate) customers: Option<u64>,
 
-    /// Measure once for each value of an option (clients, batch, connections, in-flight, rate, across or reads), such as
-    /// `clients=1,10,100,1000`
+    /// Measure once for each value of an option (clients, batch, connections, in-flight, rate, across or reads), such
+    /// as `clients=1,10,100,1000`
     #[arg(long, value_name = "OPTION=LIST")]
     #[serde(skip)]
     pub(crate) sweep: Option<Sweep>,
@@ -258,9 +259,9 @@ impl FromStr for Sweep {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Sweep, String> {
-        let wrong = || "expected an option and its values, such as `clients=1,10,100`".to_owned();
-        let (option, values) = text.split_once('=').ok_or_else(wrong)?;
-        let values = values.split(',').map(|value| value.parse().map_err(|_| wrong()));
+        let invalid = || "expected an option and its values, such as `clients=1,10,100`".to_owned();
+        let (option, values) = text.split_once('=').ok_or_else(invalid)?;
+        let values = values.split(',').map(|value| value.parse().map_err(|_| invalid()));
         Ok(Sweep { option: option.to_owned(), values: values.collect::<Result<_, _>>()? })
     }
 }
@@ -435,9 +436,9 @@ mod tests {
     #[test]
     fn a_sweep_is_one_measurement_for_each_value() {
         let swept = options("transfer --batch 1 --sweep clients=1,100").expect("it is possible");
-        let told: Vec<(&str, u64, u64)> =
-            swept.iter().map(|(name, it)| (name.as_str(), it.clients, it.connections())).collect();
-        assert_eq!(told, [("clients 1", 1, 1), ("clients 100", 100, 16)]);
+        let actual: Vec<(&str, u64, u64)> =
+            swept.iter().map(|(name, run)| (name.as_str(), run.clients, run.connections())).collect();
+        assert_eq!(actual, [("clients 1", 1, 1), ("clients 100", 100, 16)]);
         assert_eq!(options("transfer").expect("it is possible")[0].1.batch(), 8189);
     }
 }

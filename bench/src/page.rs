@@ -31,10 +31,10 @@ pre{white-space:pre-wrap;overflow-wrap:anywhere}";
 pub(crate) fn main(options: &PageOptions) -> Outcome {
     let mut runs = Vec::new();
     for path in &options.results {
-        let wrong = |what: String| Failure::usage(format!("{}: {what}", path.display()));
+        let invalid = |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
         let text = drachma_formats::text_file::read_large(path).map_err(Failure::usage)?;
         let result: ResultFile = serde_json::from_str(&text)
-            .map_err(|error| wrong(format!("not a result of `drachma-bench run --json`: {error}")))?;
+            .map_err(|error| invalid(format!("not a result of `drachma-bench run --json`: {error}")))?;
         runs.extend(result.into_runs());
     }
     write(&options.page, &page(&runs).map_err(Failure::failed)?)?;
@@ -80,7 +80,7 @@ pub(crate) fn page(runs: &[RunResult]) -> Result<String, String> {
     Ok(text)
 }
 
-/// Not zero, which a logarithmic scale does not have.
+/// Converts a latency to milliseconds. It is never zero, which a logarithmic scale cannot show.
 fn milliseconds(micros: u64) -> f64 {
     micros.max(1) as f64 / 1e3
 }

@@ -309,8 +309,8 @@ impl Measured {
             Verdict::Incomplete => "incomplete".to_owned(),
             Verdict::Violated => "VIOLATED".to_owned(),
         };
-        if let Err(flaw) = &self.workload {
-            let _ = write!(text, "\nthe workload's invariants are violated: {flaw}");
+        if let Err(violation) = &self.workload {
+            let _ = write!(text, "\nthe workload's invariants are violated: {violation}");
         }
         if self.silent > 0 {
             let _ = write!(text, "\n{} had no response at the end", count(self.silent, "client"));

@@ -71,18 +71,19 @@ async fn all(options: &Options, each: Vec<(String, Options)>) -> Result<Vec<Meas
     }
     let client = history.as_ref().map_or_else(|| client.clone(), |history| client.recorded(history));
     let mut rng = Rng::new(seed);
-    let stage = Stage::new(play(options), &client);
-    if stage.play().is_homeless(stage.map()) {
-        let why = "creates its own accounts, which placement by ranges does not allow";
-        return Err(Failure::usage(format!("{} {why}; use --embedded", options.workload.word())));
+    let driver = Stage::new(play(options), &client);
+    if driver.play().is_homeless(driver.map()) {
+        let reason = "creates its own accounts, which placement by ranges does not allow";
+        return Err(Failure::usage(format!("{} {reason}; use --embedded", options.workload.word())));
     }
-    stage.open(&client, &mut rng).await.map_err(Failure::failed)?;
+    driver.open(&client, &mut rng).await.map_err(Failure::failed)?;
+
     let mut results = Vec::new();
     for (number, (name, options)) in each.into_iter().enumerate() {
         // The first measurement uses the seed itself, so that it can be repeated alone.
         let seed = seed + number as u64;
-        let measuring = Measuring { cluster: &cluster, client: &client, history: history.as_ref(), seed };
-        let measured = measuring.run(name, options).await?;
+        let runner = Measuring { cluster: &cluster, client: &client, history: history.as_ref(), seed };
+        let measured = runner.run(name, options).await?;
         drachma::cli::output::line(measured.text())?;
         if measured.stats.counts.unknown > 0 {
             drachma::cli::output::remark(
@@ -152,8 +153,8 @@ impl Measuring<'_> {
             let client = self.cluster.connect().await?;
             connections.push(self.history.map_or_else(|| client.clone(), |history| client.recorded(history)));
         }
-        let stage = Arc::new(Stage::new(play(&options), self.client));
-        let mut clients = Clients::start(&options, self.seed, &stage, &connections);
+        let driver = Arc::new(Stage::new(play(&options), self.client));
+        let mut clients = Clients::start(&options, self.seed, &driver, &connections);
         let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
         let cost = tokio::select! {
             biased;
@@ -163,20 +164,21 @@ impl Measuring<'_> {
             }
             cost = self.measure(&options, &clients) => Some(cost),
         };
+
         let interrupted = cost.is_none();
         // If the cluster has gone away, clients give up after their deadline. After an interrupt the user does not want
         // to wait that long.
-        let patience = if interrupted { Duration::from_secs(1) } else { options.deadline + SETTLE };
-        let silent = clients.stop(patience).await;
+        let grace_period = if interrupted { Duration::from_secs(1) } else { options.deadline + SETTLE };
+        let silent = clients.stop(grace_period).await;
         let (acknowledged, workload) = {
             let mut stats = clients.stats();
             let transfers = stats.transfers.take().unwrap_or_default();
-            let flaw = stats.flaws.first().cloned().map_or(Ok(()), Err);
-            (stats.acknowledged().to_vec(), flaw.map(|()| transfers))
+            let violation = stats.flaws.first().cloned().map_or(Ok(()), Err);
+            (stats.acknowledged().to_vec(), violation.map(|()| transfers))
         };
         let workload = match workload {
-            Ok(transfers) => self.check_end(&stage, transfers).await,
-            Err(flaw) => Err(flaw),
+            Ok(transfers) => self.check_end(&driver, transfers).await,
+            Err(violation) => Err(violation),
         };
         let audit = audit::audit(self.client, self.cluster.opening(), acknowledged.into_iter(), SETTLE).await;
         let stats = clients.into_stats().await;
@@ -188,29 +190,30 @@ impl Measuring<'_> {
         let ready = options.ramp_up + options.warmup;
         let length = if options.count.is_some() { Duration::ZERO } else { options.duration };
         let mut progress = Progress::new(ready + length);
-        let begun = Instant::now();
+        let warmup_start = Instant::now();
         let mut recent = clients.stats().point();
         let mut draw = |point| {
             recent = point;
-            progress.draw(begun.elapsed(), |_| line(&recent, begun.elapsed() < ready));
+            progress.draw(warmup_start.elapsed(), |_| line(&recent, warmup_start.elapsed() < ready));
         };
         let mut next = Instant::now() + POINT;
-        while begun.elapsed() < ready {
-            tokio::time::sleep(LOOK.min(ready.saturating_sub(begun.elapsed()))).await;
+        while warmup_start.elapsed() < ready {
+            tokio::time::sleep(LOOK.min(ready.saturating_sub(warmup_start.elapsed()))).await;
             if Instant::now() >= next {
                 next += POINT;
                 draw(clients.stats().point());
             }
         }
+
         let before = Spent::now(self.client).await;
         let calls = Calls::begin(&before.processes());
         clients.stats().begin();
-        let began = Instant::now();
-        let mut next = began + POINT;
+        let measurement_start = Instant::now();
+        let mut next = measurement_start + POINT;
         loop {
             let is_over = match options.count {
                 Some(count) => clients.stats().counts.all() >= count,
-                None => began.elapsed() >= options.duration,
+                None => measurement_start.elapsed() >= options.duration,
             };
             if is_over {
                 break;
@@ -221,6 +224,7 @@ impl Measuring<'_> {
             }
             tokio::time::sleep(LOOK).await;
         }
+
         let operations = {
             let mut stats = clients.stats();
             stats.end();
@@ -233,12 +237,12 @@ impl Measuring<'_> {
     }
 
     /// Checks the invariant of the workload after all writes have ended.
-    async fn check_end(&self, stage: &Stage, transfers: Vec<(Transfer, Option<Settled>)>) -> Result<(), String> {
-        if matches!(stage.play(), Play::Transfer(_)) {
+    async fn check_end(&self, driver: &Stage, transfers: Vec<(Transfer, Option<Settled>)>) -> Result<(), String> {
+        if matches!(driver.play(), Play::Transfer(_)) {
             return Ok(()); // Covered by the audit.
         }
-        let left = stage.close(self.client).await?;
-        stage.play().check_end(&Closing { transfers, ..left })
+        let left = driver.close(self.client).await?;
+        driver.play().check_end(&Closing { transfers, ..left })
     }
 }
 

@@ -30,11 +30,11 @@ impl Run {
 
     /// Waits for its first progress report.
     fn wait_for_load(&mut self) {
-        let said = BufReader::new(self.child.stderr.take().unwrap());
-        let mut lines = said.lines().map_while(Result::ok);
+        let stderr = BufReader::new(self.child.stderr.take().unwrap());
+        let mut lines = stderr.lines().map_while(Result::ok);
         assert!(lines.any(|line| line.contains("/s, p50")), "it has ended");
         // Its further output must be read.
-        std::thread::spawn(move || lines.for_each(drop));
+        std::thread::spawn(move || for _line in lines {});
     }
 
     /// The process of its only node.

@@ -1,4 +1,4 @@
-// Bounds a client's attempts, however many calls wait. docs/guides/generate-a-client.md explains the rules.
+// Bounds a client's attempts, however many calls wait. docs/guides/http.md#generate-a-client explains the rules.
 
 package drachma
 

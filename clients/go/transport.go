@@ -1,4 +1,4 @@
-// Sends requests, and repeats them over the endpoints. docs/guides/generate-a-client.md explains the rules.
+// Sends requests, and repeats them over the endpoints. docs/guides/http.md#generate-a-client explains the rules.
 
 package drachma
 
@@ -36,7 +36,7 @@ type route struct {
 	err  error
 }
 
-// path builds a route in which no name can address anything else, as "a?b" or ".." would (hazard H25).
+// path builds a route in which no name can address anything else, as "a?b" or ".." would.
 func path(format string, names ...string) route {
 	escaped := make([]any, len(names))
 	for index, name := range names {
@@ -89,7 +89,7 @@ type call struct {
 	waitsForGroup bool
 	// isHurried has the node give up soon, so that calls for a group that is down do not take all slots.
 	isHurried bool
-	// inDoubt says that an attempt without an answer may have taken effect. A refusal then proves nothing (hazard H26).
+	// inDoubt says that an attempt without an answer may have taken effect. A refusal then proves nothing.
 	inDoubt bool
 }
 
@@ -248,7 +248,7 @@ func (c *call) pause(asked time.Duration) bool {
 
 // try makes one attempt.
 func (c *call) try(r request, body []byte, result any) (answer, error) {
-	// If the response to the first write were lost, its retry could reach another cluster, and pay there too (hazard H27).
+	// If the response to the first write were lost, its retry could reach another cluster, and pay there too.
 	// And a node that hangs must not get all the time of a long request.
 	if r.isLong || r.writes && c.client.cluster.Load() == nil {
 		if got, err := c.exchange(request{method: "GET", path: path("/health")}, nil, &Health{}); err != nil || got.problem != nil {

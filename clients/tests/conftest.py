@@ -11,7 +11,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
-from rig import PAGES, ROOT, Cluster, Programs, blocks, run
+from rig import JAVA_GUIDE, PAGES, ROOT, Cluster, Programs, blocks, run
 
 BINARY = Path(os.environ.get("DRACHMA_BIN", ROOT / "target/debug/drachma"))
 TYPESCRIPT, DRIVERS = ROOT / "clients/typescript", ROOT / "clients/tests/drivers"
@@ -95,7 +95,7 @@ def java(project: Path, sources: list[str]) -> list[list[str | Path]]:
         return []
     # The generator's own archive contains Jackson, and all annotations but one.
     jar = Path(generator.origin).with_name("openapi-generator.jar")
-    generate = blocks("docs/guides/generate-a-client.md", "sh").replace("openapi-generator-cli", f"java -jar {jar}")
+    generate = blocks(JAVA_GUIDE, "sh").replace("openapi-generator-cli", f"java -jar {jar}")
     (project / "openapi.json").symlink_to(ROOT / "services/http/openapi.json")
     run("bash", "-ec", generate, cwd=project)
     missing = (

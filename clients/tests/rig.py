@@ -34,23 +34,40 @@ def run(*command: str | Path, cwd: Path, **environment: str) -> str:
     return done.stdout
 
 
-def blocks(page: str, language: str) -> str:
-    """A page's code blocks of one language, joined."""
-    found = re.findall(rf"^```{language}\n(.*?)^```$", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
+def markdown(target: str) -> str:
+    """The text of a page, or with `PAGE#ANCHOR` that of one second-level section."""
+    page, _, anchor = target.partition("#")
+    text = (ROOT / page).read_text()
+    if not anchor:
+        return text
+    sections = {section.partition("\n")[0].lower().replace(" ", "-"): section for section in text.split("\n## ")}
+    return sections[anchor]
+
+
+def blocks(targets: str, language: str) -> str:
+    """The code blocks of one language, joined. `targets` are pages or sections, separated by spaces."""
+    text = "".join(markdown(target) for target in targets.split())
+    found = re.findall(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
     return ("" if language == "text" else "\n").join(found)
 
 
-# Each page with the language of its program.
+JAVA_GUIDE = "docs/guides/http.md#generate-a-client"
+
+# Each page or section with the language of its program.
 PAGES = {
-    page: next(language for language in ["ts", "go", "python", "java", "sh"] if blocks(page, language))
-    for pattern in [
-        "docs/recipes/*.md",
-        "docs/guides/generate-*.md",
-        "clients/typescript/README.md",
-        "clients/go/README.md",
-        "clients/python/README.md",
-    ]
-    for page in sorted(str(file.relative_to(ROOT)) for file in ROOT.glob(pattern) if file.name != "index.md")
+    "docs/recipes/card-holds.md": "go",
+    "docs/guides/controls.md#grant-an-overdraft": "ts",
+    "docs/recipes/currency-exchange.md": "python",
+    "docs/recipes/marketplace.md#handle-orders": "ts",
+    "docs/guides/http.md#migrate-from-an-old-ledger": "python",
+    "docs/recipes/month-end.md": "sh",
+    "docs/recipes/marketplace.md#track-stock": "go",
+    "docs/guides/reports.md#search-for-payments docs/guides/changes.md#notify-customers": "sh",
+    "docs/recipes/wallet.md": "sh",
+    JAVA_GUIDE: "java",
+    "clients/typescript/README.md": "ts",
+    "clients/go/README.md": "go",
+    "clients/python/README.md": "python",
 }
 
 

@@ -39,7 +39,7 @@ def date(cluster: Cluster) -> str:
 @pytest.mark.parametrize("kind", ["csv", "jsonl"])
 def test_the_sums_agree_with_the_statements(kind: str, cluster: Cluster, date: str, tmp_path: Path) -> None:
     rows(cluster, "ledger", "export", str(tmp_path / "books"), "--at", date, "--as", kind)
-    sql = blocks("docs/guides/export.md", "sql").replace("books/", f"{tmp_path}/books/")
+    sql = blocks("docs/guides/reports.md#export-the-books", "sql").replace("books/", f"{tmp_path}/books/")
     if kind == "jsonl":
         sql = sql.replace("read_csv", "read_json").replace(".csv', all_varchar = true", ".jsonl'")
     database = duckdb.connect()

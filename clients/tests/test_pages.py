@@ -1,4 +1,4 @@
-"""Runs the code of the recipes and READMEs. A page's `text` blocks are what its program must print."""
+"""Runs the code of the recipes, guides and READMEs. A page's `text` blocks are what its program must print."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from conftest import BINARY, go_module, typescript
-from rig import PAGES, Cluster, Programs, blocks, run
+from rig import PAGES, ROOT, Cluster, Programs, blocks, run
 
 
 def totals(cluster: Cluster) -> list[object]:
@@ -18,6 +18,11 @@ def totals(cluster: Cluster) -> list[object]:
     answers = [cluster.request("GET", f"/ledgers/{ledger}/trial-balance") for ledger in ledgers]
     assert {status for status, _ in answers} == {200}
     return [body for _, body in answers]
+
+
+def test_every_recipe_is_listed() -> None:
+    listed = {ROOT / page.partition("#")[0] for page in PAGES}
+    assert set(ROOT.glob("docs/recipes/*.md")) <= listed
 
 
 @pytest.mark.parametrize("page", PAGES)
@@ -40,7 +45,7 @@ def test_a_page_prints_what_it_shows_and_a_second_run_moves_nothing(
 @pytest.mark.parametrize(("language", "passed"), [("python", "1 passed"), ("ts", "pass 1"), ("go", "--- PASS")])
 def test_an_application_starts_and_stops_its_own_node(language: str, passed: str, tmp_path: Path) -> None:
     """`tests/cluster/application.rs` has the page's Rust code."""
-    source = blocks("docs/guides/test-an-application.md", language)
+    source = blocks("docs/guides/http.md#test-an-application", language)
     project, temporary = tmp_path / "project", tmp_path / "temporary"
     project.mkdir()
     temporary.mkdir()

@@ -39,7 +39,7 @@ SECONDS = float(os.environ.get("FILL_SECONDS") or 15)
 CUSTOMERS = [f"customer:{number}" for number in range(6)]
 ACCOUNTS = ["bank", "spare", *CUSTOMERS]
 FILL = ROOT / "examples/postgres/fill.py"
-EXPORT_GUIDE = "docs/guides/export.md"
+EXPORT_GUIDE = "docs/guides/reports.md#export-the-books"
 # A null character, the end of psql's data, separators, quotes, and what looks like an escape.
 WORST_TEXT = "a\0\n\\.\n'\"%s\U0001f4b8\r\t,\x01\x02\\u{41}\\"
 
@@ -393,7 +393,7 @@ def test_the_consumer_follows_a_failover_and_rounds_nothing(own_cluster: Cluster
             until(lambda: "retrying" in log.read_text())
         until(lambda: has_copied(standby))
 
-        sums, report, terms = blocks("docs/guides/fill-postgresql.md", "sql").split(";")[:3]
+        sums, report, terms = blocks("docs/guides/changes.md#fill-postgresql", "sql").split(";")[:3]
         assert standby.rows(terms) == [("c", "all", 2**128 - 1, "owner")]
         assert {total for _, total in standby.rows(sums)} == {0}
         balances += [("EUR", "bank", "-0.04"), ("EUR", "shop", "0.04")]

@@ -1,4 +1,4 @@
-//! Moves the accounts of a plan, and names those that stay.
+//! Moves the accounts of a plan, and reports those that were skipped.
 
 use drachma_admin::event::{Event, EventState, Goal};
 use drachma_admin::reshard::{Review, Stay};
@@ -11,9 +11,10 @@ use super::exit::{Exit, Outcome};
 use super::moves::{self, MoveOptions};
 use super::output::{self, Cell, Format};
 
-/// Maximum number of accounts that stay in a table. JSON has all of them.
+/// Maximum number of skipped accounts in a table. JSON output has all of them.
 const STAYS_SHOWN: usize = 20;
 
+/// Submits one placement event after another, until every account of the plan has moved or was skipped.
 pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove], options: &MoveOptions) -> Outcome {
     let admin = &context.admin();
     let mut review = Review::take(admin, plan).await?;
@@ -26,11 +27,11 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
         let id = request.id;
         let arrived = review.arrived;
         let mut last = None;
-        let keep = |event: &Event| {
+        let remember_event = |event: &Event| {
             last = Some(event.clone());
             Ok(())
         };
-        let outcome = moves::run(context, request, options, keep).await;
+        let outcome = moves::run(context, request, options, remember_event).await;
         let Some(event) = last else { return outcome };
         if !event.state.has_ended() {
             if matches!(outcome, Ok(Exit::Done)) {
@@ -43,11 +44,12 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
             // If a group is down now, the event's own error says more.
             Err(error) => return outcome.and(Err(error.into())),
         };
-        // A large plan takes several events, and an event may have skipped what can move by now.
-        let is_called_off =
+        // A large plan takes several events, and an account that one event skipped may be movable by now. So continue,
+        // unless the user cancelled or our own event made no progress.
+        let has_cancelled_step =
             event.steps.iter().filter_map(|step| step.stage.skip()).any(|skip| skip.cause == SkipCause::Cancelled);
-        let has_chance = review.arrived > arrived || event.request.id != id;
-        if event.state == EventState::Cancelled || is_called_off || !has_chance {
+        let may_progress = review.arrived > arrived || event.request.id != id;
+        if event.state == EventState::Cancelled || has_cancelled_step || !may_progress {
             review.give_up(&event);
         }
     }
@@ -70,7 +72,7 @@ fn report_start(format: Format, event: &Event, in_place: usize, review: &Review)
     report(format, ("moving", count), in_place, &review.stays)
 }
 
-/// Prints the accounts that stay, and a summary with the `count` of those that `verb` describes.
+/// Prints the skipped accounts and a summary, such as "3 accounts moved" for a `count` of 3 and the `verb` "moved".
 fn report(
     format: Format,
     (verb, count): (&str, usize),

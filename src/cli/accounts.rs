@@ -28,7 +28,7 @@ pub(crate) enum Target {
 }
 
 impl LedgerArg {
-    /// The account that a word means.
+    /// Parses an argument as an account: a name with `--ledger`, and a number without it.
     pub(crate) fn target(&self, word: &str) -> Result<Target, String> {
         match &self.ledger {
             Some(ledger) => Ok(Target::Named(ledger.clone(), account_name(word)?)),
@@ -36,7 +36,7 @@ impl LedgerArg {
         }
     }
 
-    /// Checks that words are accounts.
+    /// Checks that each argument parses as an account.
     pub(crate) fn check<'a>(&self, words: impl IntoIterator<Item = &'a String>) -> Result<(), String> {
         words.into_iter().try_for_each(|word| self.target(word).map(drop))
     }

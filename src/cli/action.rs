@@ -25,7 +25,7 @@ impl Action {
     }
 }
 
-/// What is checked before a command runs, because it would otherwise fail as if the cluster were down.
+/// The preconditions of a command. They are checked first, because it would otherwise fail as if the cluster were down.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Needs {
     Nothing,

@@ -51,7 +51,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// The failure of an order that was sent to a group's leader again and again.
+/// Converts the error of a request to a group's leader whose retries are exhausted.
 pub(crate) fn of_repeated_order(error: Error) -> Failure {
     match error {
         Error::NoLeader(_) => {
@@ -62,7 +62,7 @@ pub(crate) fn of_repeated_order(error: Error) -> Failure {
     }
 }
 
-/// Some messages include their advice.
+/// The error's message. For some errors it includes the advice, instead of a separate hint.
 fn message(error: &Error) -> String {
     let advice = match error {
         Error::NoGroupLeft => return "--without leaves no group for the shards".to_owned(),
@@ -231,7 +231,7 @@ pub(crate) fn no_account(id: AccountId) -> Failure {
 
 /// The hint for a group that does not serve.
 pub(crate) const RUNBOOK: &str =
-    "if a majority of its disks is permanently lost, or an entry cannot be applied, follow docs/guides/recover.md";
+    "if a majority of its disks is permanently lost, or an entry cannot be applied, follow docs/operations/recover.md";
 
 /// The hint for a date that finds nothing, because the history was imported later.
 pub(crate) const IMPORTED_LATER: &str = "hint: nothing was posted then, but transfers that were imported later have such effective dates; --effective counts them";
@@ -246,7 +246,7 @@ pub(crate) fn print_hints<'a>(advice: impl Iterator<Item = &'a str>) {
     }
 }
 
-/// The hint for a cluster in which a node knows a higher level than a group has.
+/// The hint for a cluster in which a node knows a newer format version than one of the groups uses.
 pub(crate) fn unfinished_upgrade(level: u8) -> String {
     format!(
         "hint: the upgrade to format level {level} is unfinished; once all nodes have the new version, run `drachma cluster upgrade finish`"

@@ -32,17 +32,17 @@ pub(crate) async fn shown<T>(
 pub(crate) async fn progress<T>(activity: Receiver<Activity>, verb: &str, work: impl Future<Output = T>) -> T {
     let mut progress = Progress::in_parts();
     let began = Instant::now();
-    let mut told = [None, None];
+    let mut reported = [None, None];
     let show = async {
         loop {
             tokio::time::sleep(Duration::from_millis(200)).await;
             let Activity { changes, bytes, position, done, waiting, alarm, .. } = activity.borrow().clone();
-            for (told, (now, over)) in
-                told.iter_mut().zip([(&waiting, "continuing"), (&alarm, "the objects are there again")])
+            for (reported, (current, resolved_message)) in
+                reported.iter_mut().zip([(&waiting, "continuing"), (&alarm, "the objects are there again")])
             {
-                if now != told {
-                    progress.tell(began.elapsed(), now.as_deref().unwrap_or(over));
-                    told.clone_from(now);
+                if current != reported {
+                    progress.tell(began.elapsed(), current.as_deref().unwrap_or(resolved_message));
+                    reported.clone_from(current);
                 }
             }
             progress.reach(done);
@@ -63,7 +63,8 @@ pub(crate) async fn progress<T>(activity: Receiver<Activity>, verb: &str, work: 
     ended
 }
 
-/// Reports postings in closed periods. They do not fail a command, because every later backup has them, too (hazard R13).
+/// Warns of postings in closed periods. They do not fail the command: they cannot be undone, so every later backup
+/// would fail, too.
 pub(crate) fn warn_of_late(late: Option<LatePostings>) {
     if let Some(LatePostings { transactions, first }) = late {
         output::remark(format!(

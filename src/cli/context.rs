@@ -31,7 +31,7 @@ const IDENTITY_CHECK: Duration = Duration::from_secs(1);
 pub struct Context {
     /// The connection.
     pub client: Client,
-    /// The same connection, with names.
+    /// The named API on the same connection.
     pub books: Books,
     /// The configuration. It belongs to the cluster only if `verified`.
     pub settings: Settings,
@@ -43,7 +43,7 @@ pub struct Context {
     pub timeout: Duration,
     /// The consistency level of commands that do not set one.
     pub usual: LevelArgs,
-    /// The cluster is not known to wait for a restore, so a shell need not ask again.
+    /// Set once no unfinished restore is suspected, so that a shell does not check before every command.
     pub is_filled: AtomicBool,
 }
 
@@ -69,10 +69,10 @@ impl Context {
             settings = present(globals, &settings);
             if is_plain && settings.is_restored() {
                 let data = data_dir(globals, &settings);
-                let why =
+                let message =
                     format!("{} has a restored cluster, which {} does not name", data.display(), settings.origin());
                 return Err(
-                    Failure::usage(why).hint("use the configuration that `drachma backup restore --prepare` wrote")
+                    Failure::usage(message).hint("use the configuration that `drachma backup restore --prepare` wrote")
                 );
             }
         }
@@ -99,7 +99,8 @@ impl Context {
         Ok(Context { verified, ..Context::new(client, settings, globals.output, timeout) })
     }
 
-    /// Runs a command that needs the cluster's data, unless the cluster waits for a restore: it would only time out, or find nothing.
+    /// Runs a command that needs the cluster's data, unless the cluster waits for a restore: it would only time out, or
+    /// find nothing.
     ///
     /// # Errors
     /// Those of the command; exit status 3 if a restore is unfinished.
@@ -109,7 +110,7 @@ impl Context {
             self.is_filled.store(true, Ordering::Relaxed);
         }
         let outcome = self.explaining_refusal(command).await;
-        // Without the cluster's configuration, only a failure justifies the question.
+        // Without the cluster's configuration, nothing suggests a restore beforehand. Check only after a failure.
         if !self.verified && matches!(outcome, Ok(Exit::Unavailable) | Err(Failure { exit: Exit::Unavailable, .. })) {
             self.require_restored().await?;
         }
@@ -118,11 +119,11 @@ impl Context {
 
     /// Fails if the nodes have stopped accepting the identity, which a request cannot tell from an outage.
     pub(crate) fn require_accepted(&self) -> Result<(), Failure> {
-        self.client.refusal().map_or(Ok(()), |why| Err(refused_identity(&why)))
+        self.client.refusal().map_or(Ok(()), |reason| Err(refused_identity(&reason)))
     }
 
-    /// Runs a command, and names the identity as the cause if it waits or fails because of that. The exit status stays,
-    /// because the outcome of a payment may still be unknown.
+    /// Runs a command. If it hangs or fails because the nodes refuse the identity, also reports that cause. The exit
+    /// status is not changed, because the outcome of a payment may still be unknown.
     pub(crate) async fn explaining_refusal(&self, command: impl Future<Output = Outcome>) -> Outcome {
         let mut command = Box::pin(command);
         let mut has_explained = false;
@@ -159,8 +160,8 @@ impl Context {
         Admin::new(self.client.clone(), self.timeout)
     }
 
-    /// The cluster's present nodes and groups, as far as the connection knows them. The configuration only has those of
-    /// its founding.
+    /// The cluster's current nodes and groups, as far as the connection knows them. The configuration lists only the
+    /// initial ones.
     pub fn topology(&self) -> Topology {
         Topology::from(&self.client.map())
     }
@@ -176,9 +177,9 @@ impl Context {
     /// Sends the request to several nodes in parallel; returns one response each, in their order.
     pub async fn ask_all(
         &self,
-        asked: Vec<(NodeId, GroupId, OperatorCall)>,
+        calls: Vec<(NodeId, GroupId, OperatorCall)>,
     ) -> Vec<Result<OperatorAnswer, ClientError>> {
-        self.client.operators(asked, self.timeout).await
+        self.client.operators(calls, self.timeout).await
     }
 
     /// Runs `walk`, which reads from all groups, and repeats it if a shard or an account has moved meanwhile.
@@ -201,8 +202,8 @@ impl Context {
     }
 }
 
-/// Connects to the cluster of these settings. Their nodes know its id only if its data is on this machine or the id is
-/// configured; otherwise the name must be right.
+/// Connects to the cluster of these settings, and checks its name. The cluster's id is checked, too, if it is
+/// configured or the cluster's data is on this machine.
 ///
 /// # Errors
 /// If no node responds in time, or the nodes belong to another cluster.
@@ -212,7 +213,7 @@ pub async fn connect(
     identity: Identity,
     deadline: Option<Duration>,
 ) -> Result<Client, ClientError> {
-    // Connecting anyway tells a cluster that was never started from a missing file.
+    // Connect even without a required identity, to distinguish a cluster that is down from a missing identity file.
     let lacks_identity = identity == Identity::None && settings.tls_mode() == TlsMode::Required;
     let client =
         Client::connect(Options { endpoints, cluster: settings.known_id(), deadline, identity, token: None }).await?;
@@ -230,8 +231,8 @@ pub async fn connect(
 }
 
 /// The failure for an identity that was accepted when the command began.
-pub(crate) fn refused_identity(why: &str) -> Failure {
-    Failure::usage(format!("the nodes no longer accept your identity: {why}"))
+pub(crate) fn refused_identity(reason: &str) -> Failure {
+    Failure::usage(format!("the nodes no longer accept your identity: {reason}"))
         .hint("ask an admin to restore your user or renew its certificate, and repeat the command")
 }
 
@@ -240,7 +241,8 @@ pub(crate) fn unexpected(answer: &OperatorAnswer) -> Failure {
     Error::unexpected(answer).into()
 }
 
-/// The configuration specified by the global options, with the `--single` and `--port` that `up` has left in its data directory.
+/// The configuration specified by the global options, with the `--single` and `--port` that `up` has left in its data
+/// directory.
 ///
 /// # Errors
 /// Exit status 2 if it is invalid.
@@ -249,7 +251,7 @@ pub fn configured(globals: &Globals) -> Result<Settings, Failure> {
     Ok(Variant::load(&settings, &data_dir(globals, &settings))?.apply(settings)?)
 }
 
-/// The same; its warnings go to standard error.
+/// Loads the configuration like `configured`, and prints its warnings to standard error.
 ///
 /// # Errors
 /// Exit status 2 if it is invalid.
@@ -268,7 +270,8 @@ pub(crate) fn warn(settings: &Settings) {
     }
 }
 
-/// The settings with the nodes and groups that the data directories on this machine know; unchanged without intact ones.
+/// Updates the settings with the nodes and groups that are recorded in the intact data directories on this machine, if
+/// there are any.
 pub fn present(globals: &Globals, settings: &Settings) -> Settings {
     // Configurations of different clusters may have the same name and `data_dir`, as they do by default.
     let is_certain = globals.config.is_none() || globals.data.is_some() || settings.known_id().is_some();

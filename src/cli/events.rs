@@ -35,8 +35,8 @@ fn reason(text: &str) -> Result<String, String> {
     is_plain.then(|| text.to_owned()).ok_or_else(|| format!("expected one line of at most {TEXT_LIMIT} bytes"))
 }
 
-/// Submits an event, and follows it until it has ended, or with `detach` until it has started. Then, also after an error or an
-/// interruption, `report` prints how far it has got.
+/// Submits an event, and follows it until it has ended, or with `detach` until it has started. Then, also after an
+/// error or an interruption, `report` prints how far it has got.
 pub(crate) async fn run(
     context: &Context,
     request: EventRequest,
@@ -45,9 +45,9 @@ pub(crate) async fn run(
 ) -> Outcome {
     let request = EventRequest { reason: options.reason.clone().unwrap_or_default(), force: options.force, ..request };
     let admin = &context.admin();
-    let mut found = None;
+    let mut submitted = None;
     let outcome = Watch::new(1).run(async |watch| {
-        let following = found.insert(if options.direct {
+        let following = submitted.insert(if options.direct {
             Following::direct(admin, request).await?
         } else {
             Following::submit(admin, request).await?
@@ -55,17 +55,21 @@ pub(crate) async fn run(
         if following.is_repeated() {
             output::remark(format!("Following event {}, which is already open", following.event().number));
         }
-        let mut told: Vec<_> = following.event().steps.iter().map(|step| step.stage.has_ended()).collect();
+        let mut reported: Vec<_> = following.event().steps.iter().map(|step| step.stage.has_ended()).collect();
         following
-            .follow(admin, if detach { Until::Started } else { Until::Ended }, |now| show(now, &mut told, watch))
+            .follow(admin, if detach { Until::Started } else { Until::Ended }, |current| {
+                show(current, &mut reported, watch)
+            })
             .await
     });
     let outcome = outcome.await;
-    if let Some(following) = &found {
+    if let Some(following) = &submitted {
         report(following.event())?;
     }
-    let open =
-        found.as_ref().filter(|it| !it.event().state.has_ended()).and_then(|it| Some((it.number()?, it.event())));
+    let open = submitted
+        .as_ref()
+        .filter(|following| !following.event().state.has_ended())
+        .and_then(|following| Some((following.number()?, following.event())));
     match (&outcome, open) {
         (Ok(exit), Some((number, event))) => {
             let state = match (event.waits_for, event.state) {
@@ -87,12 +91,12 @@ pub(crate) async fn run(
 }
 
 /// Prints the moves that have ended since the last call, and updates the status line.
-fn show(following: &Following, told: &mut [bool], watch: &mut Watch) {
+fn show(following: &Following, reported: &mut [bool], watch: &mut Watch) {
     let event = following.event();
     let several = event.steps.len() > 1;
-    for ((goal, step), is_told) in event.goals().zip(told) {
+    for ((goal, step), is_reported) in event.goals().zip(reported) {
         if let (Goal::Move(MoveGoal { shard, from, to }), Stage::Done(_)) = (goal, &step.stage)
-            && !std::mem::replace(is_told, true)
+            && !std::mem::replace(is_reported, true)
             && several
         {
             watch.event(&format!("{shard} moved from {from} to {to}"));

@@ -20,7 +20,7 @@ pub enum Exit {
     Failed,
     /// 2: wrong usage or configuration.
     Usage,
-    /// 3: unavailable, unknown, or the level was not met.
+    /// 3: the cluster is unavailable, the outcome is unknown, or the consistency level was not met.
     Unavailable,
     /// 4: a simulated cluster did not recover.
     Stuck,
@@ -59,7 +59,7 @@ impl From<Exit> for ExitCode {
 pub struct Failure {
     /// The exit status.
     pub exit: Exit,
-    /// The error; nothing if it was reported already.
+    /// The error message. It is empty if the error was reported already.
     pub message: String,
     /// The location in the input: a file, perhaps with line and column.
     pub at: Option<String>,
@@ -116,7 +116,7 @@ impl Failure {
         self.report_line(format, None)
     }
 
-    /// The same with the line number in a shell's input.
+    /// Like `report`, with the line number in a shell's input.
     pub fn report_line(&self, format: Format, line: Option<u64>) -> Exit {
         if self.message.is_empty() {
             return self.exit;

@@ -1,4 +1,4 @@
-//! The files and directories that commands write: their paths are local, and those with books are private.
+//! Validates the paths that commands write to, and creates files that only their owner can read.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io;
@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
-/// Parses a path to write to. Refuses a new one that looks like a remote location, such as `s3://vault` or `user@host:x`.
+/// Parses a path to write to. Refuses a new one that looks like a remote location, such as `s3://vault` or
+/// `user@host:x`.
 pub(crate) fn local() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| {
         if path.exists() { Ok(path) } else { drachma_backup::check_local(&path.to_string_lossy()).map(|()| path) }

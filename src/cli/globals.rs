@@ -19,7 +19,8 @@ pub struct Globals {
     /// Node addresses, `host:port`, comma-separated [default: from the configuration]
     #[arg(long, global = true, env = "DRACHMA_ENDPOINTS", value_name = "LIST", value_delimiter = ',')]
     pub endpoints: Vec<String>,
-    /// Your key and certificate, from `drachma access cert user` [default: owner.pem in the configuration's TLS directory]
+    /// Your key and certificate, from `drachma access cert user` [default: owner.pem in the configuration's TLS
+    /// directory]
     #[arg(long, global = true, env = "DRACHMA_IDENTITY", value_name = "FILE")]
     pub identity: Option<PathBuf>,
     /// Directory that contains the nodes' data directories [default: from the configuration]
@@ -38,19 +39,19 @@ impl Globals {
     pub(crate) fn arguments(&self) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = Vec::new();
         let mut add = |option: &str, value: OsString| arguments.extend([option.into(), value]);
-        for config in self.config.iter() {
+        if let Some(config) = &self.config {
             add("--config", config.into());
         }
         if !self.endpoints.is_empty() {
             add("--endpoints", self.endpoints.join(",").into());
         }
-        for identity in self.identity.iter() {
+        if let Some(identity) = &self.identity {
             add("--identity", identity.into());
         }
-        for data in self.data.iter() {
+        if let Some(data) = &self.data {
             add("--data", data.into());
         }
-        for timeout in self.timeout.iter() {
+        if let Some(timeout) = &self.timeout {
             add("--timeout", units::show(*timeout).into());
         }
         add("--output", if self.output == Format::Json { "json" } else { "table" }.into());

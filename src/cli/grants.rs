@@ -1,4 +1,5 @@
-//! The options that give a new user its rights, for `access cert user` and `access token create`, and the warnings about risky rights.
+//! The options that give a new user its rights, for `access cert user` and `access token create`, and the warnings
+//! about risky rights.
 
 use clap::Args;
 use drachma_client::books::LedgerRef;
@@ -41,8 +42,8 @@ impl RightsArgs {
     ) -> Result<Option<NewUser>, Failure> {
         let RightsArgs { role: roles, ledgers, names, keys, max_amount } = self;
         if ledgers.is_some() && names.is_none() {
-            let why = "transaction names are shared by all ledgers, so it could look up or use up those of others";
-            return Err(Failure::usage(format!("a user with --ledgers needs --names: {why}")).hint(format!(
+            let reason = "transaction names are shared by all ledgers, so it could look up or use up those of others";
+            return Err(Failure::usage(format!("a user with --ledgers needs --names: {reason}")).hint(format!(
                 "`--names {name}` allows only names such as `{name}:order-1`; `--names all` allows every name"
             )));
         }
@@ -102,7 +103,7 @@ pub(crate) fn shared_names(users: &AccessText) -> Option<String> {
     ))
 }
 
-/// The warning if users can fill up accounts.
+/// The warning for users without a `max_amount`, who could exhaust an account's debit and credit totals.
 pub(crate) fn unbounded_posters(all: &AccessText) -> Option<String> {
     let users: Vec<_> = all.access().unbounded_posters().into_iter().map(UserName::as_str).collect();
     (!users.is_empty()).then(|| {
@@ -117,7 +118,7 @@ pub(crate) fn unbounded_posters(all: &AccessText) -> Option<String> {
 
 /// Prints the warning of shared names.
 pub(crate) fn warn_of_shared_names(users: &AccessText) {
-    for warning in shared_names(users) {
+    if let Some(warning) = shared_names(users) {
         output::remark(format!("warning: {warning}"));
     }
 }

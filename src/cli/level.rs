@@ -17,11 +17,12 @@ use super::Context;
 use super::exit::{Exit, Failure};
 use super::output::{self, Format};
 
-/// How consistent a command is to be, and what it is to see.
+/// The consistency level and the session of a command.
 #[derive(Args, Clone, Debug, Default)]
 pub struct LevelArgs {
-    /// Consistency level: linearizable (quorum), all (every replica), session (ryw: reads this session's own writes) or any
-    /// (eventual: reads may be old, and a failover may lose writes) [default: linearizable; with --session: session]
+    /// Consistency level: linearizable (quorum), all (every replica), session (ryw: reads this session's own writes) or
+    /// any (eventual: reads may be old, and a failover may lose writes) [default: linearizable; with --session:
+    /// session]
     #[arg(long, value_name = "LEVEL")]
     pub level: Option<Level>,
     /// File with the session token, so that later commands see this session's writes; created if it does not exist
@@ -30,7 +31,7 @@ pub struct LevelArgs {
 }
 
 impl LevelArgs {
-    /// Checks that a request of the named API may be sent, which knows no other level and no session.
+    /// Rejects a session or a level other than linearizable, which the named API does not support.
     pub(crate) fn require_linearizable(&self, context: &Context) -> Result<(), Failure> {
         let level = self.level.or(context.usual.level).unwrap_or_default();
         if level == Level::Linearizable && self.session.is_none() && context.usual.session.is_none() {
@@ -49,16 +50,16 @@ pub struct WriteArgs {
     /// the same id and the same first account or key takes effect only once [default: a new id]
     #[arg(long, value_parser = read::<TransferId>)]
     pub id: Option<TransferId>,
-    /// How consistent
+    /// The consistency level and the session
     #[command(flatten)]
     pub at: LevelArgs,
 }
 
-/// The requests of one command, at its level.
+/// Sends the requests of one command at its consistency level, and keeps its session file up to date.
 pub(crate) struct Requests<'a> {
     pub(crate) context: &'a Context,
     level: Level,
-    // Only kept if `--session` is given, which saves a request.
+    /// `None` at the linearizable level without `--session`, which saves a request.
     session: Option<Session>,
     file: Option<&'a Path>,
 }
@@ -78,8 +79,8 @@ impl<'a> Requests<'a> {
     /// Exit status 2 if it is invalid or belongs to another cluster.
     pub(crate) fn open(context: &'a Context, args: &'a LevelArgs) -> Result<Requests<'a>, Failure> {
         let file = args.session.as_deref().or(context.usual.session.as_deref());
-        let usual = if file.is_some() { Level::Session } else { Level::Linearizable };
-        let level = args.level.or(context.usual.level).unwrap_or(usual);
+        let default_level = if file.is_some() { Level::Session } else { Level::Linearizable };
+        let level = args.level.or(context.usual.level).unwrap_or(default_level);
         let session = match file {
             Some(file) => Some(resume(context, file)?),
             None => (level != Level::Linearizable).then(|| context.client.session()),
@@ -143,7 +144,7 @@ impl<'a> Requests<'a> {
         write(file, &session.token()).map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
     }
 
-    /// Whether level `all` was met.
+    /// The output field `level_met`. It is present at level `all`, and whenever the level was not met.
     pub(crate) fn met(&self, met: bool) -> Optional<bool> {
         Optional((self.level == Level::All || !met).then_some(met))
     }
@@ -186,22 +187,22 @@ fn refused(error: LevelError) -> Failure {
 }
 
 fn resume(context: &Context, file: &Path) -> Result<Session, Failure> {
-    let wrong = |what: &dyn std::fmt::Display| Failure::usage(format!("{}: {what}", file.display()));
-    if !file.try_exists().map_err(|error| wrong(&error))? {
+    let invalid = |reason: &dyn std::fmt::Display| Failure::usage(format!("{}: {reason}", file.display()));
+    if !file.try_exists().map_err(|error| invalid(&error))? {
         return Ok(context.client.session());
     }
     let text = text_file::read(file).map_err(Failure::usage)?;
-    let token: SessionToken = text.trim().parse().map_err(|error| wrong(&error))?;
-    context.client.resume(token).map_err(|error| wrong(&error))
+    let token: SessionToken = text.trim().parse().map_err(|error| invalid(&error))?;
+    context.client.resume(token).map_err(|error| invalid(&error))
 }
 
-/// Atomically, because part of a token would be invalid.
+/// Replaces the session file atomically, because a partly written token would be invalid.
 fn write(file: &Path, token: &SessionToken) -> std::io::Result<()> {
     let mut name = file.as_os_str().to_owned();
     name.push(".new");
-    let beside = Path::new(&name);
-    let mut out = super::files::create_private(beside)?;
+    let temporary = Path::new(&name);
+    let mut out = super::files::create_private(temporary)?;
     writeln!(out, "{token}")?;
     out.sync_all()?;
-    std::fs::rename(beside, file)
+    std::fs::rename(temporary, file)
 }

@@ -61,8 +61,8 @@ pub(crate) async fn execute(context: &Context, plan: Plan, options: &ChangeOptio
     if options.dry_run {
         output::print(context.format, &["group", "add", "remove", "bytes", "seconds"], &rows)?;
         let crowded = plan.steps().iter().filter_map(|step| step.crowding.as_ref());
-        for why in crowded {
-            output::remark(format!("warning: {why}; that needs --force"));
+        for reason in crowded {
+            output::remark(format!("warning: {reason}; that needs --force"));
         }
         output::remark("Dry run: nothing has changed; bytes and seconds are estimates");
         return Ok(Exit::Done);

@@ -20,7 +20,8 @@ pub struct Pace {
     /// Maximum copy rate of each source group per second, such as `500KiB` or `64MiB` [default: 4MiB]
     #[arg(long, value_name = "BYTES", value_parser = rate)]
     pub rate: Option<u64>,
-    /// Time limit for each of the two steps of a handover, during which writes wait; the first attempt gets 45ms [default: 2s]
+    /// Time limit for each of the two steps of a handover, during which writes wait; the first attempt gets 45ms
+    /// [default: 2s]
     #[arg(long, value_name = "DURATION", value_parser = pause)]
     pub longest_pause: Option<Duration>,
 }
@@ -48,7 +49,7 @@ impl From<Pace> for shard::Pace {
     }
 }
 
-/// Reads bytes per second.
+/// Parses a rate such as `16MiB` into bytes per second.
 fn rate(text: &str) -> Result<u64, String> {
     let text = text.strip_suffix("/s").unwrap_or(text);
     let read = |(unit, shift): (&str, u32)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << shift);

@@ -44,8 +44,8 @@ fn shown(cell: &Cell) -> String {
     }
 }
 
-/// Text for a terminal: control and format characters, which could control the terminal, hide text or reverse its
-/// direction, are escaped, as in `\n` and `\u{202e}`.
+/// Makes text safe for a terminal by escaping control and format characters, as in `\n` and `\u{202e}`. They could
+/// control the terminal, hide text or reverse its direction.
 pub fn visible(text: &str) -> Cow<'_, str> {
     if text.chars().all(is_visible) {
         return Cow::Borrowed(text);
@@ -76,7 +76,7 @@ pub(crate) fn is_visible(character: char) -> bool {
     match character {
         ' '..='~' => true,
         _ if character.is_control() => false,
-        // After a letter, this leaves all visible characters unchanged, including combining marks.
+        // Let `escape_debug` decide. It escapes a combining mark at the start of a string, so put a letter first.
         _ => ['a', character].into_iter().collect::<String>().escape_debug().nth(1) == Some(character),
     }
 }
@@ -89,7 +89,7 @@ pub fn json(value: &impl Serialize) -> serde_json::Result<String> {
     serde_json::to_string(value).map(escaped)
 }
 
-/// Outside strings, JSON only has visible characters.
+/// Replaces unprintable characters by `\u` escapes. That needs no parsing, because they only occur inside strings.
 fn escaped(json: String) -> String {
     if json.chars().all(is_visible) {
         return json;

@@ -9,9 +9,9 @@ use super::output;
 
 /// Update interval on a terminal.
 const DRAWN: Duration = Duration::from_millis(200);
-/// Update interval elsewhere.
+/// Update interval if standard error is a file or a pipe.
 const WRITTEN: Duration = Duration::from_secs(10);
-/// The length of a bar that does not show time.
+/// The number of steps of a bar that shows a fraction instead of time.
 const PARTS: u64 = 1000;
 
 /// The status line.
@@ -27,7 +27,7 @@ impl Progress {
         Progress::with("{bar:30} {msg}", Some(length.as_millis() as u64))
     }
 
-    /// For an operation that reports which [part](Progress::reach) of it is done.
+    /// For an operation that reports the completed fraction through `reach`.
     pub fn in_parts() -> Progress {
         Progress::with("{elapsed:>4} {bar:30} {wide_msg}", Some(PARTS))
     }
@@ -48,9 +48,9 @@ impl Progress {
         Progress { bar, next: Instant::now(), reached: None }
     }
 
-    /// Sets the part that is done, from 0 to 1.
-    pub fn reach(&mut self, part: f64) {
-        self.reached = Some((part * PARTS as f64) as u64);
+    /// Sets the completed fraction, from 0 to 1.
+    pub fn reach(&mut self, fraction: f64) {
+        self.reached = Some((fraction * PARTS as f64) as u64);
     }
 
     /// Prints an event.
@@ -64,9 +64,9 @@ impl Progress {
         if Instant::now() < self.next {
             return;
         }
-        let every = if self.bar.is_hidden() { WRITTEN } else { DRAWN };
-        self.next = Instant::now() + every;
-        let line = line(Duration::from_secs(1).max(every));
+        let interval = if self.bar.is_hidden() { WRITTEN } else { DRAWN };
+        self.next = Instant::now() + interval;
+        let line = line(Duration::from_secs(1).max(interval));
         if self.bar.is_hidden() {
             output::remark(format!("{:>7.2} s  {line}", at.as_secs_f64()));
         } else {
@@ -75,10 +75,10 @@ impl Progress {
         }
     }
 
-    /// As [`draw`](Progress::draw), for work of which this share, from 0 to 1, is done.
-    pub fn draw_share(&mut self, at: Duration, share: f64, line: impl FnOnce() -> String) {
+    /// Like `draw`, but the bar shows this completed fraction, from 0 to 1.
+    pub fn draw_share(&mut self, at: Duration, fraction: f64, line: impl FnOnce() -> String) {
         self.draw(at, |_| line());
-        self.bar.set_position((share * self.bar.length().unwrap_or(0) as f64) as u64);
+        self.bar.set_position((fraction * self.bar.length().unwrap_or(0) as f64) as u64);
     }
 
     /// Removes the status line.

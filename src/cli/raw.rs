@@ -42,12 +42,12 @@ pub(crate) fn row(id: TransferId, answer: &Answer, level_met: Optional<bool>) ->
 /// Explains an id conflict on standard error, and what to do.
 pub(crate) fn explain_conflict(id: TransferId, status: Status) {
     let Status::IdConflict(other) = status else { return };
-    let became = match other {
+    let other_outcome = match other {
         Some(Settled::Committed) => "it was committed".to_owned(),
         Some(Settled::Rejected(reason)) => format!("it was rejected: {reason}"),
         None => "its outcome is not known yet; `drachma txn show --id` shows it".to_owned(),
     };
-    output::remark(format!("id {id} belongs to another transfer; {became}. This one did not take effect."));
+    output::remark(format!("id {id} belongs to another transfer; {other_outcome}. This one did not take effect."));
     output::remark("if it is a new payment, give it a new id; if it is the same one, send it with the same content");
 }
 
@@ -82,14 +82,14 @@ pub(crate) async fn carry_out(
 pub(crate) async fn outcome(
     context: &Context,
     requests: &Requests<'_>,
-    (transaction, leveled): (&Transaction, &WithLevel<TransactionAnswer>),
+    (transaction, response): (&Transaction, &WithLevel<TransactionAnswer>),
     reply: Option<&Reply>,
 ) -> Result<Exit, Failure> {
-    let done = &leveled.answer;
+    let done = &response.answer;
     let id = transaction.id;
     let exit = exit(done.status);
     let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
-    let mut row = row(id, &answer, requests.met(leveled.level_met));
+    let mut row = row(id, &answer, requests.met(response.level_met));
     if matches!(done.status, Status::Rejected(_)) {
         row.blame = blame(context, transaction.txn(&context.client.map().map), done.status).await;
     }
@@ -107,7 +107,7 @@ pub(crate) async fn outcome(
         output::remark("Accepted, not final yet. To see the outcome:");
         output::remark(format!("  drachma txn show --id {id} {}", at(context, transaction)));
     }
-    Ok(requests.exit(exit, leveled.level_met || leveled.answer.status == Status::Denied))
+    Ok(requests.exit(exit, response.level_met || response.answer.status == Status::Denied))
 }
 
 /// The account or key that the id of a transaction belongs to, as an option for `txn show` and `txn cancel`.

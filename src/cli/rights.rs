@@ -18,7 +18,7 @@ pub async fn require_operator(context: &Context) -> Result<(), Failure> {
     require_operator_of(&context.client, context.timeout).await
 }
 
-/// The same for a bare connection.
+/// Like `require_operator`, for a client without a context.
 pub(crate) async fn require_operator_of(client: &Client, timeout: Duration) -> Result<(), Failure> {
     match client.grant(timeout).await {
         Ok(grant) if !grant.has(UserRole::Operator) => {
@@ -29,8 +29,8 @@ pub(crate) async fn require_operator_of(client: &Client, timeout: Duration) -> R
 }
 
 /// The failure of a read that was denied.
-pub(crate) fn denied(what: impl std::fmt::Display) -> Failure {
-    Failure::failed(format!("denied: you may not {what}")).hint(HINT)
+pub(crate) fn denied(action: impl std::fmt::Display) -> Failure {
+    Failure::failed(format!("denied: you may not {action}")).hint(HINT)
 }
 
 /// If these operations were denied, says why on standard error.
@@ -45,8 +45,8 @@ pub(crate) async fn explain(context: &Context, status: Status, operations: &[Ope
             }
             _ => "use one of these accounts or keys, or debit an account that does not exist".to_owned(),
         };
-        let what = operations.iter().find_map(|operation| lacking(&grant, operation)).unwrap_or_else(unknown);
-        output::remark(format!("{} may not {what}\nhint: {HINT}", name(&grant)));
+        let action = operations.iter().find_map(|operation| lacking(&grant, operation)).unwrap_or_else(unknown);
+        output::remark(format!("{} may not {action}\nhint: {HINT}", name(&grant)));
     }
 }
 

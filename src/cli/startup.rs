@@ -12,22 +12,23 @@ use crate::local::LocalCluster;
 /// The longest time for the nodes to recover their logs and for the groups to elect leaders.
 pub(crate) const READY: Duration = Duration::from_secs(60);
 
-pub(crate) async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> Result<(), Failure> {
-    let end = Instant::now() + patience;
-    let left = || end.saturating_duration_since(Instant::now());
+/// Starts all nodes, and waits until they are ready and every group has a leader.
+pub(crate) async fn bring_up(cluster: &mut LocalCluster, timeout: Duration) -> Result<(), Failure> {
+    let deadline = Instant::now() + timeout;
+    let remaining = || deadline.saturating_duration_since(Instant::now());
     let groups: Vec<GroupId> = cluster.settings().groups().iter().map(|group| group.id).collect();
     cluster.start_all()?;
     for node in cluster.local_nodes() {
-        cluster.wait_ready(node, left()).await?;
+        cluster.wait_ready(node, remaining()).await?;
     }
-    require_operator(cluster, left()).await?;
+    require_operator(cluster, remaining()).await?;
     for group in groups {
-        if !cluster.wait_leaders(&[group], left()).await {
+        if !cluster.wait_leaders(&[group], remaining()).await {
             let logs = cluster.data().join("*.log");
             return Err(Failure::unavailable(format!("{group} has elected no leader in time; see {}", logs.display())));
         }
     }
-    if !cluster.wait_placement(None, left()).await {
+    if !cluster.wait_placement(None, remaining()).await {
         output::remark(
             "warning: the placement group has no leader; requests are not affected. See `drachma cluster health`",
         );

@@ -11,6 +11,7 @@ use drachma_protocol::placement::cluster::ClusterMap;
 use super::context::unexpected;
 use super::exit::Failure;
 
+/// How error messages name the source of these settings.
 const PLACE: &str = "the running cluster";
 
 /// What a running cluster says about itself.
@@ -19,7 +20,8 @@ pub(crate) struct Survey {
     pub(crate) map: ClusterMap,
     pub(crate) founding: Founding,
     pub(crate) responded: Vec<NodeId>,
-    /// The lowest of these nodes. Two nodes that join at once both ask it, so only one gets an id (hazard G43).
+    /// The responding node with the lowest id. If two nodes join under the same id at once, both ask this node, so only
+    /// one of them gets the id.
     pub(crate) first: NodeId,
 }
 
@@ -28,20 +30,20 @@ impl Survey {
     pub(crate) async fn take(client: &Client, timeout: Duration) -> Result<Survey, Failure> {
         let mut nodes: Vec<NodeId> = client.map().nodes.iter().map(|known| known.node).collect();
         nodes.sort_unstable();
-        let asked = nodes.iter().map(|node| (*node, GroupId::NONE, OperatorCall::Cluster(NoArguments {}))).collect();
+        let calls = nodes.iter().map(|node| (*node, GroupId::NONE, OperatorCall::Cluster(NoArguments {}))).collect();
         let mut maps = Vec::new();
-        let mut last = String::new();
-        for (node, answer) in nodes.iter().zip(client.operators(asked, timeout).await) {
+        let mut last_error = String::new();
+        for (node, answer) in nodes.iter().zip(client.operators(calls, timeout).await) {
             match answer.map_err(Failure::unavailable).and_then(valid_map) {
                 Ok(theirs) => maps.push((*node, theirs)),
-                Err(failure) => last = failure.message,
+                Err(failure) => last_error = failure.message,
             }
         }
         let (map, _) = ClusterMap::gather(&maps);
         let responded: Vec<NodeId> = maps.iter().map(|(node, _)| *node).collect();
         let first = *responded
             .first()
-            .ok_or_else(|| Failure::unavailable(format!("no node has sent its cluster map: {last}")))?;
+            .ok_or_else(|| Failure::unavailable(format!("no node has sent its cluster map: {last_error}")))?;
         match ask(client, first, OperatorCall::Founding(NoArguments {}), timeout).await? {
             OperatorAnswer::Founding(founding) => Ok(Survey { map, founding, responded, first }),
             other => Err(unexpected(&other)),
@@ -67,6 +69,8 @@ pub(crate) async fn ask(
 
 pub(crate) fn valid_map(answer: OperatorAnswer) -> Result<ClusterMap, Failure> {
     let OperatorAnswer::Cluster(page) = answer else { return Err(unexpected(&answer)) };
-    page.map.check().map_err(|why| Failure::unavailable(format!("a node has sent an invalid cluster map: {why}")))?;
+    page.map
+        .check()
+        .map_err(|reason| Failure::unavailable(format!("a node has sent an invalid cluster map: {reason}")))?;
     Ok(page.map)
 }

@@ -1,4 +1,4 @@
-//! TARGET: a node, a group, a list of either, or `all`.
+//! Resolves a command's TARGET argument: a node, a group, a list of either, or `all`.
 
 use drachma_admin::FullReplicas;
 use drachma_config::{Group, Node, Settings};
@@ -47,7 +47,7 @@ impl From<&MapDone> for Topology {
 /// The nodes of a TARGET, in order, each once. A group stands for its nodes.
 ///
 /// # Errors
-/// What is wrong with it, and what exists.
+/// If it is malformed, or names a node or group that does not exist.
 pub fn nodes(target: &str, settings: &Settings) -> Result<Vec<NodeId>, String> {
     let topology = Topology::from(settings);
     let mut nodes = Vec::new();

@@ -4,7 +4,7 @@ pub use super::output::ABSENT;
 
 use super::output::{is_visible, visible_bytes};
 
-/// Maximum number of bytes of a value shown in a line of text.
+/// Maximum number of characters of a value shown in a line of text.
 const BRIEF: usize = 64;
 
 /// The text of a value, truncated if it is long.

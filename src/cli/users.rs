@@ -46,7 +46,8 @@ pub(crate) async fn connect(directory: &Directory, globals: &Globals) -> Result<
     Context::connect(&Globals { identity, ..globals.clone() }).await
 }
 
-/// The same for a command that one might expect to work on files alone.
+/// Like `connect`, but its error explains that the access list is in the cluster: the user may expect the command to
+/// need only files.
 pub(crate) async fn connect_for_list(directory: &Directory, globals: &Globals) -> Result<Admin, Failure> {
     let context = connect(directory, globals).await.map_err(|failure| Failure {
         message: format!("cannot reach the cluster's access list: {}", failure.message),
@@ -86,7 +87,7 @@ pub(crate) fn warn_of_direct_revocations(list: &str, denials: impl IntoIterator<
     }
 }
 
-/// Tells the founder of a new cluster if its users are not those of `access.toml`.
+/// Warns if a new cluster's initial users will not be those of `access.toml`.
 pub(crate) fn remark_on_first_users(settings: &Settings, directory: &Directory) {
     let file = directory.access();
     let list = directory.last_list();
@@ -134,7 +135,7 @@ pub async fn complete_owner_token(cluster: &LocalCluster) -> Result<(), Failure>
     Ok(files::write(&directory.owner_token(), &format!("{}\n", token.as_str()))?)
 }
 
-/// The place of a cluster's users.
+/// Where a cluster's users are stored: in its replicated access list, or in `access.toml` before it is bootstrapped.
 pub(crate) struct Users<'a> {
     pub(crate) directory: &'a Directory,
     /// `None` while there is only `access.toml`.
@@ -142,7 +143,7 @@ pub(crate) struct Users<'a> {
     format: Format,
 }
 
-/// A change that was made.
+/// The result of a successful change, with the users after it.
 pub(crate) struct Changed<T> {
     pub(crate) result: T,
     pub(crate) users: AccessText,
@@ -151,8 +152,8 @@ pub(crate) struct Changed<T> {
 }
 
 impl<'a> Users<'a> {
-    /// The cluster's list, or `access.toml` if nothing shows that there is one yet. Only for additions: if that guess is
-    /// wrong, a revocation would seem to work.
+    /// The cluster's list, or `access.toml` if nothing shows that there is one yet. Only for additions: if that guess
+    /// is wrong, a revocation would seem to work.
     ///
     /// # Errors
     /// If the cluster seems to exist, and cannot be asked.
@@ -184,7 +185,8 @@ impl<'a> Users<'a> {
         Ok(AccessText::parse(list.text, Path::new(LIST), self.directory.domain())?)
     }
 
-    /// Makes a change. `edit` runs again if another admin was faster.
+    /// Reads the list, edits it, and stores it if its version is unchanged. `edit` runs again if another admin was
+    /// faster.
     pub(crate) async fn change<T>(
         &self,
         mut edit: impl FnMut(&mut AccessText, Option<AccessVersion>) -> Result<T, FileError>,
@@ -194,16 +196,16 @@ impl<'a> Users<'a> {
             let (result, users) = self.directory.edit(changed)?;
             return Ok(Changed { result, users, version: None });
         };
-        let end = Instant::now() + 2 * admin.timeout();
+        let deadline = Instant::now() + 2 * admin.timeout();
         let mut list = current(admin).await?;
         loop {
-            let read = list.version;
+            let read_version = list.version;
             let before = self.parse(list)?;
             let mut users = before.clone();
-            let result = edit(&mut users, Some(read))?;
-            let added = users.access().revoked() - before.access().revoked();
-            require_majorities(admin, self.directory, &added).await?;
-            list = match access::submit(admin, read.number, users.text()).await.map_err(advised)? {
+            let result = edit(&mut users, Some(read_version))?;
+            let newly_revoked = users.access().revoked() - before.access().revoked();
+            require_majorities(admin, self.directory, &newly_revoked).await?;
+            list = match access::submit(admin, read_version.number, users.text()).await.map_err(advised)? {
                 Some(version) => AccessList { version, text: users.text().to_owned() },
                 None => {
                     sleep(PAUSE).await;
@@ -214,26 +216,33 @@ impl<'a> Users<'a> {
                 self.directory.remember(&list.text);
                 return Ok(Changed { result, users, version: Some(list.version) });
             }
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 return Err(Failure::unavailable("the access list keeps changing").hint("repeat the command"));
             }
         }
     }
 
-    /// Says where a change is in force; `what` is a sentence that lacks the place, such as `Added shop to`.
-    pub(crate) async fn conclude<T>(&self, what: &str, changed: &Changed<T>) -> Outcome {
+    /// Reports where a change is in force. `summary` is the start of the sentence, such as `Added shop to`.
+    pub(crate) async fn conclude<T>(&self, summary: &str, changed: &Changed<T>) -> Outcome {
         if let Some((admin, version)) = self.cluster.as_ref().zip(changed.version) {
-            return Ok(report(&format!("{what} access list {version}"), &access::wait_in_force(admin, version).await));
+            return Ok(report(
+                &format!("{summary} access list {version}"),
+                &access::wait_in_force(admin, version).await,
+            ));
         }
         if self.format == Format::Table {
             let file = self.directory.access();
-            output::remark(format!("{what} {}, from which a new cluster gets its first access list", file.display()));
+            output::remark(format!(
+                "{summary} {}, from which a new cluster gets its first access list",
+                file.display()
+            ));
         }
         Ok(Exit::Done)
     }
 }
 
-/// Whether a program accepts connections at one of the cluster's addresses. A client would keep trying until its deadline.
+/// Whether a program accepts connections at one of the cluster's addresses. A client would keep trying until its
+/// deadline.
 async fn is_listening(settings: &Settings, globals: &Globals) -> bool {
     let endpoints = if globals.endpoints.is_empty() { settings.seeds(None) } else { globals.endpoints.clone() };
     let mut calls: JoinSet<_> =
@@ -328,6 +337,8 @@ pub(crate) async fn revoke(
     let version = match users.change(|users, _| edit(users)).await {
         Ok(changed) => changed.version.expect("a cluster's list has a version"),
         Err(failure) => {
+            // The list could not be changed. Unless the change was refused, revoke at each node directly, so that an
+            // outage of the placement group does not keep a stolen credential valid.
             let survey = survey(admin).await?;
             let is_refused = failure.exit != Exit::Unavailable && matches!(survey.current(), Ok(Some(_)));
             if is_refused || !survey.has_list() {
@@ -343,6 +354,8 @@ pub(crate) async fn revoke(
                 .hint("a new node or disk would accept it, so repeat this command once the list can be changed"));
         }
     };
+
+    // Nodes that have not received the new list in time get the revocation directly.
     let mut coverage = access::wait_in_force(admin, version).await;
     let stale = coverage.stale();
     if let Ok(direct) = access::deny(admin, &stale, denial.to_string()).await {
@@ -355,17 +368,17 @@ pub(crate) async fn revoke(
 }
 
 /// Prints where a change is in force. The exit status is 3 unless that is everywhere.
-fn print_coverage(what: &str, Coverage { nodes, lacking }: &Coverage) -> Exit {
-    output::remark(format!("{what}: in force on {} of {nodes} nodes", nodes - lacking.len()));
-    for (node, why) in lacking {
-        output::remark(format!("{node}: {why}"));
+fn print_coverage(summary: &str, Coverage { nodes, lacking }: &Coverage) -> Exit {
+    output::remark(format!("{summary}: in force on {} of {nodes} nodes", nodes - lacking.len()));
+    for (node, reason) in lacking {
+        output::remark(format!("{node}: {reason}"));
     }
     if lacking.is_empty() { Exit::Done } else { Exit::Unavailable }
 }
 
-/// The same for a list, which the other nodes fetch by themselves.
-pub(crate) fn report(what: &str, coverage: &Coverage) -> Exit {
-    if print_coverage(what, coverage) == Exit::Done {
+/// Like `print_coverage`, with a hint that the remaining nodes fetch the list by themselves.
+pub(crate) fn report(summary: &str, coverage: &Coverage) -> Exit {
+    if print_coverage(summary, coverage) == Exit::Done {
         return Exit::Done;
     }
     output::remark(
@@ -383,14 +396,14 @@ pub(crate) fn without_header(file: &AccessText) -> String {
 pub(crate) async fn seed(admin: &Admin, directory: &Directory, text: String) -> Outcome {
     let users = Access::parse(&text, Path::new(LIST), directory.domain())?;
     require_majorities(admin, directory, users.revoked()).await?;
-    let end = Instant::now() + 2 * admin.timeout();
+    let deadline = Instant::now() + 2 * admin.timeout();
     let list = loop {
         if let Some(version) = access::submit(admin, 0, &text).await.map_err(advised)? {
             break AccessList { version, text };
         }
         match survey(admin).await?.current().map_err(advised)? {
             Some(list) if list.text == text => break list,
-            None if Instant::now() < end => sleep(PAUSE).await,
+            None if Instant::now() < deadline => sleep(PAUSE).await,
             _ => {
                 return Err(Failure::failed("the placement group has not taken the list")
                     .hint("`drachma access status` shows whether another admin was faster"));

@@ -1,4 +1,4 @@
-//! The words, the exit status and the cause of an outcome.
+//! Maps a transaction's status to its name, its exit status and the cause of its rejection.
 
 use drachma_client::Status;
 use drachma_formats::json::{Blame, Verdict};
@@ -22,8 +22,8 @@ pub(crate) fn exit(status: Status) -> Exit {
     }
 }
 
-/// The cause of a raw transaction's rejection. Its response has only the reason, so this reads its outcome; the cause is left out
-/// if that fails.
+/// The cause of a raw transaction's rejection. Its response has only the reason, so this reads its outcome; the cause
+/// is left out if that fails.
 pub(crate) async fn blame(context: &Context, txn: TxnId, status: Status) -> Blame {
     if !matches!(status, Status::Rejected(_)) {
         return Blame::default();

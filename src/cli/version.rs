@@ -13,18 +13,19 @@ pub fn is_debug_build() -> bool {
     BUILD != "release"
 }
 
-/// The highest format level that this program knows. Only test builds know the test level.
+/// The newest format version that this program supports. Debug builds can be made to support the next one, for tests of
+/// upgrades.
 pub(crate) fn known_level() -> u8 {
-    let is_asked = cfg!(debug_assertions) && std::env::var_os("DRACHMA_NEXT_LEVEL").is_some_and(|value| value == "1");
-    if is_asked { NEXT } else { FORMAT }
+    let wants_next = cfg!(debug_assertions) && std::env::var_os("DRACHMA_NEXT_LEVEL").is_some_and(|value| value == "1");
+    if wants_next { NEXT } else { FORMAT }
 }
 
 /// The text of `--version` after the program's name. Its first word is the version.
 pub(crate) fn description() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         let protocol = format!("protocol {} to {}", VERSIONS.start(), VERSIONS.end());
-        let levels = format!("format levels {OLDEST} to {}", known_level());
-        format!("{} ({protocol}, {levels}, {BUILD} build)", env!("CARGO_PKG_VERSION"))
+        let formats = format!("format levels {OLDEST} to {}", known_level());
+        format!("{} ({protocol}, {formats}, {BUILD} build)", env!("CARGO_PKG_VERSION"))
     });
     &TEXT
 }

@@ -1,5 +1,5 @@
-//! `drachma console`: serves the console on this machine, read-only and with the caller's identity. So a remote cluster needs no
-//! HTTP port.
+//! `drachma console`: serves the console on this machine, read-only and with the caller's identity. So a remote cluster
+//! needs no HTTP port.
 
 use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
@@ -39,7 +39,8 @@ pub(crate) async fn console(args: &ConsoleArgs, context: &Context, globals: &Glo
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|error| {
         Failure::usage(format!("cannot listen on port {port}: {error}")).hint("choose another with --port")
     })?;
-    // Other users of this machine reach the port, too. A browser does not send the fragment.
+    // Other users of this machine can reach the port, too, so access needs a secret code. It is in the fragment, which
+    // a browser does not send.
     let code = format!("{:032x}", crate::id::random()?);
     let url = format!("http://{}/#code={code}", listener.local_addr()?);
     let client = &context.client;
@@ -71,8 +72,8 @@ pub(crate) async fn console(args: &ConsoleArgs, context: &Context, globals: &Glo
     }
 }
 
-/// Opens a page in the user's browser, if there is one. The address was printed, so a failure needs no message. Other users can
-/// read command lines, so the browser gets a file that redirects. It exists until the result is dropped.
+/// Opens a page in the user's browser, if there is one. The address was printed, so a failure needs no message. Other
+/// users can read command lines, so the browser gets a file that redirects. It exists until the result is dropped.
 fn open(url: &str) -> Option<TempDir> {
     let directory = temporary_directory().ok()?;
     let page = directory.path().join("console.html");

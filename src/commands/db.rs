@@ -27,9 +27,9 @@ const PAGE: u32 = 1000;
 /// The state of an account or key on a replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Held<V> {
-    /// The current one.
+    /// The value, which has changed since the cluster was created.
     Now(V),
-    /// That from the formatting of the cluster; for a key, nothing.
+    /// The value is still the initial one. For a key, that means that it does not exist.
     Opening,
     /// The node does not respond.
     Down,
@@ -47,7 +47,7 @@ pub(crate) struct Changed<K, V> {
     pub replicas: BTreeMap<NodeId, Held<V>>,
 }
 
-/// Shows them for the replicas of a target: the accounts, then the keys.
+/// Shows the changed accounts and then the keys, on each replica of a target.
 ///
 /// # Errors
 /// Exit status 2 if the target does not exist.
@@ -96,13 +96,13 @@ fn side_by_side<K: Clone + Ord, V: Clone>(replicas: &[(NodeId, Found<K, V>)]) ->
     let mut all: Vec<&K> = replicas.iter().filter_map(|(_, found)| found.as_ref()).flat_map(BTreeMap::keys).collect();
     all.sort_unstable();
     all.dedup();
-    let held = |what: &K, found: &Found<K, V>| match found {
+    let held = |subject: &K, found: &Found<K, V>| match found {
         None => Held::Down,
-        Some(found) => found.get(what).map_or(Held::Opening, |value| Held::Now(value.clone())),
+        Some(found) => found.get(subject).map_or(Held::Opening, |value| Held::Now(value.clone())),
     };
-    let row = |what: &K| Changed {
-        what: what.clone(),
-        replicas: replicas.iter().map(|(node, found)| (*node, held(what, found))).collect(),
+    let row = |subject: &K| Changed {
+        what: subject.clone(),
+        replicas: replicas.iter().map(|(node, found)| (*node, held(subject, found))).collect(),
     };
     all.into_iter().map(row).collect()
 }

@@ -22,8 +22,8 @@ pub(crate) fn down(globals: &Globals) -> Outcome {
         && named.name() != cluster.settings().name()
     {
         let data = cluster.data().display();
-        let why = format!("{data} has cluster `{}`, not `{}`", cluster.settings().name(), named.name());
-        return Err(Failure::usage(why).hint(format!("`drachma down --data {data}` stops it anyway")));
+        let reason = format!("{data} has cluster `{}`, not `{}`", cluster.settings().name(), named.name());
+        return Err(Failure::usage(reason).hint(format!("`drachma down --data {data}` stops it anyway")));
     }
     let running = cluster.running();
     cluster.stop_all()?;

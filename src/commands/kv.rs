@@ -275,8 +275,8 @@ impl MputArgs {
 /// Runs a command for keys.
 ///
 /// # Errors
-/// Exit status 2 if it is invalid, 1 if a write is rejected, 3 if a read has no result in time or the outcome of a write is
-/// unknown. In that case the command that gets a final answer is printed.
+/// Exit status 2 if it is invalid, 1 if a write is rejected, 3 if a read has no result in time or the outcome of a
+/// write is unknown. In that case the command that gets a final answer is printed.
 pub(crate) async fn keys(context: &Context, command: &KeyCommand) -> Outcome {
     match command {
         KeyCommand::Get { key, request } => get(context, key, request).await,

@@ -14,7 +14,7 @@ use crate::cli::{Context, advice};
 /// `drachma leader`.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct LeaderArgs {
-    /// Nothing shows the leaders
+    /// Without a subcommand, it shows the leaders
     #[command(subcommand)]
     pub command: Option<LeaderCommand>,
 }
@@ -67,7 +67,8 @@ pub(crate) async fn leader(context: &Context) -> Outcome {
     Ok(exit)
 }
 
-/// Transfers the leadership of `group` to `node`, and waits until it serves requests. Balancing then leaves it there for `rest_for`.
+/// Transfers the leadership of `group` to `node`, and waits until it serves requests. Balancing then leaves it there
+/// for `rest_for`.
 ///
 /// # Errors
 /// Exit status 2 if the group does not exist or has no replica on the node, 3 if the node does not become leader.

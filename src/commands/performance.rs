@@ -43,6 +43,8 @@ pub(crate) async fn performance(context: &Context) -> Outcome {
         }));
     }
     output::print(context.format, &HEADERS, &rows)?;
-    work.into_iter().for_each(output::remark);
+    for line in work {
+        output::remark(line);
+    }
     Ok(exit)
 }

@@ -30,8 +30,8 @@ const ACTORS: [&str; 5] = ["node", "group", "role", "depth", "handled"];
 /// Maximum wait for the zones, which only improve a hint.
 const ZONES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Shows every replica of a data group, or every role actor. Nodes that do not respond are `down`. Changes of members and moves
-/// are shown at the leader of their group.
+/// Shows every replica of a data group, or every role actor. Nodes that do not respond are `down`. Changes of members
+/// and moves are shown at the leader of their group.
 ///
 /// # Errors
 /// If standard output fails. The exit status is 3 if a group has no quorum, or has stopped writing.
@@ -63,10 +63,12 @@ async fn show_replicas(context: &Context) -> Outcome {
         tokio::join!(Health::take(admin), moves(admin), node::statuses(admin), Overview::take(admin));
     let placement_outage = health.placement_outage();
     let Health { groups, placement, reports, .. } = health;
+
     let mut rows = Vec::new();
     for group in &groups {
         for replica in &group.replicas {
-            let mut remarks: Vec<String> = reports.of(replica.node, group.id).map(|it| it.text.clone()).collect();
+            let mut remarks: Vec<String> =
+                reports.of(replica.node, group.id).map(|problem| problem.text.clone()).collect();
             remarks.extend(member_remarks(group, replica));
             remarks.extend(moves.get(&(replica.node, group.id)).into_iter().flatten().cloned());
             rows.push(replica_row(group.id, replica, replicas::absence(&groups, replica.node), remarks));
@@ -81,21 +83,29 @@ async fn show_replicas(context: &Context) -> Outcome {
         last.extend([Cell::Moment(*date), Cell::List(except.iter().map(NodeId::to_string).collect())]);
     }
     output::print(context.format, &headers, &rows)?;
-    overview.iter().filter(|_| context.format == Format::Table).flat_map(outlook::summary).for_each(output::remark);
-    erased.filter(|_| context.format == Format::Table).map(erasure_line).into_iter().for_each(output::remark);
+    if context.format == Format::Table {
+        for line in overview.iter().flat_map(outlook::summary).chain(erased.map(erasure_line)) {
+            output::remark(line);
+        }
+    }
+
     if context.settings.is_restored()
         && let Err(unfinished) = context.require_restored().await
     {
         output::remark(format!("hint: {unfinished}"));
     }
-    let levels = groups.iter().chain(&placement).filter_map(|group| Some(group.members.as_ref()?.level));
-    if let Some((lowest, known)) = levels.min().zip(nodes.values().map(|status| status.known_level).max())
+    let versions = groups.iter().chain(&placement).filter_map(|group| Some(group.members.as_ref()?.level));
+    if let Some((lowest, known)) = versions.min().zip(nodes.values().map(|status| status.known_level).max())
         && lowest < known
     {
         output::remark(advice::unfinished_upgrade(known));
     }
-    hints(context, &groups, &nodes).await.into_iter().for_each(output::remark);
-    placement.and_then(|group| growth_hint(&group, nodes.keys().copied())).into_iter().for_each(output::remark);
+    for hint in hints(context, &groups, &nodes).await {
+        output::remark(hint);
+    }
+    if let Some(hint) = placement.and_then(|group| growth_hint(&group, nodes.keys().copied())) {
+        output::remark(hint);
+    }
     advice::print_hints(reports.all().map(|(_, problem)| problem.advice.as_str()));
     if let Some(outage) = placement_outage {
         output::remark(format!(
@@ -124,19 +134,21 @@ fn erasure_line((date, others): (u64, Vec<NodeId>)) -> String {
 /// Prints an error for each data group that does not serve.
 fn report_outages(groups: &[Group], reports: &Reports, format: Format) -> Exit {
     let mut exit = Exit::Done;
-    for (group, why) in groups.iter().filter_map(|group| Some((group.id, reports.outage(group)?))) {
-        let failure = Failure::unavailable(format!("{group} does not serve: {}", output::visible(&why)));
+    for (group, reason) in groups.iter().filter_map(|group| Some((group.id, reports.outage(group)?))) {
+        let failure = Failure::unavailable(format!("{group} does not serve: {}", output::visible(&reason)));
         exit = failure.hint(advice::RUNBOOK).report(format);
     }
     exit
 }
 
-/// The command that replaces a node that is down, if possible by one of its zone. A group without a leader cannot replace any.
+/// The command that replaces a node that is down, if possible by one of its zone. A group without a leader cannot
+/// replace any.
 async fn hints(context: &Context, groups: &[Group], up: &BTreeMap<NodeId, NodeStatus>) -> Vec<String> {
     let has = |group: &Group, node: NodeId| group.replicas.iter().any(|replica| replica.node == node);
-    let is_dead = |it: &&Replica| matches!(it.standing, Standing::Member(_)) && !up.contains_key(&it.node);
+    let is_dead =
+        |replica: &&Replica| matches!(replica.standing, Standing::Member(_)) && !up.contains_key(&replica.node);
     let mut dead: BTreeSet<NodeId> =
-        groups.iter().flat_map(|group| &group.replicas).filter(is_dead).map(|it| it.node).collect();
+        groups.iter().flat_map(|group| &group.replicas).filter(is_dead).map(|replica| replica.node).collect();
     let is_replaceable = |node: NodeId| groups.iter().all(|group| !has(group, node) || group.leader().is_some());
     dead.retain(|node| replicas::absence(groups, *node) == Absence::Down && is_replaceable(*node));
     let mut spares: Vec<_> = up.keys().copied().filter(|node| !groups.iter().any(|group| has(group, *node))).collect();
@@ -157,7 +169,8 @@ async fn hints(context: &Context, groups: &[Group], up: &BTreeMap<NodeId, NodeSt
     dead.into_iter().map(hint).collect()
 }
 
-/// The command that gives the placement group three voters, if it has fewer and enough nodes are `up`. It never grows by itself.
+/// The command that gives the placement group three voters, if it has fewer and enough nodes are `up`. It never grows
+/// by itself.
 fn growth_hint(placement: &Group, up: impl Iterator<Item = NodeId>) -> Option<String> {
     let members = placement.members.as_ref().filter(|members| members.is_settled())?;
     let missing = 3_usize.saturating_sub(members.voters.len());
@@ -190,25 +203,30 @@ fn member_remarks(group: &Group, replica: &Replica) -> Vec<String> {
 
 fn replica_row(
     group: GroupId,
-    Replica { node, standing, status, leader }: &Replica,
+    Replica { node, standing: member_state, status, leader }: &Replica,
     absence: Absence,
     remarks: Vec<String>,
 ) -> Vec<Cell> {
     let Some(replica) = status else {
         let mut row = vec![Cell::text(group), Cell::text(node), Cell::text(absence)];
         row.resize(REPLICAS.len() - 1, Cell::None);
-        let role = (*standing != Standing::Member(Role::Voter)).then(|| standing.role());
+        let role = (*member_state != Standing::Member(Role::Voter)).then(|| member_state.role());
         let remarks: Vec<String> = role.into_iter().chain(remarks).collect();
         row.push(if remarks.is_empty() { Cell::None } else { Cell::Text(remarks.join("; ")) });
         return row;
     };
     let leader = leader.as_ref();
-    let may_lead = matches!(standing, Standing::Member(Role::Voter) | Standing::Leaving(Role::Voter));
+    let may_lead = matches!(member_state, Standing::Member(Role::Voter) | Standing::Leaving(Role::Voter));
     let remark = if remarks.is_empty() { Cell::None } else { Cell::Text(remarks.join("; ")) };
+    let state = if may_lead {
+        Cell::text(leader.map_or("unknown", |leader| phase(leader.phase)))
+    } else {
+        Cell::Text(member_state.role())
+    };
     vec![
         Cell::text(group),
         Cell::text(node),
-        if may_lead { Cell::text(leader.map_or("unknown", |it| phase(it.phase))) } else { Cell::Text(standing.role()) },
+        state,
         Cell::text(leader.filter(|_| may_lead).map_or(replica.promise, |leader| leader.ballot)),
         Cell::number(replica.length),
         Cell::number(replica.chosen),

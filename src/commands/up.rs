@@ -36,8 +36,8 @@ pub(crate) struct UpArgs {
     /// Run all groups on one node, for development and tests
     #[arg(long, conflicts_with = "join")]
     pub single: bool,
-    /// The port of the HTTP API and the console; all other ports move with it, so n1 gets the next one. 0 picks free ports
-    /// [default: from the configuration; 7100 in the sample]
+    /// The port of the HTTP API and the console; all other ports move with it, so n1 gets the next one. 0 picks free
+    /// ports [default: from the configuration; 7100 in the sample]
     #[arg(long, conflicts_with = "join")]
     pub port: Option<u16>,
     /// Delete all existing data first, and forget an earlier --single or --port; asks for confirmation
@@ -65,6 +65,7 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
         let _lock = DirectoryLock::wait(&data)?;
         return join(LocalCluster::attach(settings, data)?, &args, globals);
     }
+
     let written = Settings::load(globals.config.as_deref())?;
     let data = data_dir(globals, &written);
     let lock = DirectoryLock::create(&data)?;
@@ -80,6 +81,7 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
     if args.port.is_some() {
         cluster.move_joined()?;
     }
+
     if !matches!(old, OldData::Kept) {
         for warning in cluster.settings().missing_read_only() {
             output::remark(format!("warning: {warning}"));
@@ -90,14 +92,15 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
         output::remark(format!("warning: {warning}"));
     }
     if cluster.settings().tls_mode() != TlsMode::Off
-        && let Err(why) = cluster.enable_http()
+        && let Err(error) = cluster.enable_http()
     {
-        output::remark(format!("warning: the HTTP API and the console are off: {why}"));
+        output::remark(format!("warning: the HTTP API and the console are off: {error}"));
     }
     if !matches!(old, OldData::Kept) {
-        // Only now, because the first users include the token that HTTP needs.
+        // Bootstrap after enabling HTTP, because the initial access list must include its token.
         cluster.initialize()?;
     }
+
     block_on(async {
         let mut stop = StopSignals::new()?;
         let began = Instant::now();
@@ -116,6 +119,7 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
                 return Err(failure);
             }
         }
+
         if let Err(failure) = users::complete_owner_token(&cluster).await {
             output::remark(format!("warning: cannot create a token for the owner: {}", failure.message));
         }
@@ -125,6 +129,8 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
         if args.detach {
             return Ok(Exit::Done);
         }
+
+        // In the foreground, let other commands control the nodes until a signal arrives.
         drop(lock);
         stop.wait().await;
         let _lock = DirectoryLock::wait(cluster.data())?;
@@ -159,11 +165,11 @@ fn variant(written: &Settings, data: &Path, args: &UpArgs) -> Result<Variant, Fa
         ))
         .hint("start it without --single; or add --fresh to delete it, or --data DIR to keep both"));
     }
-    let variant = Variant { single: args.single || kept.single, port: args.port.or(kept.port) };
-    if variant.port != Some(0) {
-        return Ok(variant);
+    let overrides = Variant { single: args.single || kept.single, port: args.port.or(kept.port) };
+    if overrides.port != Some(0) {
+        return Ok(overrides);
     }
-    let unmoved = Variant { port: None, ..variant }.apply(written.clone())?;
+    let unmoved = Variant { port: None, ..overrides }.apply(written.clone())?;
     let needed = |port| {
         let all = listeners(&unmoved.clone().at_port(port).ok()?, true).ok()?;
         Some(all.iter().map(|(address, _)| split(address).1).collect())
@@ -171,11 +177,12 @@ fn variant(written: &Settings, data: &Path, args: &UpArgs) -> Result<Variant, Fa
     let port = ports::find(crate::id::random()? as u64, needed);
     Ok(Variant {
         port: Some(port.ok_or_else(|| Failure::usage("found no free ports; name one with --port"))?),
-        ..variant
+        ..overrides
     })
 }
 
-/// The addresses on which the nodes listen, each with its purpose. Unless the configuration has HTTP, that needs `with_http`.
+/// The addresses on which the nodes listen, each with its purpose. Unless the configuration has HTTP, that needs
+/// `with_http`.
 fn listeners(settings: &Settings, with_http: bool) -> Result<Vec<(String, String)>, Failure> {
     let mut all = Vec::new();
     for node in settings.nodes() {
@@ -199,10 +206,11 @@ fn listeners(settings: &Settings, with_http: bool) -> Result<Vec<(String, String
 /// Usually nodes cannot start because another cluster, started in a different directory, uses the same ports.
 fn ports_are_free(settings: &Settings, with_http: bool) -> Result<(), Failure> {
     let taken = |address: &str| TcpListener::bind(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
-    let Some((address, so)) = listeners(settings, with_http)?.into_iter().find(|(address, _)| taken(address)) else {
+    let Some((address, consequence)) = listeners(settings, with_http)?.into_iter().find(|(address, _)| taken(address))
+    else {
         return Ok(());
     };
-    Err(Failure::usage(format!("{address} is in use, so {so} on it")).hint(
+    Err(Failure::usage(format!("{address} is in use, so {consequence} on it")).hint(
         "if another cluster uses it, run `drachma down` in the directory where it was started; otherwise choose other \
          ports with --port, where 0 picks free ones",
     ))
@@ -260,7 +268,8 @@ fn refuse_recorded(cluster: &LocalCluster) -> Result<(), Failure> {
     )))
 }
 
-/// A node that has lost its disk must not vote as if it had promised nothing (hazard S25).
+/// The failure if only some nodes have data. The others are not formatted, because a node that has lost its disk must
+/// not vote as if it had promised nothing.
 fn partly(root: &Path, found: &data::Inventory) -> Failure {
     Failure::usage(format!(
         "{}: found data of {}, but none of {}; a disk was lost, or is not mounted",
@@ -270,13 +279,13 @@ fn partly(root: &Path, found: &data::Inventory) -> Failure {
     ))
     .hint(
         "mount the missing disk, but never restore an old copy of it. If it is lost for good, follow \
-         docs/guides/replace-a-disk.md; if a group has lost its majority, docs/guides/recover.md. \
+         docs/operations/recover.md#replace-a-disk; if a group has lost its majority, docs/operations/recover.md. \
          To delete everything and start over, use `drachma up --fresh`",
     )
 }
 
-/// Names the sample's ledger `demo`, so that the first payment over HTTP is one request. Returns whether that payment can commit.
-/// Other clusters are left alone, because a ledger's name can never change.
+/// Names the sample's ledger `demo`, so that the first payment over HTTP is one request. Returns whether that payment
+/// can commit. Other clusters are left alone, because a ledger's name can never change.
 async fn define_demo(cluster: &LocalCluster) -> bool {
     let settings = cluster.settings();
     let has_accounts = settings.accounts() > 0;

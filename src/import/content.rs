@@ -1,4 +1,4 @@
-//! The content of a row as a text that is the same however the row was written.
+//! The canonical form of a row: a text that is the same however the row was written.
 //!
 //! Clusters store hashes of these texts, so they must never change. A new field may only add text when it is used.
 

@@ -1,7 +1,8 @@
 //! The manifest of a run: the cluster's list of all rows that may have been sent under a run id.
 //!
-//! A run adds its rows to the manifest before it sends the first one, and only if it has every row that is listed
-//! already. So whenever it is killed, all that was sent is listed. The pages that one run adds are a *revision*.
+//! Invariant: a row is listed before it is sent, so the list is complete whenever a run is killed. A run may start only
+//! if its file has every row that is listed already; otherwise an edited row would get a new id, and be paid a second
+//! time. The pages that one run adds are a *revision*.
 //!
 //! In a few cases, rows may have been sent that are not listed; see [`Gap`]. Each case is recognised without looking at
 //! the rows, which may all have changed. Such a run pays nothing new until the user adopts it.
@@ -35,6 +36,7 @@ const ROWS_SHOWN: usize = 20;
 /// A run may give its rows a very short deadline, but cannot start without its manifest.
 const SHORTEST_TIMEOUT: Duration = Duration::from_secs(5);
 const NEEDED_RIGHTS: &str = "the user needs the role poster and a prefix of names; see `drachma access whoami`";
+/// The delay after a concurrent run has taken the name of a page.
 const RACE_PAUSE: Duration = Duration::from_millis(20);
 
 /// A row as the manifest has it.
@@ -129,23 +131,29 @@ pub(crate) async fn register(books: &Books, run: &PlannedRun<'_>, timeout: Durat
         is_complete: false,
         is_listed: run.rows.iter().map(|(entry, _)| (entry.fingerprint, false)).collect(),
     };
+
     manifest.check_new_pages().await?;
+
+    // Before adding rows to an existing run, make sure that it has sent none that the manifest lacks.
     while !run.is_new
         && !run.adopt
         && manifest.needs_revision()
         && let Some(gap) = manifest.find_gap().await.map_err(|status| manifest.not_started(status))?
     {
-        // The signs may be those of a concurrent run, which has written its revision before them.
+        // The gap may only seem to exist, because a concurrent run has written its markers since we read the pages. It
+        // wrote its revision before them, so read again.
         let known = manifest.revisions;
         manifest.check_new_pages().await?;
         if manifest.revisions == known {
             let unsent = manifest.unsent_rows().await.map_err(|status| manifest.not_started(status))?;
-            // A pure replay is harmless. It writes no manifest, because it may lack rows.
+            // If every row has an outcome, repeating them pays nothing. Write no manifest then, because this file may
+            // lack some of the rows that were sent.
             return if unsent.is_empty() { Ok(()) } else { Err(manifest.cannot_compare(gap, &unsent).await) };
         }
     }
+
     manifest.append().await?;
-    // A generated id shows by itself that there was a first revision.
+    // A generated id needs no markers: its suffix already shows that there was a first revision.
     if run.is_new || run.rows.is_empty() {
         return Ok(());
     }
@@ -154,9 +162,10 @@ pub(crate) async fn register(books: &Books, run: &PlannedRun<'_>, timeout: Durat
 
 /// The beginning of the names of pages and markers. It depends only on the run id, so that every user finds the same.
 async fn name_prefix(books: &Books, run_id: &str, timeout: Duration) -> Result<String, Failure> {
-    // The run id of a scenario may begin as no name does. No run id has a `=`, so these pages are its own.
-    let usual = format!("{run_id}:");
-    let prefix = if usual.parse::<TxnName>().is_ok() { usual } else { format!("run:={usual}") };
+    // A scenario's run id may begin with a character that a name must not begin with. The fallback cannot collide with
+    // another run's pages, because no run id contains `=`.
+    let plain = format!("{run_id}:");
+    let prefix = if plain.parse::<TxnName>().is_ok() { plain } else { format!("run:={plain}") };
     let grant = books.client().grant(timeout).await?;
     if grant.may_use(&format!("{prefix}manifest:").parse().map_err(Failure::usage)?) {
         return Ok(prefix);
@@ -171,6 +180,7 @@ async fn name_prefix(books: &Books, run_id: &str, timeout: Duration) -> Result<S
     })
 }
 
+/// The progress of reading and extending the manifest of one run.
 struct Manifest<'a> {
     books: &'a Books,
     run: &'a PlannedRun<'a>,
@@ -266,6 +276,7 @@ impl<'a> Manifest<'a> {
         let mut rest = self.run.rows;
         let mut last_progress = Instant::now();
         loop {
+            // Fill a page with the next rows that are not listed.
             let mut note = PAGE_HEADER.to_owned();
             let mut rows = rest.iter();
             while note.len() < PAGE_BYTES
@@ -282,6 +293,8 @@ impl<'a> Manifest<'a> {
             if !is_last {
                 note += CONTINUED;
             }
+
+            // If a concurrent run has taken the page's name, check its rows, and try the next name.
             let page = self.next_page;
             if self.write_page(note).await? {
                 self.count_page(is_last);
@@ -316,6 +329,7 @@ impl<'a> Manifest<'a> {
         }
     }
 
+    /// Looks for evidence that rows were sent which the manifest does not list.
     async fn find_gap(&self) -> Result<Option<Gap>, Status> {
         if self.revisions == 0 && self.run.id.ends_with(GENERATED) {
             return Ok(Some(Gap::MissingPages));
@@ -324,6 +338,7 @@ impl<'a> Manifest<'a> {
             ChangesError::Denied => Status::Denied,
             _ => Status::Unavailable,
         })?;
+        // A cluster that was never restored or recovered cannot have lost pages.
         let Some(&(first_cluster, _)) = origin.ancestors.first() else { return Ok(None) };
         if self.markers().exist(self.revisions + 1).await? {
             return Ok(Some(Gap::MissingPages));
@@ -404,7 +419,7 @@ impl<'a> Manifest<'a> {
         text
     }
 
-    /// What has become of a name, if the cluster says so.
+    /// Describes the outcome and the first transfer of a named row, if they can be read.
     async fn details(&self, name: &str) -> Option<String> {
         let receipt = match self.books.get(&name.parse().ok()?, Some(SHORTEST_TIMEOUT)).await {
             Ok(details) => details.receipt,

@@ -1,4 +1,5 @@
-//! The files of a cluster's creation: a founder's directory, and the record of the cluster's id.
+//! The file operations of bootstrapping a cluster: formatting a founder's directory, and recording the cluster's id.
+//! The decisions are made in `drachma_protocol::bootstrap`.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -15,7 +16,8 @@ use super::{LocalCluster, LocalError, data, tls};
 /// Precedes the id in the shape that a node reports if its configuration has one.
 pub(crate) const CONFIGURED_ID: &str = "the id of the existing cluster ";
 
-/// The file outside the nodes' directories which says that a cluster was created.
+/// The file with the cluster's id. It is outside the nodes' directories, so that a cluster which has lost all its disks
+/// is not mistaken for a new one.
 #[derive(Clone, Debug)]
 pub(crate) struct Record(pub(crate) PathBuf);
 
@@ -27,7 +29,7 @@ impl Record {
 
     /// The recorded id, unless `settings` restore that cluster, and so are meant to replace it.
     pub(crate) fn read(&self, settings: &Settings) -> Result<Option<ClusterId>, LocalError> {
-        // A link into a volume that is not mounted is no missing record.
+        // A dangling link, as into a volume that is not mounted, must not count as a missing file.
         if self.0.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             return Ok(None);
         }
@@ -77,7 +79,8 @@ impl<'a> Founder<'a> {
         Ok(Founder { settings, root, shape: settings.shape(), unbound: unbound(node)? })
     }
 
-    /// The same, but if the configuration names an existing cluster, its shape says so, and `init` refuses it.
+    /// If the configuration names an existing cluster, adds that id to the reported shape, so that `cluster init`
+    /// refuses this node.
     pub(crate) fn with_configured_id(mut self) -> Founder<'a> {
         self.shape.extend(self.settings.known_id().map(|id| format!("{CONFIGURED_ID}{id}\n")));
         self
@@ -165,6 +168,7 @@ impl LocalCluster {
             match init.step(founders.iter().map(Founder::answer).collect::<Result<BTreeMap<_, _>, _>>()?) {
                 Step::Send(orders) => obey_all(&mut founders, orders)?,
                 Step::Create(charter, orders) => {
+                    // Record the id before any directory is formatted, so that no cluster exists without its record.
                     record.write(charter.cluster)?;
                     if let Some(users) = &charter.users {
                         self.tls().remember_first(users);
@@ -173,8 +177,8 @@ impl LocalCluster {
                 }
                 Step::Done(id) => break id,
                 Step::Refuse(refusal) => {
-                    let why = explain(&refusal, &self.settings, &record.0);
-                    return Err(LocalError::Data(format!("{why}; `drachma up --fresh` starts over")));
+                    let reason = explain(&refusal, &self.settings, &record.0);
+                    return Err(LocalError::Data(format!("{reason}; `drachma up --fresh` starts over")));
                 }
                 Step::Wait(_) => unreachable!("a configuration has nodes, and each directory has answered"),
             }

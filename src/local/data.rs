@@ -50,17 +50,17 @@ pub fn inspect(settings: &Settings, data: &Path) -> Result<Inventory, LocalError
     }
     let is_other = |node: &NodeId| {
         settings.node_address(*node).is_none()
-            && ["identity", "twins/identity"].iter().any(|it| directory(data, *node).join(it).exists())
+            && ["identity", "twins/identity"].iter().any(|file| directory(data, *node).join(file).exists())
     };
     inventory.filled.extend(named(data, "").into_iter().filter(is_other));
     Ok(inventory)
 }
 
-/// The nodes that have an entry in `data`, whose name is their id and `suffix`; in order.
+/// The nodes for which `data` has an entry named `{node}{suffix}`, in order.
 pub(crate) fn named(data: &Path, suffix: &str) -> Vec<NodeId> {
     let entries = std::fs::read_dir(data).into_iter().flatten().flatten();
     let mut nodes: Vec<NodeId> =
-        entries.filter_map(|it| it.file_name().to_str()?.strip_suffix(suffix)?.parse().ok()).collect();
+        entries.filter_map(|entry| entry.file_name().to_str()?.strip_suffix(suffix)?.parse().ok()).collect();
     nodes.sort_unstable();
     nodes
 }
@@ -76,17 +76,17 @@ pub fn is_elsewhere(settings: &Settings, data: &Path, node: NodeId) -> bool {
     !is_expected && matches!(read(&directory(data, node)), Ok(None))
 }
 
-/// Whether a node runs on this machine: it has replicas and has not joined elsewhere, or has a directory here with which it
-/// is a node of the cluster.
+/// Whether a node runs on this machine: it has replicas and has not joined elsewhere, or has a directory here with
+/// which it is a node of the cluster.
 pub fn is_local(settings: &Settings, data: &Path, node: NodeId) -> bool {
     let directory = directory(data, node);
     match read(&directory) {
         Ok(Some((_, map))) => map.node(node).is_some(),
         Ok(None) => {
             !is_elsewhere(settings, data, node)
-                && settings.cluster_map().open_groups().any(|it| it.voters.contains(&node))
+                && settings.cluster_map().open_groups().any(|group| group.voters.contains(&node))
         }
-        // Starting it says what is wrong.
+        // Count a damaged directory as local, so that starting the node reports the error.
         Err(_) => true,
     }
 }
@@ -99,8 +99,8 @@ pub fn is_empty(directory: &Path) -> Result<bool, LocalError> {
     storage::is_vacant(directory).map_err(LocalError::data)
 }
 
-/// Formats the directory of one node, which must be missing or empty. It gets the newest map that the settings and the other
-/// directories of the cluster have.
+/// Formats the directory of one node, which must be missing or empty. It gets the newest map that the settings and the
+/// other directories of the cluster have.
 ///
 /// # Errors
 /// If it is not empty, or a file operation fails.
@@ -115,7 +115,8 @@ pub fn newest_map(settings: &Settings, data: &Path) -> ClusterMap {
     for node in named(data, "") {
         if let Ok(other) = storage::cluster_map(&directory(data, node), cluster, node) {
             map.merge(&other);
-            // So that a node that is formatted with this map does not trust its access.toml (hazard D20).
+            // Keep the access list's version. Without it, a node formatted with this map would trust its access.toml,
+            // which may still have revoked tokens.
             map.access = map.access.or(other.access);
         }
     }
@@ -255,7 +256,9 @@ fn read(directory: &Path) -> Result<Option<Found>, LocalError> {
     if is_empty(directory)? {
         return Ok(None);
     }
-    let with_map = |it: Identity| storage::cluster_map(directory, it.cluster, it.node).map(|map| (it, map));
+    let with_map = |identity: Identity| {
+        storage::cluster_map(directory, identity.cluster, identity.node).map(|map| (identity, map))
+    };
     let found = storage::identity(directory).and_then(|identity| identity.map(with_map).transpose());
     found.map_err(|error| LocalError::Data(error.to_string()))
 }

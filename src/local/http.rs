@@ -9,7 +9,8 @@ use drachma_tls::Token;
 
 use super::{LocalCluster, LocalError, ports};
 
-/// The HTTP port of a node unless the configuration has one: below n1's own port, counting down. `None` if that would be below 1.
+/// The HTTP port of a node unless the configuration has one: below n1's own port, counting down. `None` if that would
+/// be below 1.
 pub fn http_port(settings: &Settings, node: NodeId) -> Option<u16> {
     let first = settings.nodes().first()?;
     let base = split(&first.address).1.checked_sub(first.id.0)?;
@@ -17,8 +18,8 @@ pub fn http_port(settings: &Settings, node: NodeId) -> Option<u16> {
 }
 
 impl LocalCluster {
-    /// Lets the nodes serve HTTP on loopback; call it before they start. Unless the configuration has an address, n1 gets the
-    /// port below its own, n2 the one below that, and so on. A cluster on free ports gets further free ones.
+    /// Lets the nodes serve HTTP on loopback; call it before they start. Unless the configuration has an address, n1
+    /// gets the port below its own, n2 the one below that, and so on. A cluster on free ports gets further free ones.
     ///
     /// # Errors
     /// If the cluster has no TLS and so no users, or a port is taken.
@@ -69,7 +70,7 @@ impl LocalCluster {
         Some(format!("http{}://{address}", if self.settings.has_https() { "s" } else { "" }))
     }
 
-    /// The same for all local nodes that serve it.
+    /// The URLs of all local nodes that serve HTTP.
     pub fn http_urls(&self) -> Vec<String> {
         self.local_nodes().into_iter().filter_map(|node| self.http_url(node)).collect()
     }

@@ -27,8 +27,9 @@ impl LocalCluster {
         nodes.filter(|node| data::is_local(&self.settings, &self.data, *node)).collect()
     }
 
-    /// Starts new nodes that join the running cluster, without any group. Waits until they serve requests, and every running
-    /// node knows them. Nodes that have joined before are only started. See [`LocalCluster::start`] about the thread.
+    /// Starts new nodes that join the running cluster, without any group. Waits until they serve requests, and every
+    /// running node knows them. Nodes that have joined before are only started. See [`LocalCluster::start`] about the
+    /// thread.
     ///
     /// # Errors
     /// If the cluster refuses one, no node is running, or this takes longer than `timeout`.
@@ -46,7 +47,7 @@ impl LocalCluster {
         nodes: &[NodeId],
         timeout: Duration,
     ) -> Result<(), LocalError> {
-        let end = Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         self.reload();
         let running = self.running();
         let seeds: Vec<&str> = running.iter().filter_map(|node| self.settings.node_address(*node)).collect();
@@ -66,12 +67,12 @@ impl LocalCluster {
                 .chain(zone.into_iter().flat_map(|zone| ["--zone", zone]));
             self.start_with(node, &words.map(str::to_owned).collect::<Vec<_>>())?;
             // One at a time, so that each knows those before it.
-            self.wait_ready(node, end.saturating_duration_since(Instant::now())).await?;
+            self.wait_ready(node, deadline.saturating_duration_since(Instant::now())).await?;
             state::write(&data::joined_mark(&self.data, node), "")?;
             self.reload();
         }
         while let Some(late) = self.running().into_iter().find(|other| !self.knows(*other, nodes)) {
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 return Err(LocalError::State(format!("{late} has not heard of the new nodes; see its log")));
             }
             tokio::time::sleep(PAUSE).await;
@@ -108,14 +109,16 @@ impl LocalCluster {
 
     /// The port that follows from a node's id as with `base_port`; else a free one.
     fn new_address(&mut self, node: NodeId) -> Result<String, LocalError> {
-        let counted = self.settings.nodes().first().filter(|_| self.ports.is_empty()).and_then(|first| {
+        let derived = self.settings.nodes().first().filter(|_| self.ports.is_empty()).and_then(|first| {
             let address: SocketAddr = first.address.parse().ok()?;
             Some(SocketAddr::new(address.ip(), address.port().checked_add(node.0)?.checked_sub(first.id.0)?))
         });
         let is_unused =
-            |address: &String| self.settings.nodes().iter().all(|it| it.id == node || it.address != *address);
-        if let Some(address) =
-            counted.filter(|it| TcpListener::bind(it).is_ok()).map(|it| it.to_string()).filter(is_unused)
+            |address: &String| self.settings.nodes().iter().all(|other| other.id == node || other.address != *address);
+        if let Some(address) = derived
+            .filter(|address| TcpListener::bind(address).is_ok())
+            .map(|address| address.to_string())
+            .filter(is_unused)
         {
             return Ok(address);
         }

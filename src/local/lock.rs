@@ -1,4 +1,4 @@
-//! Lets the commands that create, start or end a local cluster take turns.
+//! A lock that serializes the commands that create, start or stop a local cluster.
 //!
 //! Each of them checks the data directory and then acts on what it has found. Two at once could delete each other's new
 //! directories, or leave running nodes that no state file names.
@@ -23,7 +23,8 @@ pub struct DirectoryLock {
 }
 
 impl DirectoryLock {
-    /// Creates the directory if necessary, and waits for its lock. If the new directory stays empty, it is deleted again.
+    /// Creates the directory if necessary, and waits for its lock. If the new directory stays empty, it is deleted
+    /// again.
     ///
     /// # Errors
     /// If the directory cannot be created or opened, or is open to other users.
@@ -61,7 +62,8 @@ impl Drop for DirectoryLock {
 /// Returns `None` if the previous holder has deleted the directory.
 fn lock(data: &Path) -> io::Result<Option<File>> {
     let locked = File::open(data).and_then(|directory| {
-        // Any other error is from a file system that cannot lock directories, such as NFS. One command at a time works there, too.
+        // Any other error is from a file system that cannot lock directories, such as NFS. Continue without the lock
+        // there.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {
             let _ = Stderr.write_all(b"waiting for another command that is starting or stopping this cluster\n");
             directory.lock()?;

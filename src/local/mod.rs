@@ -1,8 +1,8 @@
 //! Runs the nodes of a configuration as processes on this machine.
 //!
 //! There are two modes. **Owned** nodes end with this process, in whatever way it ends (the system kills them).
-//! **Detached** nodes continue, and state files in the data directory record them, so that `node stop`, `node start` and `down`
-//! find them. A process id is trusted only while the process has the arguments of that node.
+//! **Detached** nodes continue, and state files in the data directory record them, so that `node stop`, `node start`
+//! and `down` find them. A process id is trusted only while the process has the arguments of that node.
 
 pub(crate) mod bootstrap;
 pub mod data;
@@ -39,7 +39,7 @@ pub use temporary::temporary_directory;
 pub use variant::Variant;
 
 /// Tells a node that its cluster is local, and how many nodes share its machine's memory.
-/// It is no argument, because the node may be of an older version.
+/// It is an environment variable because an older node would reject an unknown argument.
 pub const NODES_VARIABLE: &str = "DRACHMA_LOCAL_NODES";
 
 /// How long a node may take to shut down before it is killed.
@@ -48,7 +48,7 @@ const STOP_PATIENCE: Duration = Duration::from_secs(10);
 /// How to run the processes of a local cluster.
 #[derive(Clone, Debug)]
 pub struct LocalOptions {
-    /// The executable of the nodes; nothing for that of this process.
+    /// The executable of the nodes. The default is that of this process.
     pub executable: Option<PathBuf>,
     /// Use free ports instead of the configuration's.
     pub free_ports: bool,
@@ -161,6 +161,7 @@ impl LocalCluster {
         Ok(cluster)
     }
 
+    /// Writes the certificates, the effective configuration and the state file, unless they are up to date.
     fn note(&mut self) -> Result<(), LocalError> {
         if self.noted {
             return Ok(());
@@ -181,20 +182,20 @@ impl LocalCluster {
     /// # Errors
     /// If there are none, or from a different configuration.
     pub fn attach(settings: Settings, data: PathBuf) -> Result<LocalCluster, LocalError> {
-        let wrong = |what: &str, advice: &str| {
+        let mismatch = |problem: &str, advice: &str| {
             let origin = settings.origin();
             let data = data.display();
-            let message = format!("{what} (this command uses {origin}, and the data in {data}); {advice}");
+            let message = format!("{problem} (this command uses {origin}, and the data in {data}); {advice}");
             Err(LocalError::State(message))
         };
         let Some(state) = state::load(&data)? else {
-            return wrong(
+            return mismatch(
                 "`drachma up` has not started this cluster",
                 "start it with `drachma up`. A node that was started by hand stops on Ctrl-C or SIGTERM",
             );
         };
         match data::joined_by_intact(&settings, &data)? {
-            settings if !state.is_from(&settings) => wrong(
+            settings if !state.is_from(&settings) => mismatch(
                 "the cluster was started from another configuration",
                 "use that one, or apply this one with `drachma down` and `drachma up`",
             ),
@@ -322,8 +323,8 @@ impl LocalCluster {
         for node in self.settings.nodes() {
             data::wipe(&self.data, node.id)?;
         }
-        let marks = data::named(&self.data, data::JOINED).into_iter().map(|node| data::joined_mark(&self.data, node));
-        for file in marks.chain([self.record().0]).filter(|file| file.exists()) {
+        let markers = data::named(&self.data, data::JOINED).into_iter().map(|node| data::joined_mark(&self.data, node));
+        for file in markers.chain([self.record().0]).filter(|file| file.exists()) {
             std::fs::remove_file(&file)
                 .map_err(|error| LocalError::io(format!("cannot delete {}", file.display()), error))?;
         }
@@ -354,14 +355,14 @@ impl LocalCluster {
         self.start_with(node, address.as_ref().map_or(&[], |words| words))
     }
 
-    fn start_with(&mut self, node: NodeId, more: &[String]) -> Result<(), LocalError> {
+    fn start_with(&mut self, node: NodeId, extra_args: &[String]) -> Result<(), LocalError> {
         if self.is_running(node) {
             return Ok(());
         }
         self.note()?;
-        let said = std::fs::metadata(process::log_file(&self.data, node)).map_or(0, |metadata| metadata.len());
+        let log_start = std::fs::metadata(process::log_file(&self.data, node)).map_or(0, |metadata| metadata.len());
         let http = self.http.get(&node.0).into_iter().flat_map(|address| ["--http".to_owned(), address.clone()]);
-        let more = &more.iter().cloned().chain(http).collect::<Vec<_>>();
+        let extra_args = &extra_args.iter().cloned().chain(http).collect::<Vec<_>>();
         let start = Start {
             executable: &self.executable,
             node,
@@ -369,13 +370,13 @@ impl LocalCluster {
             data: &self.data,
             owned: self.owned,
             nodes: self.settings.nodes().len(),
-            more,
+            more: extra_args,
         };
         let process = Process::start(&start)?;
         if !self.owned {
             state::save_pid(&self.data, node, process.pid())?;
         }
-        self.log_starts.insert(node, said);
+        self.log_starts.insert(node, log_start);
         self.processes.insert(node, process);
         Ok(())
     }
@@ -410,8 +411,8 @@ impl LocalCluster {
             }
             Err(_) => {
                 let seconds = timeout.as_secs_f64();
-                let said = process::last_words(&self.data, node, from);
-                failed(format!("not ready after {seconds:.1} s\n{said}"))
+                let log_tail = process::last_words(&self.data, node, from);
+                failed(format!("not ready after {seconds:.1} s\n{log_tail}"))
             }
         }
     }
@@ -498,10 +499,10 @@ impl LocalCluster {
                 result = result.and(process.signal(Signal::TERM));
             }
         }
-        let end = Instant::now() + STOP_PATIENCE;
+        let deadline = Instant::now() + STOP_PATIENCE;
         for node in nodes {
             if let Some(process) = self.processes.get_mut(node) {
-                if !process.wait(end.saturating_duration_since(Instant::now())) {
+                if !process.wait(deadline.saturating_duration_since(Instant::now())) {
                     result = result.and(process.kill());
                 }
                 self.forget(*node);

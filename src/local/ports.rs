@@ -43,8 +43,8 @@ pub fn take(count: usize, seed: u64) -> io::Result<Ports> {
     Ok(taken)
 }
 
-/// A port for `up --port` whose `needed` ports are all free and in no reserved block. They are not reserved: the nodes take them
-/// at once. `needed` returns `None` if a port does not suit. `seed` determines where the search starts.
+/// A port for `up --port` whose `needed` ports are all free and in no reserved block. They are not reserved: the nodes
+/// take them at once. `needed` returns `None` if a port does not suit. `seed` determines where the search starts.
 pub fn find(seed: u64, needed: impl Fn(u16) -> Option<Vec<u16>>) -> Option<u16> {
     const ATTEMPTS: u64 = 200;
     /// A prime, so that the attempts spread over the range.
@@ -59,7 +59,7 @@ fn bind(port: u16) -> io::Result<TcpListener> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port))
 }
 
-/// The first port of the system's own range.
+/// The first port of the range from which the system assigns ports to outgoing connections.
 fn end() -> u16 {
     const USUAL: u16 = 32_768;
     let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();

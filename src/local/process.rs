@@ -64,7 +64,7 @@ impl Process {
         if start.owned {
             command.arg("--die-with-parent").arg(std::process::id().to_string());
         }
-        // That identity is the caller's.
+        // The node must use its own identity, not the caller's.
         command.env_remove("DRACHMA_IDENTITY");
         command.env(super::NODES_VARIABLE, start.nodes.to_string());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
@@ -159,9 +159,9 @@ impl Process {
 
     /// Waits for its end; false if that takes too long.
     pub(super) fn wait(&mut self, timeout: Duration) -> bool {
-        let end = Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         while self.is_running() {
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 return false;
             }
             std::thread::sleep(Duration::from_millis(1));

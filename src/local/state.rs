@@ -32,8 +32,9 @@ pub(super) struct UpState {
 }
 
 impl UpState {
-    /// Whether `up` was run with these settings. Another version has other keys and defaults, so its hash says nothing. Then the
-    /// addresses must be the same; the data directories check the cluster's identity, and nodes start from the copy that `up` has made.
+    /// Whether `up` was run with these settings. Another version has other keys and defaults, so its hash says nothing.
+    /// Then the addresses must be the same; the data directories check the cluster's identity, and nodes start from the
+    /// copy that `up` has made.
     pub(super) fn is_from(&self, settings: &Settings) -> bool {
         if self.version == VERSION {
             return self.config == fingerprint(settings);

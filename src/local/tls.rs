@@ -16,9 +16,9 @@ pub fn directory(settings: &Settings, data: &Path) -> Directory {
     Directory::new(settings.tls_dir(data), Domain::new(settings.tls_domain()))
 }
 
-/// The identity of a command: the `named` file, else the file `usual` if it exists and the configuration has TLS.
-pub fn identity(settings: &Settings, named: Option<&Path>, usual: PathBuf) -> Identity {
-    let found = (settings.tls_mode() != TlsMode::Off && usual.exists()).then_some(usual);
+/// The identity of a command: the `named` file, else `fallback` if that exists and the configuration has TLS.
+pub fn identity(settings: &Settings, named: Option<&Path>, fallback: PathBuf) -> Identity {
+    let found = (settings.tls_mode() != TlsMode::Off && fallback.exists()).then_some(fallback);
     named.map(Path::to_owned).or(found).map_or(Identity::None, Identity::File)
 }
 
@@ -84,7 +84,7 @@ impl LocalCluster {
         let newest = stored.iter().filter_map(|node| node.list.as_ref()).max_by_key(|list| list.version.rank());
         let Some(newest) = newest.filter(|_| file.exists()) else { return Ok(()) };
         let denials = stored.iter().flat_map(|node| &node.denials).filter_map(|denial| denial.parse().ok());
-        // A missing directory may have had a later list, which the file may have, too.
+        // If a node's list is missing, it may have been the newest one. The file may be as new, so prefer it.
         let mut users = if stored.iter().filter(|node| node.list.is_some()).count() < self.settings.nodes().len() {
             directory.read_file(&file)?
         } else {

@@ -1,4 +1,5 @@
-//! The options of `up` that change the configuration. The data directory keeps them, so that later commands find the cluster.
+//! The options of `up` that change the configuration. The data directory keeps them, so that later commands find the
+//! cluster.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -41,10 +41,10 @@ impl LocalCluster {
 
     /// Waits until each of the groups has a leader that serves requests; false after `timeout`.
     pub async fn wait_leaders(&mut self, groups: &[GroupId], timeout: Duration) -> bool {
-        let end = Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         for group in groups {
             while self.leader_of(*group).await.is_none() {
-                if Instant::now() >= end {
+                if Instant::now() >= deadline {
                     return false;
                 }
                 tokio::time::sleep(PAUSE).await;
@@ -53,33 +53,33 @@ impl LocalCluster {
         true
     }
 
-    /// Waits briefly until those running voters of the placement group that are `only`, or all, have caught up with its leader.
+    /// Waits briefly until the placement group's running voters, or `only` one of them, have caught up with its leader.
     /// Returns false as [`LocalCluster::wait_caught_up`] does.
     pub async fn wait_placement(&mut self, only: Option<NodeId>, timeout: Duration) -> bool {
-        let end = Instant::now() + timeout.min(PLACEMENT);
+        let deadline = Instant::now() + timeout.min(PLACEMENT);
         let Some(fact) = self.settings().cluster_map().placement_group().cloned() else { return false };
-        let mut all = self.has_majority(fact.group);
+        let mut all_caught_up = self.has_majority(fact.group);
         for node in fact.voters.into_iter().filter(|node| only.is_none_or(|only| only == *node)) {
-            all &= !self.is_running(node) || self.group_caught_up(node, fact.group, end).await;
+            all_caught_up &= !self.is_running(node) || self.group_caught_up(node, fact.group, deadline).await;
         }
-        all
+        all_caught_up
     }
 
-    /// Waits until every data replica of the node has applied what its group's leader knew to be chosen at the time of the
-    /// call. Returns false after `timeout`, or as soon as it is clear that this is impossible: fewer than a majority of
-    /// a group are running, or the node's directory is not the one that was admitted. Even then the other replicas are
-    /// waited for.
+    /// Waits until every data replica of the node has applied what its group's leader knew to be chosen at the time of
+    /// the call. Returns false after `timeout`, or as soon as it is clear that this is impossible: fewer than a
+    /// majority of a group are running, or the node's directory is not the one that was admitted. Even then the other
+    /// replicas are waited for.
     pub async fn wait_caught_up(&mut self, node: NodeId, timeout: Duration) -> bool {
-        let end = Instant::now() + timeout;
-        let mut all = true;
+        let deadline = Instant::now() + timeout;
+        let mut all_caught_up = true;
         self.reload();
         for group in self.settings().groups_of(node) {
-            all &= self.group_caught_up(node, group, end).await;
+            all_caught_up &= self.group_caught_up(node, group, deadline).await;
         }
-        all
+        all_caught_up
     }
 
-    async fn group_caught_up(&mut self, node: NodeId, group: GroupId, end: Instant) -> bool {
+    async fn group_caught_up(&mut self, node: NodeId, group: GroupId, deadline: Instant) -> bool {
         let mut target = None;
         loop {
             if !self.has_majority(group) || !self.is_running(node) {
@@ -93,7 +93,7 @@ impl LocalCluster {
                 (_, Some(status)) if status.foreign => return false,
                 (Some(target), Some(status)) if status.witness && status.length >= target => return true,
                 (Some(target), Some(status)) if status.applied >= target => return true,
-                _ if Instant::now() >= end => return false,
+                _ if Instant::now() >= deadline => return false,
                 _ => tokio::time::sleep(PAUSE).await,
             }
         }
@@ -132,8 +132,9 @@ impl LocalCluster {
 
     async fn client(&mut self) -> Option<Client> {
         // Its map may be from just before a node started at another address.
-        let is_stale =
-            |it: &NodeAddress| self.is_ready(it.node) && self.settings().node_address(it.node) != Some(&it.address);
+        let is_stale = |known: &NodeAddress| {
+            self.is_ready(known.node) && self.settings().node_address(known.node) != Some(&known.address)
+        };
         if self.client.as_ref().is_none_or(|client| client.map().nodes.iter().any(is_stale)) {
             let running = self.running();
             let endpoints: Vec<String> =

@@ -21,8 +21,8 @@ const EXAMPLE: &str = "  drachma up --single --detach                           
 
 /// An extension of [`clap::Command`], so that `#[command(...)]` can call it.
 pub(super) trait GroupedHelp {
-    /// Lists the visible subcommands by group: their names for `-h`, with descriptions for `--help`. Those in no group, a shell's
-    /// own words, come last. Outside a shell, an example comes first.
+    /// Lists the visible subcommands by group: their names for `-h`, with descriptions for `--help`. Those in no group,
+    /// a shell's own words, come last. Outside a shell, an example comes first.
     fn grouped_help(self) -> Self;
 }
 
@@ -31,11 +31,12 @@ impl GroupedHelp for clap::Command {
         let header = *self.get_styles().get_header();
         let literal = *self.get_styles().get_literal();
         let names = self.get_subcommands().map(clap::Command::get_name);
-        let own: Vec<&str> = names.filter(|name| GROUPS.iter().all(|(_, names)| !names.contains(name))).collect();
+        let builtins: Vec<&str> = names.filter(|name| GROUPS.iter().all(|(_, names)| !names.contains(name))).collect();
         let mut short = Vec::new();
         let mut long = Vec::new();
-        for (title, names) in GROUPS.into_iter().chain([("Shell", &own[..])]) {
-            let visible = names.iter().filter_map(|name| self.find_subcommand(name)).filter(|it| !it.is_hide_set());
+        for (title, names) in GROUPS.into_iter().chain([("Shell", &builtins[..])]) {
+            let visible =
+                names.iter().filter_map(|name| self.find_subcommand(name)).filter(|command| !command.is_hide_set());
             let (names, lines): (Vec<&str>, Vec<String>) = visible
                 .map(|command| {
                     let name = command.get_name();
@@ -115,7 +116,7 @@ mod tests {
         for command in visible(&Cli::command()) {
             let line = format!("  {:11} {}", command.get_name(), command.get_about().unwrap());
             assert!(line.len() <= 82, "shorten this, and move the details to `after_help`: {line}");
-            assert_eq!(long.lines().filter(|it| *it == line).count(), 1, "{line}\n{long}");
+            assert_eq!(long.lines().filter(|printed| *printed == line).count(), 1, "{line}\n{long}");
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::cli::globals::Globals;
 /// The meaning of a shell line.
 #[derive(Debug)]
 pub(crate) enum Parsed {
-    /// A word that only this shell has.
+    /// A built-in command of the shell.
     Own(String),
     /// A command, with the global options for this line.
     Command(Box<(Globals, Command)>),
@@ -26,26 +26,26 @@ const FIRST_COMMANDS: &str = "Start with these, which need no arguments: db, sta
 const BENCH_HELP: &str = "Without arguments, it briefly measures reads, and on a temporary cluster also transfers. With \
                           arguments, it runs the load generator; `bench --help` lists them.";
 
-/// The grammar for the lines of a shell that also has its `own` words.
-pub(crate) fn grammar(own: &[clap::Command]) -> clap::Command {
+/// The grammar for the lines of a shell with these built-in commands.
+pub(crate) fn grammar(builtins: &[clap::Command]) -> clap::Command {
     let mut grammar = Cli::command()
         .mut_subcommand("shell", |shell| shell.hide(true))
         .mut_subcommand("bench", |bench| bench.after_help(BENCH_HELP))
         .after_help(FIRST_COMMANDS)
         .no_binary_name(true)
         .override_usage("COMMAND [ARGUMENT]... [OPTION]...")
-        .subcommands(own)
+        .subcommands(builtins)
         .grouped_help();
     // Adds the global options to every command, for completion.
     grammar.build();
     grammar
 }
 
-/// Reads a line. Global options that it does not set keep their usual values.
+/// Parses a line. Global options that it does not set are taken from `defaults`.
 ///
 /// # Errors
 /// The text to print, which may also be help.
-pub(crate) fn parse_line(grammar: &clap::Command, words: &[String], usual: &Globals) -> Result<Parsed, clap::Error> {
+pub(crate) fn parse_line(grammar: &clap::Command, words: &[String], defaults: &Globals) -> Result<Parsed, clap::Error> {
     let matches = grammar.clone().try_get_matches_from(words)?;
     let name = matches.subcommand_name().ok_or_else(|| clap::Error::new(ErrorKind::MissingSubcommand))?;
     if !Command::has_subcommand(name) {
@@ -53,7 +53,7 @@ pub(crate) fn parse_line(grammar: &clap::Command, words: &[String], usual: &Glob
     }
     let Cli { globals: line, command } = Cli::from_arg_matches(&matches)?;
     let is_given = |option: &str| matches.value_source(option) == Some(ValueSource::CommandLine);
-    let mut globals = usual.clone();
+    let mut globals = defaults.clone();
     if is_given("config") {
         globals.config = line.config;
     }

@@ -132,7 +132,7 @@ pub(crate) enum Command {
     },
 }
 
-/// The arguments of a command that another program beside this one carries out.
+/// The arguments of a command that a separate executable runs.
 #[derive(Args, Debug)]
 #[command(disable_help_flag = true, after_help = "Run it with --help to list its arguments.")]
 pub(crate) struct Elsewhere {
@@ -158,7 +158,8 @@ enum SimCommand {
     Verify(Elsewhere),
 }
 
-/// What a command does. `run` and `shell` execute further commands, so they are built on this module.
+/// What a command does. `run` and `shell` execute further commands and so depend on this module, which therefore only
+/// returns their arguments.
 pub(crate) enum Task {
     Action(Action),
     Run(RunArgs),

@@ -1,4 +1,4 @@
-//! Answers a command that has moved with its new name.
+//! Recognizes the former names of commands and options, and reports their replacements.
 
 use clap::Args;
 
@@ -70,7 +70,7 @@ const OPTIONS_OF_PAY: [&str; 10] =
 /// Checks the words of a command line, without the program's name.
 ///
 /// # Errors
-/// Exit status 2 if they name a command that has moved, or ask for its help.
+/// Exit status 2 if they name a renamed command, or ask for its help.
 pub fn check(words: &[impl AsRef<str>]) -> Result<(), Failure> {
     let typed = command_words(words);
     let is_typed = |former: &str| {
@@ -80,7 +80,9 @@ pub fn check(words: &[impl AsRef<str>]) -> Result<(), Failure> {
         })
     };
     match MOVED.iter().find(|(former, _)| is_typed(former)) {
-        Some((former, present)) => Err(Failure::usage(format!("`{former}` is now `{}`", present.join("` or `")))),
+        Some((former, replacements)) => {
+            Err(Failure::usage(format!("`{former}` is now `{}`", replacements.join("` or `"))))
+        }
         None if typed.first() == Some(&"transfer") => check_transfer(words),
         None if typed.first() == Some(&"node") => check_node(words),
         None => Ok(()),

@@ -40,7 +40,7 @@ pub(crate) struct RunArgs {
     /// Continue a run that has no manifest of its rows, and confirm that none of them has changed
     #[arg(long, requires = "run_id")]
     pub(crate) adopt: bool,
-    /// The options of `txn run`, which are only read to point there
+    /// The options of `txn run`. They are accepted only to refer the user to that command
     #[arg(long = "ledger", alias = "column", hide = true)]
     pub(crate) import_options: Vec<String>,
     /// Transfer type of transfers whose file has no code column
@@ -74,7 +74,7 @@ pub(crate) struct ShellArgs {
     /// Continue a script after errors; the first error sets the exit status
     #[arg(long)]
     pub(crate) keep_going: bool,
-    /// How consistent the commands are that do not say so themselves
+    /// The default consistency level and session of the shell's commands
     #[command(flatten)]
     pub(crate) at: LevelArgs,
 }

@@ -1,4 +1,4 @@
-//! Sends one row, and puts its response into the vocabulary of reports.
+//! Sends the request of one row, and converts its response for the report.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +19,11 @@ pub(super) struct Answered {
     pub(super) latency: Duration,
 }
 
+/// The client's response. Rows go through a session only if the scenario names consistency levels.
 pub(super) enum Reply {
     Write(Answer),
     Read(ReadAnswer),
-    /// With a level, and whether it was met.
+    /// The answer, and whether the consistency level was met.
     LeveledWrite(Answer, bool),
     LeveledRead(Result<ReadAtLevel, ReadError>),
     /// The level does not allow the row.
@@ -46,8 +47,8 @@ pub(super) struct Asked {
 impl Asked {
     /// Sends the row. Without a deadline, retries until there is a response that satisfies the level.
     pub(super) async fn ask(self, client: Client, session: Option<Session>) -> Answered {
-        let sent = Instant::now();
-        let mut before = 0;
+        let sent_at = Instant::now();
+        let mut earlier_attempts = 0;
         loop {
             let mut reply = match &session {
                 Some(session) => self.leveled(session).await,
@@ -63,11 +64,11 @@ impl Asked {
                 Reply::Refused(_) => (None, true),
             };
             if let Some(attempts) = attempts {
-                *attempts = attempts.saturating_add(before);
-                before = *attempts;
+                *attempts = attempts.saturating_add(earlier_attempts);
+                earlier_attempts = *attempts;
             }
             if is_final || self.deadline.is_some() {
-                return Answered { index: self.index, reply, latency: sent.elapsed() };
+                return Answered { index: self.index, reply, latency: sent_at.elapsed() };
             }
             tokio::time::sleep(AGAIN).await;
         }
@@ -93,7 +94,7 @@ impl Asked {
     }
 }
 
-/// A response in the vocabulary of reports.
+/// A response as the report shows it.
 #[derive(Default)]
 pub(super) struct Outcome {
     pub(super) name: &'static str,

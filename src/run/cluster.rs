@@ -18,7 +18,7 @@ use crate::local::{LocalCluster, LocalOptions, data, temporary_directory};
 /// The longest time for a node to start or to catch up, and for a group to elect a leader.
 const START: Duration = Duration::from_secs(120);
 
-/// The nodes, and the connection data.
+/// The cluster that a scenario runs on: how to reach it, and its processes if this run can control them.
 pub(super) struct Cluster {
     // Declared before the directory, so that the nodes end before their files are deleted.
     local: Option<LocalCluster>,
@@ -59,8 +59,8 @@ impl Cluster {
     fn running_one(plan: &Plan) -> Result<Cluster, Failure> {
         let settings = plan.settings.clone();
         let data = plan.data().unwrap_or_else(|| settings.data_dir().to_owned());
-        let foreign = !plan.globals.endpoints.is_empty();
-        let local = if foreign {
+        let has_endpoints = !plan.globals.endpoints.is_empty();
+        let local = if has_endpoints {
             Err("nodes given with --endpoints cannot be stopped or started from here".to_owned())
         } else if data.is_dir() {
             LocalCluster::attach(settings.clone(), data).map_err(|error| error.to_string())
@@ -68,13 +68,13 @@ impl Cluster {
             Err(format!("`drachma up` has not started a cluster in {}", data.display()))
         };
         let local = match local {
-            Err(why) if plan.scenario.needs_control() => {
-                return Err(Failure::usage(format!("the file stops or starts nodes: {why}; --embedded needs none")));
+            Err(reason) if plan.scenario.needs_control() => {
+                return Err(Failure::usage(format!("the file stops or starts nodes: {reason}; --embedded needs none")));
             }
             local => local.ok().map(|local| local.with_identity(plan.globals.identity.clone())),
         };
         let endpoints = match &local {
-            _ if foreign => plan.globals.endpoints.clone(),
+            _ if has_endpoints => plan.globals.endpoints.clone(),
             Some(local) => local.endpoints(),
             None => settings.endpoints(),
         };
@@ -143,9 +143,9 @@ impl Cluster {
     /// Starts every node. Formats the directories first if all of them are empty.
     pub(super) async fn start(&mut self) -> Result<(), Failure> {
         let Some(local) = &mut self.local else { return Ok(()) };
-        let mut found = data::inspect(&self.settings, local.data())?;
-        found.empty.retain(|node| data::is_local(&self.settings, local.data(), *node));
-        match (found.empty.as_slice(), found.filled.is_empty()) {
+        let mut inventory = data::inspect(&self.settings, local.data())?;
+        inventory.empty.retain(|node| data::is_local(&self.settings, local.data(), *node));
+        match (inventory.empty.as_slice(), inventory.filled.is_empty()) {
             (_, true) => local.initialize()?,
             ([], false) => local.join()?,
             ([node, ..], false) => {
@@ -159,7 +159,7 @@ impl Cluster {
         self.start_all().await
     }
 
-    /// Stops every node, and restarts all of them with only the data set.
+    /// Kills every node, deletes its data, and starts a new cluster with only the initial accounts.
     pub(super) async fn renew(&mut self) -> Result<(), Failure> {
         if let Some(local) = &mut self.local {
             for node in local.running() {
@@ -222,13 +222,13 @@ impl Cluster {
     /// Kills the leader of the first group, if it has one or may elect one soon.
     pub(super) async fn fail_leader(&mut self) -> Result<Option<NodeId>, Failure> {
         let (Some(local), Some(first)) = (&mut self.local, self.settings.groups().first()) else { return Ok(None) };
-        let end = Instant::now() + START;
+        let deadline = Instant::now() + START;
         loop {
             if let Some(leader) = local.leader_of(first.id).await {
                 local.kill(leader)?;
                 return Ok(Some(leader));
             }
-            if !local.has_majority(first.id) || Instant::now() >= end {
+            if !local.has_majority(first.id) || Instant::now() >= deadline {
                 return Ok(None);
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -259,7 +259,7 @@ impl Cluster {
         self.local.as_mut().is_none_or(|local| local.is_running(node))
     }
 
-    /// Ends a cluster of the run's own: gracefully if its data is kept.
+    /// Stops an embedded cluster: gracefully if its data is kept, and otherwise by dropping it.
     pub(super) fn end(mut self, embedded: bool) {
         if let Some(local) = self.local.as_mut().filter(|_| embedded && self.keep)
             && let Err(error) = local.stop_all()
@@ -271,9 +271,9 @@ impl Cluster {
 
 /// The groups that have a majority among these nodes.
 fn able_groups(settings: &Settings, live: &[NodeId]) -> Vec<GroupId> {
-    let able =
+    let has_majority =
         |nodes: &[NodeId]| Quorum::new(nodes.len()).is_quorum(nodes.iter().filter(|node| live.contains(node)).count());
-    settings.groups().iter().filter(|group| able(&group.nodes)).map(|group| group.id).collect()
+    settings.groups().iter().filter(|group| has_majority(&group.nodes)).map(|group| group.id).collect()
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// If it cannot be started.
 pub(super) async fn run(mut plan: Plan) -> exit::Outcome {
     let cluster = Cluster::open(&plan)?;
-    let link = if plan.embedded {
+    let connection = if plan.embedded {
         None
     } else {
         let client = cluster.connect().await?;
@@ -44,7 +44,7 @@ pub(super) async fn run(mut plan: Plan) -> exit::Outcome {
         choose_id_and_register(&client, &mut plan).await?;
         Some(Link::new(client, &plan))
     };
-    let mut engine = Engine::new(&plan, cluster, link);
+    let mut engine = Engine::new(&plan, cluster, connection);
     let shell_has_ctrl_c = Cell::new(false);
     let ended = tokio::select! {
         biased;
@@ -72,7 +72,7 @@ async fn interruption(shell_has_ctrl_c: &Cell<bool>) {
     }
 }
 
-/// A connection.
+/// The client through which rows are sent.
 pub(super) struct Link {
     pub(super) client: Client,
     // Only if rows have levels: all rows belong to one session.
@@ -114,12 +114,12 @@ pub(super) struct Engine<'a> {
 
 impl<'a> Engine<'a> {
     /// Starts the report. An embedded cluster has no connection yet.
-    fn new(plan: &'a Plan, cluster: Cluster, link: Option<Link>) -> Engine<'a> {
+    fn new(plan: &'a Plan, cluster: Cluster, connection: Option<Link>) -> Engine<'a> {
         let report = Report::new(plan);
         Engine {
             plan,
             cluster,
-            link,
+            link: connection,
             report,
             stats: Stats::new(),
             began: Instant::now(),
@@ -145,6 +145,7 @@ impl<'a> Engine<'a> {
         if self.cluster.has_outage() { self.plan.outage_deadline } else { self.plan.deadline }
     }
 
+    /// Runs the sets in order. The audit follows the last one, or each one with `--isolate-sets`.
     async fn carry_out(&mut self, shell_has_ctrl_c: &Cell<bool>) -> Result<(), Failure> {
         let plan = self.plan;
         if plan.embedded && !plan.isolate {
@@ -161,10 +162,12 @@ impl<'a> Engine<'a> {
             if let Some(live) = self.live_nodes(set) {
                 self.cluster.arrange(&live).await?;
             }
+
             // A request need not find out where its credit account is, but the report names the groups.
             let accounts = set.rows.clone().flat_map(|index| plan.scenario.row(index).action.accounts());
             self.link().client.locate(accounts, Some(LOCATE_TIMEOUT)).await;
             self.rows(set.rows.clone()).await?;
+
             let next = sets.get(position + 1);
             if plan.step {
                 let shell =
@@ -174,6 +177,7 @@ impl<'a> Engine<'a> {
                 // The user may have moved something.
                 self.link().client.refresh_map(LOCATE_TIMEOUT).await;
             }
+
             if plan.isolate {
                 self.settle(set, set.rows.clone()).await?;
             } else if next.is_none() || self.skipped_sets {
@@ -224,15 +228,15 @@ impl<'a> Engine<'a> {
 
     /// Sends rows until the next barrier, waits for all of them, and returns where it stopped.
     async fn stretch(&mut self, range: Range<usize>) -> Result<usize, Failure> {
-        let mut flight = JoinSet::new();
+        let mut tasks = JoinSet::new();
         let mut next = range.start;
         let mut barrier = range.end;
-        let usual_deadline = self.deadline();
+        let default_deadline = self.deadline();
         let level_all_deadline =
-            if self.cluster.down().is_empty() { usual_deadline } else { self.plan.outage_deadline };
+            if self.cluster.down().is_empty() { default_deadline } else { self.plan.outage_deadline };
         self.stats.start(self.began.elapsed());
         loop {
-            while flight.len() < self.plan.clients && next < barrier {
+            while tasks.len() < self.plan.clients && next < barrier {
                 let row = self.plan.scenario.row(next);
                 let Some(work) = self.plan.identities.work(&row) else {
                     barrier = next;
@@ -240,22 +244,22 @@ impl<'a> Engine<'a> {
                 };
                 self.in_flight.insert(next);
                 let Link { client, session } = self.link();
-                let deadline = if row.level == Level::All { level_all_deadline } else { usual_deadline };
-                let asked = Asked { index: row.index, level: row.level, work, deadline };
-                flight.spawn(asked.ask(client.clone(), session.clone()));
+                let deadline = if row.level == Level::All { level_all_deadline } else { default_deadline };
+                let request = Asked { index: row.index, level: row.level, work, deadline };
+                tasks.spawn(request.ask(client.clone(), session.clone()));
                 next += 1;
             }
-            let answered = match flight.try_join_next() {
-                Some(answered) => answered,
+            let completed = match tasks.try_join_next() {
+                Some(completed) => completed,
                 None => {
                     self.report.flush();
-                    match flight.join_next().await {
-                        Some(answered) => answered,
+                    match tasks.join_next().await {
+                        Some(completed) => completed,
                         None => break,
                     }
                 }
             };
-            self.answered(answered.map_err(|error| Failure::failed(format!("a row failed: {error}")))?);
+            self.answered(completed.map_err(|error| Failure::failed(format!("a row failed: {error}")))?);
         }
         self.stats.stop();
         Ok(next)
@@ -267,7 +271,7 @@ impl<'a> Engine<'a> {
         let outcome = Outcome::from(&reply);
         self.in_flight.remove(&index);
         self.stats.answered(self.began.elapsed(), outcome.name, reply.is_write(), latency);
-        // A write without an outcome is counted as that.
+        // A write without a final outcome is counted as open, and not also as having missed its level.
         let is_open = matches!(&reply, Reply::LeveledWrite(answer, _) if !answer.status.is_final());
         if outcome.level_met == Some(false) && !is_open {
             self.stats.level_missed();
@@ -333,7 +337,7 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// Prints the summary, compares the rows with the expectation, and stops the nodes. `ended` is nothing if the run
+    /// Prints the summary, compares the rows with the expectation, and stops the nodes. `ended` is `None` if the run
     /// was interrupted.
     fn finish(mut self, ended: Option<Result<(), Failure>>) -> exit::Outcome {
         let interrupted = ended.is_none() || self.skipped_sets;
@@ -343,26 +347,31 @@ impl<'a> Engine<'a> {
             let line = self.asked(&row, "unknown");
             self.print(&row, line);
         }
-        let whole = matches!(ended, Some(Ok(())));
+
+        let is_complete = matches!(ended, Some(Ok(())));
         let mut audit = self.audit.take().unwrap_or_default();
-        if !whole {
-            let why = if interrupted { "the run was interrupted" } else { "the run could not be finished" };
-            audit.incomplete(format!("{why} before its last audit"));
+        if !is_complete {
+            let reason = if interrupted { "the run was interrupted" } else { "the run could not be finished" };
+            audit.incomplete(format!("{reason} before its last audit"));
         } else if self.plan.scenario.sets().is_empty() {
             audit.incomplete("the input has no rows, so nothing was run or audited".to_owned());
         }
+
         let summary = self.stats.summary(&self.plan.identities.run_id, interrupted, self.is_audited.then_some(&audit));
         let written = self.report.summary(&summary);
         let written = written.map_err(|error| Failure::failed(format!("cannot write the results: {error}")));
         let flushed = self.plan.recorder.as_ref().map_or(Ok(()), drachma_client::Recorder::flush);
         let written =
             written.and(flushed.map_err(|error| Failure::failed(format!("cannot write the history: {error}"))));
-        let differences = if whole && !self.skipped_sets { self.compare() } else { 0 };
+
+        let differences = if is_complete && !self.skipped_sets { self.compare() } else { 0 };
         self.cluster.end(self.plan.embedded);
         let failed = match ended {
             None => return Ok(Exit::Interrupted),
             Some(ended) => ended.and(written).map_err(|failure| failure.report(self.plan.format)).err(),
         };
+        // A failed check outranks any other failure. Rejected payments count only in a real run, because in a test they
+        // are part of the scenario.
         Ok(match failed {
             _ if audit.verdict == Verdict::Violated || differences > 0 => Exit::Failed,
             Some(exit) => exit,

@@ -27,10 +27,10 @@ pub(super) const ONLY_SCENARIOS: &str = "`drachma run` takes scenarios, with num
     import payments with names, use `drachma txn run FILE --ledger EUR --run-id ID`";
 /// The default deadline of a row.
 const DEADLINE: Duration = Duration::from_secs(2);
-/// The same for embedded nodes, which may be unoptimised and share a busy machine. If enough of them are running, the
-/// response will come, and a timeout would only make the result depend on the machine.
+/// The deadline for embedded nodes, which may be unoptimised and share a busy machine. If enough of them are running,
+/// the response will come, and a timeout would only make the result depend on the machine.
 const EMBEDDED_DEADLINE: Duration = Duration::from_secs(60);
-/// The same if too few of them are running, so that the response may never come.
+/// The deadline if too few embedded nodes are running, so that the response may never come.
 const OUTAGE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// A run that is ready to start.
@@ -45,8 +45,8 @@ pub(super) struct Plan {
     /// Replaces `deadline` while too few nodes are running.
     pub(super) outage_deadline: Option<Duration>,
     pub(super) identities: Identities,
-    // Rows may have been executed before. If not, a response marked as replayed is due to an earlier attempt of the
-    // same row.
+    /// Whether the user gave the run id, so that rows may have been executed before. Otherwise a replayed response is
+    /// only due to a retry within this run.
     pub(super) repeats: bool,
     pub(super) adopt: bool,
     pub(super) expectation: Option<Expectation>,
@@ -57,8 +57,9 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Whether the run rehearses failures, on a cluster of its own or with a file that stops nodes. Only then does it start
-    /// nodes and cancel open rows at its end: real payments must stay repeatable, and nodes may be down for a reason.
+    /// Whether the run rehearses failures, on a cluster of its own or with a file that stops nodes. Only then does it
+    /// start nodes and cancel open rows at its end: real payments must stay repeatable, and nodes may be down for a
+    /// reason.
     pub(super) fn is_rehearsal(&self) -> bool {
         self.embedded || self.scenario.needs_control()
     }
@@ -92,7 +93,7 @@ impl Plan {
             ));
         }
         let record = |path: &PathBuf| {
-            let file = |path: &PathBuf| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+            let file = |path: &PathBuf| path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
             if file(path).is_some() && args.files.iter().chain(&args.expect).any(|input| file(input) == file(path)) {
                 return Err(Failure::usage(format!("--history would overwrite the input {}", path.display())));
             }
@@ -176,7 +177,7 @@ fn read(args: &RunArgs, globals: &Globals) -> Result<Scenario, Failure> {
         if !may_have_copies {
             continue;
         }
-        // The manifest would take the rows of a file's copy for further payments.
+        // If one file is a copy of another, the manifest would count its rows as further payments.
         for index in start..scenario.len() {
             let Action::Transfer(transfer) = scenario.row(index).action else { continue };
             let first = *first_rows.entry(content::of_transfer(&transfer)).or_insert(index);

@@ -22,7 +22,8 @@ use crate::cli::output::{self, Format};
 
 /// Files with at least this many rows have a progress bar, and their table only shows rows that failed.
 const LONG: usize = 1000;
-/// The table shows rates and latencies from this many rows on. With fewer, they mostly measure connecting and failing over.
+/// The table shows rates and latencies from this many rows on. With fewer, they mostly measure connecting and failing
+/// over.
 const TIMED: u64 = 100;
 
 /// The line of an executed row. Fields without a value are omitted.
@@ -68,7 +69,7 @@ pub(super) struct Amount(#[serde(serialize_with = "output::wide")] pub(super) bo
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(untagged)]
 pub(super) enum Held {
-    /// So much.
+    /// The balance that the replica has reported.
     Amount(Amount),
     /// Its node is stopped.
     #[serde(serialize_with = "down")]
@@ -403,7 +404,7 @@ mod tests {
     #[test]
     fn the_table_names_replicas_only_if_they_differ() {
         let shown = |amounts: [Option<u128>; 3]| {
-            let held = amounts.map(|amount| amount.map_or(Held::Down, |it| Held::Amount(balance(false, it))));
+            let held = amounts.map(|amount| amount.map_or(Held::Down, |units| Held::Amount(balance(false, units))));
             let (balance, replicas) = agreement(&["n1", "n2", "n3"].map(str::to_owned).into_iter().zip(held).collect());
             format!("{balance}: {replicas}")
         };

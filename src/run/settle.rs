@@ -1,5 +1,5 @@
-//! The end of a set or run: prints balances, and runs the audit. A rehearsal first restarts all nodes, and gets the final
-//! outcomes of open transfers.
+//! The end of a set or run: prints balances, and runs the audit. A rehearsal first restarts all nodes, and gets the
+//! final outcomes of open transfers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -32,16 +32,19 @@ const CANCELS: usize = 64;
 impl Engine<'_> {
     /// Ends `set`; `rows` are those since the last call.
     pub(super) async fn settle(&mut self, set: &Set, rows: Range<usize>) -> Result<(), Failure> {
+        // Only an operator may read single replicas, so other users get no audit.
         if self.link().client.grant(ANSWER).await.is_ok_and(|grant| !grant.has(UserRole::Operator)) {
             self.is_audited = false;
             let open = self.conclude().await?.into_iter().next();
             return open.map_or(Ok(()), |row| Err(Failure::unavailable(format!("row {row} has no final outcome"))));
         }
+
         self.balances(set.number, rows).await;
         if self.plan.is_rehearsal() {
             self.cluster.restore().await?;
         }
         let unsettled = self.conclude().await?;
+
         let settings = self.cluster.settings();
         let opening = Opening { accounts: settings.accounts(), balance: settings.initial_balance() };
         let answered = self.committed.len() as u64;
@@ -126,16 +129,16 @@ impl Engine<'_> {
             return Ok(open.collect());
         }
         let mut settled = BTreeMap::new();
-        let mut flight = JoinSet::new();
+        let mut tasks = JoinSet::new();
         loop {
-            while flight.len() < CANCELS
+            while tasks.len() < CANCELS
                 && let Some(index) = open.next()
             {
                 let client = self.link().client.clone();
                 let txn = TxnId::from(&self.plan.transfer(index).expect("only transfers can be open"));
-                flight.spawn(async move { (index, client.settle(txn, Some(CANCEL)).await.status) });
+                tasks.spawn(async move { (index, client.settle(txn, Some(CANCEL)).await.status) });
             }
-            match flight.join_next().await {
+            match tasks.join_next().await {
                 Some(Ok((index, status))) => drop(settled.insert(index, status)),
                 Some(Err(error)) => {
                     return Err(Failure::failed(format!("cannot get the final outcome of a row: {error}")));

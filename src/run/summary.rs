@@ -83,7 +83,7 @@ impl Stats {
         self.clock.stop();
     }
 
-    /// A row without an outcome was executed.
+    /// Counts a row that stops or starts a node, which has no outcome.
     pub(super) fn control(&mut self) {
         self.rows += 1;
     }
@@ -140,6 +140,7 @@ impl Stats {
     }
 }
 
+/// Rounds to a multiple of `1 / parts`.
 fn rounded(value: f64, parts: f64) -> f64 {
     (value * parts).round() / parts
 }

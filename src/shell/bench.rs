@@ -19,7 +19,7 @@ use crate::cli::version::is_debug_build;
 
 const HEADERS: [&str; 6] = ["kind", "count", "failed", "per_s", "p50_us", "p99_us"];
 const CLIENTS_PER_GROUP: usize = 4;
-/// Few, because every transfer stays in the output of `log`. Even, so that all money returns.
+/// Small, because every transfer stays in the output of `log`, and even, so that the balances end where they began.
 const REQUESTS_PER_CLIENT: usize = 10;
 /// About this many ids are tried to find two accounts in each group.
 const CANDIDATES: u64 = 10_000;
@@ -101,7 +101,7 @@ async fn pairs(context: &Context, scenario: Option<&Scenario>) -> Vec<Pair> {
     for group in context.topology().groups.iter().map(|group| group.id) {
         match unused.get(&group).and_then(|accounts| accounts.last_chunk::<2>()) {
             None => output::remark(format!("{group} is left out: no two unused accounts were found in it")),
-            // Unlike a question for the leader, a read waits for an election. It also opens the connection.
+            // Unlike a query for the leader, a read waits for an election. It also opens the connection.
             Some(pair) => match context.client.read(pair[0], Some(context.timeout)).await.account {
                 Ok(_) => pairs.push(*pair),
                 Err(status) => output::remark(format!("{group} is left out: a read ended as {}", status.name())),
@@ -112,7 +112,7 @@ async fn pairs(context: &Context, scenario: Option<&Scenario>) -> Vec<Pair> {
 }
 
 struct Measurement {
-    /// Those of the successful requests, sorted.
+    /// The latencies of the successful requests, sorted.
     latencies: Vec<Duration>,
     failed: usize,
     elapsed: Duration,

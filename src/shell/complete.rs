@@ -55,18 +55,19 @@ impl Completion {
 
     /// The completions of a word that begins with `partial`, after the words in `before`.
     fn candidates(&self, before: &[String], partial: &str) -> Candidates {
+        // Walk the earlier words to find the current subcommand, and the argument that the cursor is at.
         let mut command = &self.grammar;
-        let mut open: Option<&Arg> = None;
+        let mut awaits_value: Option<&Arg> = None;
         let mut position = 0;
-        let mut options = true;
+        let mut accepts_options = true;
         for word in before {
-            if open.take().is_some() {
+            if awaits_value.take().is_some() {
                 continue;
             }
-            if options && word == "--" {
-                options = false;
-            } else if options && word.starts_with('-') {
-                open = option(command, word);
+            if accepts_options && word == "--" {
+                accepts_options = false;
+            } else if accepts_options && word.starts_with('-') {
+                awaits_value = option(command, word);
             } else if let Some(inner) = command.find_subcommand(word) {
                 command = inner;
                 position = 0;
@@ -74,9 +75,9 @@ impl Completion {
                 position += 1;
             }
         }
-        let found = match open {
+        let found = match awaits_value {
             Some(arg) => self.values(arg),
-            None if options && partial.starts_with('-') => long_options(command),
+            None if accepts_options && partial.starts_with('-') => long_options(command),
             None => {
                 let mut found = positional(command, position).map_or_else(Candidates::default, |arg| self.values(arg));
                 if position == 0 {

@@ -34,14 +34,19 @@ pub(super) struct Dispatcher {
 pub(super) enum Said {
     /// Nothing: it was executed.
     Done(Exit),
-    /// Handle a word of the shell's own.
+    /// Run this built-in command of the shell.
     Own(String),
 }
 
 impl Dispatcher {
     /// Accepts everything that the command line does, and the shell's own words in `grammar`.
-    pub(super) fn new(grammar: clap::Command, globals: Globals, at: LevelArgs, interactive: bool) -> Dispatcher {
-        Dispatcher { grammar, globals, at, connection: None, interactive }
+    pub(super) fn new(
+        grammar: clap::Command,
+        globals: Globals,
+        consistency: LevelArgs,
+        interactive: bool,
+    ) -> Dispatcher {
+        Dispatcher { grammar, globals, at: consistency, connection: None, interactive }
     }
 
     /// Executes the words of a line.

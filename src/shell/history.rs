@@ -74,12 +74,12 @@ fn private() -> OpenOptions {
     options
 }
 
-/// Atomically.
+/// Replaces the file atomically.
 fn rewrite(path: &Path, lines: &[String]) -> io::Result<()> {
-    let beside = path.with_extension(format!("{}.new", std::process::id()));
-    let mut file = private().write(true).create(true).truncate(true).open(&beside)?;
+    let temporary = path.with_extension(format!("{}.new", std::process::id()));
+    let mut file = private().write(true).create(true).truncate(true).open(&temporary)?;
     lines.iter().try_for_each(|line| writeln!(file, "{line}"))?;
-    std::fs::rename(beside, path)
+    std::fs::rename(temporary, path)
 }
 
 #[cfg(test)]

@@ -43,26 +43,27 @@ pub(super) struct Lines {
     interactive: bool,
     /// The number of lines read so far.
     count: u64,
+    /// The terminal's settings at the start, which are restored on drop.
     usual: Option<Termios>,
 }
 
 impl Lines {
     /// Lines of standard input, read by a separate thread because a read from a terminal cannot be cancelled.
     pub(super) fn open(grammar: clap::Command, names: Names) -> Lines {
-        let (prompts, mut asked) = mpsc::channel::<String>(1);
+        let (prompts, mut requests) = mpsc::channel::<String>(1);
         let (sender, lines) = mpsc::channel(1);
         let interactive = io::stdin().is_terminal();
-        let usual = if interactive { tcgetattr(io::stdin()).ok() } else { None };
+        let original_termios = if interactive { tcgetattr(io::stdin()).ok() } else { None };
         std::thread::spawn(move || {
             let mut source = if interactive { Source::terminal(grammar, names) } else { Source::Stream };
-            while let Some(prompt) = asked.blocking_recv() {
+            while let Some(prompt) = requests.blocking_recv() {
                 let line = source.read(&prompt);
                 if sender.blocking_send(line).is_err() {
                     return;
                 }
             }
         });
-        Lines { prompts, lines, interactive, count: 0, usual }
+        Lines { prompts, lines, interactive, count: 0, usual: original_termios }
     }
 
     /// Whether they are typed at a terminal.
@@ -116,8 +117,8 @@ impl Lines {
 impl Drop for Lines {
     /// Restores the terminal if the program ends while a line is being edited.
     fn drop(&mut self) {
-        if let Some(usual) = &self.usual {
-            let _ = tcsetattr(io::stdin(), OptionalActions::Now, usual);
+        if let Some(termios) = &self.usual {
+            let _ = tcsetattr(io::stdin(), OptionalActions::Now, termios);
         }
     }
 }

@@ -88,11 +88,11 @@ impl Shell {
         Shell::open(&[next, exit], globals, LevelArgs::default(), settings)
     }
 
-    fn open(own_words: &[clap::Command], globals: Globals, at: LevelArgs, settings: &Settings) -> Shell {
-        let grammar = grammar(own_words);
+    fn open(builtins: &[clap::Command], globals: Globals, consistency: LevelArgs, settings: &Settings) -> Shell {
+        let grammar = grammar(builtins);
         let format = globals.output;
         let lines = Lines::open(grammar.clone(), Names::from(settings));
-        let dispatcher = Dispatcher::new(grammar, globals, at, lines.interactive());
+        let dispatcher = Dispatcher::new(grammar, globals, consistency, lines.interactive());
         Shell { lines, dispatcher, number: 0, format }
     }
 

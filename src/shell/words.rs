@@ -26,7 +26,7 @@ pub(super) fn unfinished(line: &str) -> Option<Continuation> {
 /// The words of a complete command.
 ///
 /// # Errors
-/// What is not closed, or not supported.
+/// If a quote is not closed, the command ends with a backslash, or it uses `$'...'`.
 pub(super) fn split(command: &str) -> Result<Vec<String>, String> {
     // Continued lines are joined here, because `shlex` would put an empty word before an indented one.
     let mut joined = String::new();
@@ -43,7 +43,8 @@ pub(super) fn split(command: &str) -> Result<Vec<String>, String> {
         Some(Continuation { opening, .. }) => return Err(format!("missing closing quote {opening}")),
         None => shlex::split(&joined).ok_or("missing closing quote")?,
     };
-    // Bash reads `$'\t'` as a tab, and `shlex` as three characters. Only outside quotes does the blank add a word.
+    // Bash reads `$'\t'` as a tab, and `shlex` as three characters. To detect that syntax, insert a space after the
+    // `$`: that adds a word only outside quotes.
     if shlex::Shlex::new(&joined.replace("$'", "$ '")).count() > words.len() {
         return Err("$'...' is not supported; pass special characters with --hex".to_owned());
     }

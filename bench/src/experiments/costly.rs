@@ -1,5 +1,5 @@
-//! `drachma-bench costly`: one user sends the costliest requests that the limits allow, one kind after the other, while the
-//! transfers of another user are timed.
+//! `drachma-bench costly`: one user sends the costliest requests that the limits allow, one kind after the other, while
+//! the transfers of another user are timed.
 //!
 //! The requests are built here and sent without retries, because the client library would never send most of them.
 
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use drachma::cli::exit::{Failure, Outcome};
 use drachma::cli::output::line;
-use drachma_client::{Client, Options as Reach, Status};
+use drachma_client::{Client, Options as ClientOptions, Status};
 use drachma_config::TlsMode;
 use drachma_formats::units;
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, TransferId};
@@ -152,7 +152,7 @@ fn kinds(map: &ShardMap) -> ([Vec<Operation>; 2], Vec<(&'static str, Costly)>) {
 
 /// Sends one request after the other until `end`; returns the number of those that were not refused.
 async fn send(client: Client, leader: NodeId, costly: Costly, mut id: u128, end: Instant) -> Result<u64, Failure> {
-    let mut taken = 0;
+    let mut accepted = 0;
     while Instant::now() < end {
         let request = Request { group: GROUP, call: costly.next(&mut id) };
         match client.request(leader, &request, ANSWER).await.map_err(Failure::failed)? {
@@ -160,17 +160,17 @@ async fn send(client: Client, leader: NodeId, costly: Costly, mut id: u128, end:
                 return Err(Failure::failed(format!("a costly request was refused: {:?}", refused.why)));
             }
             Response::Refused(_) => tokio::time::sleep(PAUSE).await,
-            _ => taken += 1,
+            _ => accepted += 1,
         }
     }
-    Ok(taken)
+    Ok(accepted)
 }
 
 /// Connects as a new user, as soon as the nodes know it.
-async fn connect(reach: &Reach) -> Result<Client, Failure> {
+async fn connect(client_options: &ClientOptions) -> Result<Client, Failure> {
     let end = Instant::now() + ANSWER;
     loop {
-        match Client::connect(reach.clone()).await {
+        match Client::connect(client_options.clone()).await {
             Err(_) if Instant::now() < end => tokio::time::sleep(20 * PAUSE).await,
             result => return result.map_err(Failure::failed),
         }
@@ -191,7 +191,7 @@ async fn leader(operator: &Client) -> Result<NodeId, Failure> {
 
 /// Sends one kind of request over many connections, from a thread that times nothing.
 fn flood(
-    reach: &Reach,
+    client_options: &ClientOptions,
     leader: NodeId,
     costly: &Costly,
     period: usize,
@@ -202,7 +202,7 @@ fn flood(
         let end = Instant::now() + options.duration;
         for number in 0..options.in_flight {
             let id = (period as u128) << 56 | (number as u128) << 32;
-            tasks.spawn(send(connect(reach).await?, leader, costly.clone(), id, end));
+            tasks.spawn(send(connect(client_options).await?, leader, costly.clone(), id, end));
         }
         tasks.join_all().await.into_iter().sum()
     })
@@ -212,9 +212,9 @@ fn flood(
 pub(crate) async fn measure(options: &CostlyOptions) -> Outcome {
     let text = configuration(2, options.replicas, 30_000, PLACEMENT);
     let mut cluster = Cluster::of(&text, options.data.clone(), TlsMode::Required).await?;
-    let reach = cluster.add_poster("greedy").await?;
+    let client_options = cluster.add_poster("greedy").await?;
     let operator = cluster.connect().await?;
-    let greedy = connect(&reach).await?;
+    let greedy = connect(&client_options).await?;
     let (stored, kinds) = kinds(&operator.map().map);
     for (id, operations) in (1..).zip(stored) {
         let transaction = Transaction::new(TransferId(id), Vec::new(), operations);
@@ -233,20 +233,20 @@ pub(crate) async fn measure(options: &CostlyOptions) -> Outcome {
     let mut periods = vec![("none", 0, options.duration)];
     for (name, costly) in kinds {
         let leader = leader(&operator).await?;
-        let reach = reach.clone();
+        let client_options = client_options.clone();
         let options = options.clone();
         let period = periods.len();
         let begun = load.borrow_mut().begin_period();
-        let taken = spawn_blocking(move || flood(&reach, leader, &costly, period, &options)).await;
-        periods.push((name, taken.map_err(Failure::failed)??, begun.elapsed()));
+        let accepted = spawn_blocking(move || flood(&client_options, leader, &costly, period, &options)).await;
+        periods.push((name, accepted.map_err(Failure::failed)??, begun.elapsed()));
     }
     load.borrow_mut().end();
     while tasks.join_next().await.is_some() {}
 
     line(format!("{:<32}{:>8}  {:<10}{HEADER}", "costly requests", "answered", "transfers"))?;
-    for (period, (name, taken, length)) in periods.into_iter().enumerate() {
+    for (period, (name, accepted, length)) in periods.into_iter().enumerate() {
         for (set, between) in SETS.iter().enumerate() {
-            line(format!("{name:<32}{taken:>8}  {between:<10}{}", load.borrow().row(period, set, length)))?;
+            line(format!("{name:<32}{accepted:>8}  {between:<10}{}", load.borrow().row(period, set, length)))?;
         }
     }
     line(format!("the longest transfer took {:.1?}", load.borrow().longest()))?;

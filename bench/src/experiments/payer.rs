@@ -82,17 +82,25 @@ pub(crate) struct Payer {
 impl Payer {
     /// Work over HTTP needs a `site`, where `turn` selects the node.
     pub(crate) async fn new(
-        work: Work,
+        kind: Work,
         draw: &Draw,
         books: &Books,
         (site, turn): (Option<&Site>, u64),
     ) -> Result<Payer, Failure> {
-        let http = match site.filter(|_| matches!(work, Work::Http(_))) {
+        let http = match site.filter(|_| matches!(kind, Work::Http(_))) {
             Some(site) => Some(site.connect(turn).await?),
             None => None,
         };
         let rng = Rng::new(drachma::id::random()? as u64);
-        Ok(Payer { work, books: books.clone(), http, draw: draw.clone(), rng, again: 0, acknowledged: Vec::new() })
+        Ok(Payer {
+            work: kind,
+            books: books.clone(),
+            http,
+            draw: draw.clone(),
+            rng,
+            again: 0,
+            acknowledged: Vec::new(),
+        })
     }
 
     /// How often it has sent a payment again. Of named ones it sees only replays, and repeats after a 429 or 503.
@@ -119,8 +127,8 @@ impl Payer {
             }
             // The large futures are boxed, because there may be 100,000 clients of single transfers.
             Work::RawHold => {
-                let pend = Pend { transfer: self.transfer(), timeout: Some(HELD) };
-                let answer = Box::pin(self.books.client().pend(pend, None)).await;
+                let hold = Pend { transfer: self.transfer(), timeout: Some(HELD) };
+                let answer = Box::pin(self.books.client().pend(hold, None)).await;
                 self.committed(answer).map(|()| 1)
             }
             Work::Named(home) => {

@@ -1,5 +1,5 @@
-//! `drachma-bench stream`: the change stream and its consumers. Backups, their verification and the restore run as an operator's
-//! commands, each in its own process.
+//! `drachma-bench stream`: the change stream and its consumers. Backups, their verification and the restore run as an
+//! operator's commands, each in its own process.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -116,7 +116,7 @@ async fn compare(options: &StreamOptions, other: &Path) -> Outcome {
     for round in 1..=options.rounds {
         eprintln!("round {round} of {}", options.rounds);
         // Each build goes first in every second round.
-        for turn in [round, round + 1].map(|it| it as usize % 2) {
+        for turn in [round, round + 1].map(|number| number as usize % 2) {
             let program = programs[turn].display();
             let mut run = Command::new(&programs[turn]);
             run.args(words.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
@@ -133,7 +133,7 @@ fn comparison(outputs: &[Vec<String>; 2]) -> Result<String, String> {
     let mut text = "| step | this build, s | the other, s | times as fast |\n|---|---|---|---|".to_owned();
     for step in COMPARED {
         let seconds = |output: &String| -> Option<f64> {
-            let figures = output.lines().find_map(|it| it.strip_prefix(step)?.strip_prefix(": "))?;
+            let figures = output.lines().find_map(|printed| printed.strip_prefix(step)?.strip_prefix(": "))?;
             figures.split_once(" s,")?.0.rsplit(' ').next()?.parse().ok()
         };
         let [Some(own), Some(other)] =
@@ -209,7 +209,7 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
 struct Bench<'a> {
     cluster: &'a mut Cluster,
     client: Client,
-    /// That of the last load. Each needs its own, or its transfers would be retries.
+    /// The seed of the last load. Each needs its own, or its transfers would be retries.
     seed: u64,
 }
 
@@ -228,7 +228,8 @@ impl Bench<'_> {
         Ok(clients)
     }
 
-    /// Reads the stream from the founding; returns the number of changes. The opening accounts are in no log, so they do not count.
+    /// Reads the stream from its start; returns the number of changes. The opening accounts are in no log, so they do
+    /// not count.
     async fn catch_up(&self, name: &str) -> Result<usize, Failure> {
         let from = ChangeCursor::before(self.client.cluster(), FIRST);
         let changes = self.client.changes(from, ChangeFilter::LEDGER, None).await;
@@ -257,7 +258,7 @@ impl Bench<'_> {
         let watch = async {
             loop {
                 // A process that has ended has no memory.
-                last = used(&process).filter(|it| it.memory > 0).unwrap_or(last);
+                last = used(&process).filter(|usage| usage.memory > 0).unwrap_or(last);
                 sleep(LOOK).await;
             }
         };
@@ -274,7 +275,7 @@ impl Bench<'_> {
 
     async fn cpu_since(&self, before: &Spent) -> String {
         let cost = Spent::now(&self.client).await.since(before, None, 1);
-        let nodes = cost.of_nodes(self.client.map().nodes.iter().map(|it| it.node));
+        let nodes = cost.of_nodes(self.client.map().nodes.iter().map(|entry| entry.node));
         format!("CPU of the nodes {:.1} s, of this process {:.1} s", nodes / 1e6, (cost.cpu_us - nodes) / 1e6)
     }
 
@@ -286,7 +287,7 @@ impl Bench<'_> {
         let watch = async {
             let mut caught_up = None::<Instant>;
             let mut worst = Duration::ZERO;
-            while caught_up.is_none_or(|it| it.elapsed() < duration) {
+            while caught_up.is_none_or(|since| since.elapsed() < duration) {
                 sleep(LOOK_AT_BACKUP).await;
                 let end = Backup::open(&url, None).await?.end();
                 if end >= start {
@@ -363,7 +364,9 @@ mod tests {
     fn builds_are_compared_by_the_times_that_they_print() {
         let outputs = |other| ["backup restore: 4.00 s, 1 MiB", other].map(|line| vec![output_with(line)]);
         let table = comparison(&outputs("backup restore: 6.0 s, 1 MiB")).unwrap();
-        let row = |step, figures: [f64; 3]| format!("| {step} | {} |", figures.map(|it| spread(vec![it])).join(" | "));
+        let row = |step, figures: [f64; 3]| {
+            format!("| {step} | {} |", figures.map(|figure| spread(vec![figure])).join(" | "))
+        };
         assert!(
             table.contains(&row("catching up", [3.0, 3.0, 1.0]))
                 && table.ends_with(&row("backup restore", [4.0, 6.0, 1.5])),

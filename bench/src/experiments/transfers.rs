@@ -193,7 +193,7 @@ async fn batches(client: Client, set: usize, until: u128, load: Shared) {
 pub(crate) async fn preload(client: &Client, count: u64, load: &Shared) {
     let mut tasks = JoinSet::new();
     for _ in 0..PRELOADING {
-        drop(tasks.spawn_local(batches(client.clone(), 0, count.into(), load.clone())));
+        tasks.spawn_local(batches(client.clone(), 0, count.into(), load.clone()));
     }
     while tasks.join_next().await.is_some() {}
 }

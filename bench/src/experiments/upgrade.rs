@@ -1,4 +1,5 @@
-//! `drachma-bench upgrade`: replaces the build of nine nodes under load, with an operator's commands, and checks what clients notice.
+//! `drachma-bench upgrade`: replaces the build of nine nodes under load, with an operator's commands, and checks what
+//! clients notice.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -62,11 +63,13 @@ enum Step {
     Upgrade,
     GoBack,
     Finish,
-    /// It must fail, which shows that the level has risen. It leaves n1 down.
+    /// A downgrade after the upgrade is finalized. It must fail, which shows that the format version has changed. It
+    /// leaves n1 down.
     GoBackTooLate,
 }
 
-/// The caller says whether the level rises. If the programs were asked, a build that lacks its new level would pass.
+/// The caller says whether the format version changes. If the programs were asked, a build that lacks its new format
+/// would pass.
 fn steps(same_level: bool) -> [(&'static str, Step); 7] {
     [
         ("nothing", Step::Nothing),

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use drachma_client::{Client, Linked, Status};
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::model::{CreateResult, Operation as Step, Outcome, Pend, Reason, Reply, Subject, Transfer};
+use drachma_protocol::model::{
+    CreateResult, Operation as TxnOperation, Outcome, Pend, Reason, Reply, Subject, Transfer,
+};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::Span;
 use drachma_workload::jobs::{Ended, Job, Jobs};
@@ -19,13 +21,13 @@ use drachma_workload::{Answer, Observed, Operation, Workload};
 
 pub use done::{Done, Kind, OutcomeCounts};
 
-/// Timeout of pending transfers.
+/// The timeout of holds.
 const HELD: Span = Span::from_millis(10_000);
 
-/// Something that is wrong or could not be checked.
+/// A violated invariant, or the reason why it could not be checked.
 pub type Flaw = String;
 
-/// A workload on a cluster.
+/// Executes the operations of a workload on a cluster.
 #[derive(Clone, Debug)]
 pub struct Stage {
     play: Play,
@@ -36,9 +38,9 @@ pub struct Stage {
 
 impl Stage {
     /// A workload on the cluster of this client.
-    pub fn new(play: Play, client: &Client) -> Stage {
+    pub fn new(workload: Play, client: &Client) -> Stage {
         let map = client.map();
-        Stage { play, groups: map.groups.len(), has_guests: map.map.guest_count() > 0, map: map.map }
+        Stage { play: workload, groups: map.groups.len(), has_guests: map.map.guest_count() > 0, map: map.map }
     }
 
     /// The workload.
@@ -51,45 +53,45 @@ impl Stage {
         &self.map
     }
 
-    /// Runs the next operation of a client. Nothing while another one has to end first.
-    pub async fn next(&self, player: &mut Player, client: &Client, patience: Option<Duration>) -> Option<Done> {
-        match player {
-            Player::Accounts(player) => self.operation(player.as_mut(), client, patience).await,
-            Player::Keys(player) => Box::pin(self.job(player.as_mut(), client, patience)).await,
+    /// Runs the next operation of a client; `None` if it has to wait for another operation first.
+    pub async fn next(&self, generator: &mut Player, client: &Client, timeout: Option<Duration>) -> Option<Done> {
+        match generator {
+            Player::Accounts(generator) => self.operation(generator.as_mut(), client, timeout).await,
+            Player::Keys(generator) => Box::pin(self.job(generator.as_mut(), client, timeout)).await,
         }
     }
 
     async fn operation(
         &self,
-        player: &mut (dyn Workload + Send),
+        generator: &mut (dyn Workload + Send),
         client: &Client,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Option<Done> {
-        let operation = player.next()?;
+        let operation = generator.next()?;
         let kind = kind_of(&operation);
         let groups = self.groups_of(client, &operation);
         let begun = Instant::now();
-        let (answer, again) = execute(client, &operation, patience).await;
+        let (answer, retries) = execute(client, &operation, timeout).await;
         let took = begun.elapsed();
-        let counts = OutcomeCounts { again, ..counts_of(&operation, &answer) };
+        let counts = OutcomeCounts { again: retries, ..counts_of(&operation, &answer) };
         let observed = Observed { operation, answer };
-        player.ended(&observed);
+        generator.ended(&observed);
         let is_snapshot = matches!(observed.answer, Answer::Snapshot(_));
-        let flaw = is_snapshot.then(|| self.play.check_accounts(&observed.accounts()).err()).flatten();
-        Some(Done { kind, groups, took, counts, observed: Some(observed), flaw })
+        let violation = is_snapshot.then(|| self.play.check_accounts(&observed.accounts()).err()).flatten();
+        Some(Done { kind, groups, took, counts, observed: Some(observed), flaw: violation })
     }
 
-    async fn job(&self, player: &mut (dyn Jobs + Send), client: &Client, patience: Option<Duration>) -> Option<Done> {
-        let job = player.next()?;
+    async fn job(&self, generator: &mut (dyn Jobs + Send), client: &Client, timeout: Option<Duration>) -> Option<Done> {
+        let job = generator.next()?;
         let begun = Instant::now();
         let mut counts = OutcomeCounts::default();
-        let mut flaw = None;
+        let mut violation = None;
         let (kind, groups, ended) = match &job {
             Job::Query(reads) => {
                 let groups = self.distinct(client, reads.iter().flat_map(|read| read.subjects().into_iter().flatten()));
-                let ended = match client.query(reads, patience).await {
+                let ended = match client.query(reads, timeout).await {
                     Ok(replies) => {
-                        flaw = self.play.check_read(&replies).err();
+                        violation = self.play.check_read(&replies).err();
                         counts.read = 1;
                         Ended::Replies(replies)
                     }
@@ -99,7 +101,7 @@ impl Stage {
             }
             Job::Transact(transaction) => {
                 let groups = self.distinct(client, transaction.subjects());
-                let done = client.transact(transaction, patience).await;
+                let done = client.transact(transaction, timeout).await;
                 counts.again = u64::from(done.attempts.saturating_sub(1));
                 let ended = match done.status {
                     Status::Committed => {
@@ -113,7 +115,7 @@ impl Stage {
                     // Ids are random, so a conflict would be a bug of the cluster.
                     Status::IdConflict(_) => {
                         counts.conflicts = 1;
-                        flaw = Some(format!("{}: the id belongs to another transaction", transaction.id));
+                        violation = Some(format!("{}: the id belongs to another transaction", transaction.id));
                         Ended::Rejected(Reason::IdConflict)
                     }
                     Status::Accepted | Status::Unavailable | Status::Unknown | Status::Denied => Ended::Unknown,
@@ -123,15 +125,16 @@ impl Stage {
         };
         let took = begun.elapsed();
         counts.unknown = u64::from(ended == Ended::Unknown);
-        player.ended(&ended);
-        Some(Done { kind, groups, took, counts, observed: None, flaw })
+        generator.ended(&ended);
+        Some(Done { kind, groups, took, counts, observed: None, flaw: violation })
     }
 
     fn groups_of(&self, client: &Client, operation: &Operation) -> usize {
         match operation {
-            Operation::Transfers(transfers) => {
-                self.distinct(client, transfers.iter().flat_map(|it| [it.debit, it.credit]).map(Subject::Account))
-            }
+            Operation::Transfers(transfers) => self.distinct(
+                client,
+                transfers.iter().flat_map(|transfer| [transfer.debit, transfer.credit]).map(Subject::Account),
+            ),
             Operation::CreateAccounts(accounts) => {
                 self.distinct(client, accounts.iter().map(|account| Subject::Account(account.id)))
             }
@@ -167,12 +170,12 @@ fn kind_of(operation: &Operation) -> Kind {
 }
 
 /// The result of an operation, and the number of retries.
-async fn execute(client: &Client, operation: &Operation, patience: Option<Duration>) -> (Answer, u64) {
-    let again = |attempts: u32| u64::from(attempts.saturating_sub(1));
+async fn execute(client: &Client, operation: &Operation, timeout: Option<Duration>) -> (Answer, u64) {
+    let retries = |attempts: u32| u64::from(attempts.saturating_sub(1));
     // Rare cases are boxed: futures are moved, and are as large as their largest part.
     match operation {
         Operation::CreateAccounts(accounts) => {
-            let results = Box::pin(client.create_accounts(accounts, patience)).await;
+            let results = Box::pin(client.create_accounts(accounts, timeout)).await;
             (Answer::Created(results.into_iter().map(Result::ok).collect()), 0)
         }
         Operation::Transfers(transfers) => {
@@ -183,24 +186,24 @@ async fn execute(client: &Client, operation: &Operation, patience: Option<Durati
                 Status::Accepted | Status::Unavailable | Status::Unknown | Status::Denied => None,
             };
             let answers = if transfers.iter().any(|transfer| transfer.code == RESERVED) {
-                Box::pin(client.linked(&in_phases(transfers), patience)).await
+                Box::pin(client.linked(&in_phases(transfers), timeout)).await
             } else {
-                client.transfers(transfers, patience).await
+                client.transfers(transfers, timeout).await
             };
-            let repeated = answers.iter().map(|answer| again(answer.attempts)).sum();
+            let repeated = answers.iter().map(|answer| retries(answer.attempts)).sum();
             (Answer::Transfers(answers.iter().map(|answer| outcome(answer.status)).collect()), repeated)
         }
         Operation::Read(account) => {
-            let answer = client.read(*account, patience).await;
-            (answer.account.map_or(Answer::Unknown, Answer::Read), again(answer.attempts))
+            let answer = client.read(*account, timeout).await;
+            (answer.account.map_or(Answer::Unknown, Answer::Read), retries(answer.attempts))
         }
         Operation::Snapshot(accounts) => {
-            let reads: Vec<Step> = accounts.iter().map(|account| Step::Read(*account)).collect();
+            let reads: Vec<TxnOperation> = accounts.iter().map(|account| TxnOperation::Read(*account)).collect();
             let account = |reply| match reply {
                 Reply::Account(account) => Some(account),
                 _ => None,
             };
-            match Box::pin(client.query(&reads, patience)).await {
+            match Box::pin(client.query(&reads, timeout)).await {
                 Ok(replies) => (Answer::Snapshot(replies.into_iter().map(account).collect()), 0),
                 Err(_) => (Answer::Unknown, 0),
             }
@@ -208,11 +211,11 @@ async fn execute(client: &Client, operation: &Operation, patience: Option<Durati
     }
 }
 
-/// Transfers, some of which only reserve their amount, each as a separate transaction.
+/// Turns each transfer into a separate transaction, which is a hold if it has the code `RESERVED`.
 fn in_phases(transfers: &[Transfer]) -> Vec<Linked> {
     let operation = |transfer: &Transfer| match transfer.code {
-        RESERVED => Step::Pend(Pend { transfer: *transfer, timeout: Some(HELD) }),
-        _ => Step::Transfer(*transfer),
+        RESERVED => TxnOperation::Pend(Pend { transfer: *transfer, timeout: Some(HELD) }),
+        _ => TxnOperation::Transfer(*transfer),
     };
     transfers.iter().map(|transfer| Linked { operation: operation(transfer), linked: false }).collect()
 }

@@ -149,7 +149,7 @@ def test_both_clients_have_the_same_calls() -> None:
 
 
 def test_the_reasons_are_those_of_the_api() -> None:
-    rows = re.findall(r"^\| 402 \| ([^|]+)\|", (ROOT / "docs/reference/http-errors.md").read_text(), re.MULTILINE)
+    rows = re.findall(r"^\| 402 \| ([^|]+)\|", (ROOT / "docs/reference/errors.md").read_text(), re.MULTILINE)
     assert set(re.findall(r"\w+", " ".join(rows))) == {f"{it}" for it in drachma.Reason}
 
 

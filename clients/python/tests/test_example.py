@@ -28,7 +28,7 @@ def test_the_wallet(node: Node) -> None:
 
 
 def test_the_code_in_the_installation_guide(node: Node, tmp_path: Path) -> None:
-    code = (ROOT / "docs/guides/install.md").read_text(encoding="utf-8").split("```python\n")[1].split("```")[0]
+    code = (ROOT / "docs/operations/deploy.md").read_text(encoding="utf-8").split("```python\n")[1].split("```")[0]
     program = tmp_path / "guide.py"
     program.write_text(code.replace("http://127.0.0.1:7100", node.url))
     node.run("ledger", "define", "EUR", "--scale", "2")

@@ -15,7 +15,7 @@ use crate::batch::join_all;
 use crate::position::learn;
 use crate::{Client, Inner, Status, single};
 
-/// Maximum number of times that a read of all groups begins.
+/// Maximum number of attempts to read all groups without a concurrent move.
 const WALKS: u32 = 16;
 
 impl Client {
@@ -28,13 +28,13 @@ impl Client {
         Ok(self.map())
     }
 
-    /// Runs `walk`, which reads from all groups, and repeats it if a shard or an account has moved meanwhile. So it sees
-    /// each account exactly once. Use it for lists by code or user data. `deadline` applies to each check, not to `walk`. An error
-    /// of `walk` is returned at once, as the inner result.
+    /// Runs `walk`, which reads from all groups, and repeats it if a shard or an account has moved meanwhile. So it
+    /// sees each account exactly once. Use it for lists by code or user data. `deadline` applies to each check, not to
+    /// `walk`. An error of `walk` is returned at once, as the inner result.
     ///
     /// # Errors
-    /// `Unavailable` or `Unknown` if a group does not respond in time; `Unknown` if something has moved during each of 16
-    /// walks, or accounts are still between two groups at the deadline.
+    /// `Unavailable` or `Unknown` if a group does not respond in time; `Unknown` if something has moved during each of
+    /// 16 walks, or accounts are still between two groups at the deadline.
     pub async fn between_moves<T, E, F: Future<Output = Result<T, E>>>(
         &self,
         deadline: Option<Duration>,
@@ -61,8 +61,8 @@ pub(crate) async fn between_moves<T, E, F: Future<Output = Result<T, E>>>(
     Err(Status::Unknown)
 }
 
-/// A map at whose terms no account is on its way. One that is has left its source, and the target does not list it yet; no term
-/// needs to change during a walk that misses it (hazard P7).
+/// Waits for a shard map in which no account is in transit. Such an account has left its source group and is not yet
+/// listed by its target, so a walk could miss it although no shard's generation changes during the walk.
 async fn at_rest(inner: &Inner, until: Option<Instant>) -> Result<Arc<MapDone>, Status> {
     let mut backoff = Backoff::of_moves();
     loop {
@@ -78,25 +78,27 @@ async fn at_rest(inner: &Inner, until: Option<Instant>) -> Result<Arc<MapDone>, 
 
 /// Waits until the shards that have moved are served again: a map names the new owner shortly before it has the shard.
 async fn await_arrivals(inner: &Inner, map: &ShardMap, until: Option<Instant>) -> Result<(), Status> {
-    let asked = map.moved().into_iter().map(|moved| {
+    let reads = map.moved().into_iter().map(|moved| {
         let account = ShardMap::reserved(moved.shard);
         let call = move |deadline, epoch| Call::Read(ReadCall { account, deadline, epoch });
         single::ask(inner, account, until, call, |response| matches!(response, Response::Read(_)).then_some(()))
     });
-    // Only the owner of an account denies it.
-    let failed =
-        join_all(asked).await.into_iter().find_map(|asked| asked.result?.err().filter(|it| *it != Status::Denied));
+    // A denial counts as success: only an account's owner checks the rights, so the shard has arrived.
+    let mut errors = join_all(reads).await.into_iter().filter_map(|read| read.result?.err());
+    let failed = errors.find(|status| *status != Status::Denied);
     failed.map_or(Ok(()), Err)
 }
 
-/// Learns the moves of every shard from the leader of its owner, and of each later owner. Returns the epoch of the resulting map.
+/// Learns the moves of every shard from the leader of its owner, and of each later owner. Returns the epoch of the
+/// resulting map.
 pub(crate) async fn learn_all(inner: &Inner, until: Option<Instant>) -> Result<Epoch, Status> {
     let mut asked = BTreeSet::new();
     loop {
         let (map, seen) = inner.router.map();
         let owners = map.map.owners.iter().copied();
         // A closed group has passed the shard on.
-        let next: BTreeSet<GroupId> = owners.filter(|it| !asked.contains(it) || map.closed.contains(it)).collect();
+        let next: BTreeSet<GroupId> =
+            owners.filter(|group| !asked.contains(group) || map.closed.contains(group)).collect();
         if next.is_empty() {
             return Ok(seen.epoch);
         }

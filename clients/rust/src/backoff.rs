@@ -14,9 +14,9 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// Pauses that double from `least` to `most`.
-    pub(crate) fn new(least: Duration, most: Duration) -> Backoff {
-        Backoff { least, most, divisor: 1, nominal: least.min(most) }
+    /// Pauses that double from `min` to `max`.
+    pub(crate) fn new(min: Duration, max: Duration) -> Backoff {
+        Backoff { least: min, most: max, divisor: 1, nominal: min.min(max) }
     }
 
     /// The pauses between attempts of a request.

@@ -34,10 +34,10 @@ const _: () = assert!(BATCH_LIMIT * TRANSFER_BYTES + 1024 <= LIMIT_CLIENT);
 
 /// Maximum number of transfers per command: a node processes the first part of a batch while the next arrives.
 const PART: usize = 4096;
-/// Number of transfers from which a command waits for room in the group's window.
+/// A command with at least this many transfers waits for capacity in the group's window.
 const LARGE: usize = 256;
 
-/// How much more room a transfer across groups takes in a window than one within a group.
+/// In a window, a transfer across groups counts as this many transfers within a group.
 const ACROSS: usize = 4;
 
 /// A transfer in progress.
@@ -128,33 +128,34 @@ impl Batchable for Transfer {
     }
 }
 
+/// Executes the transfers in commands of their own, without those of other callers.
 async fn all(inner: &Inner, transfers: &[Transfer], deadline: Option<Instant>) -> Vec<Answer> {
     let unknown = Answer { status: Status::Unknown, replayed: false, attempts: 0 };
     let mut answers = vec![unknown; transfers.len()];
     let item = |index| Item { index, credit: None, attempts: 0, unavailable: false };
     let mut open: Vec<Item> = (0..transfers.len()).map(item).collect();
-    let mut follower = Follower::new();
+    let mut rerouter = Follower::new();
     let mut running = Vec::new();
     // Each chunk follows a move on its own, so that none waits for another one's group.
     loop {
         let route = inner.router.route(accounts(transfers, &open));
         let seen = route.routed.seen;
         for chunk in split(&route, transfers, open, &mut answers) {
-            let mut follower = follower.clone();
+            let mut rerouter = rerouter.clone();
             running.push(Box::pin(async move {
                 let report = carry_out(inner, transfers, chunk, deadline).await;
                 if !report.moved.is_empty() {
                     let routed = Routed { seen, accounts: accounts(transfers, &report.moved) };
-                    follower.follow(inner, &routed, report.node, deadline).await;
+                    rerouter.follow(inner, &routed, report.node, deadline).await;
                 }
-                (report, follower)
+                (report, rerouter)
             }));
         }
         if running.is_empty() {
             return answers;
         }
         let report;
-        (report, follower) = first(&mut running).await;
+        (report, rerouter) = first(&mut running).await;
         for (index, answer) in report.answers {
             answers[index] = answer;
         }
@@ -185,18 +186,18 @@ fn split(route: &Route, transfers: &[Transfer], items: Vec<Item>, answers: &mut 
         item.credit = route.owner_of(transfer.credit);
         // The debit account's group rejects and records transfers to accounts without an owner.
         let across = item.credit.is_some_and(|credit| credit != group);
-        let place = filling.entry((group, across)).or_insert(usize::MAX);
-        if chunks.get(*place).is_none_or(|chunk| chunk.items.len() == PART) {
+        let chunk_index = filling.entry((group, across)).or_insert(usize::MAX);
+        if chunks.get(*chunk_index).is_none_or(|chunk| chunk.items.len() == PART) {
             let kind = if across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
-            *place = chunks.len();
+            *chunk_index = chunks.len();
             chunks.push(Chunk { group, kind, seen: route.routed.seen, items: Vec::new() });
         }
-        chunks[*place].items.push(item);
+        chunks[*chunk_index].items.push(item);
     }
     chunks
 }
 
-/// Executes a chunk. A large one first waits for room in the group's window.
+/// Executes a chunk. A large one first waits for capacity in the group's window.
 async fn carry_out(inner: &Inner, transfers: &[Transfer], chunk: Chunk, deadline: Option<Instant>) -> Report {
     let is_large = chunk.items.len() >= LARGE;
     // Transfers to an unavailable group wait until their deadline, and would block the window for all others.
@@ -206,12 +207,12 @@ async fn carry_out(inner: &Inner, transfers: &[Transfer], chunk: Chunk, deadline
     }
     let window = inner.windows.of(chunk.group, chunk.kind);
     let weight = if chunk.kind == CommandKind::TransfersAcross { ACROSS } else { 1 };
-    let Some(room) = window.enter(chunk.items.len() * USUAL_BYTES * weight, deadline).await else {
+    let Some(permit) = window.enter(chunk.items.len() * USUAL_BYTES * weight, deadline).await else {
         let answers = chunk.items.iter().map(|item| (item.index, over(inner, chunk.group, item))).collect();
         return Report { answers, moved: Vec::new(), node: None };
     };
     let report = retry(inner, transfers, chunk, deadline, true).await;
-    window.leave(room);
+    window.leave(permit);
     report
 }
 
@@ -235,13 +236,13 @@ async fn retry(
     let mut counted = 0;
     let mut sent = command(inner, kind, epoch, items.iter().map(|item| &transfers[item.index]));
     loop {
-        let heard = retries.answer(&|deadline| Call::Command(ClientCommand { deadline, ..sent.clone() })).await;
+        let attempt = retries.answer(&|deadline| Call::Command(ClientCommand { deadline, ..sent.clone() })).await;
         let attempts = retries.attempts() - counted;
         counted = retries.attempts();
         for item in items.iter_mut() {
             item.attempts += attempts;
         }
-        match heard {
+        match attempt {
             AttemptResult::Answer(Response::Transfers(done)) => match results(items.len(), &done) {
                 Some(results) => {
                     let before = items.len();
@@ -250,6 +251,7 @@ async fn retry(
                         report.moved.append(&mut items);
                         break;
                     }
+                    // How soon to resend depends on why the remaining transfers have no outcome.
                     if items.len() == before && results.iter().all(|(result, _)| *result == TransferResult::Retry) {
                         retries.again_soon();
                     } else if items.len() == before && items.iter().all(|item| item.unavailable) {
@@ -292,8 +294,8 @@ async fn retry(
 pub(crate) fn results(count: usize, done: &TransfersDone) -> Option<Vec<(TransferResult, bool)>> {
     let mut listed = vec![None; count];
     for item in &done.items {
-        let place = listed.get_mut(usize::try_from(item.index).ok()?)?;
-        if place.replace((item.result, item.replayed)).is_some() {
+        let entry = listed.get_mut(usize::try_from(item.index).ok()?)?;
+        if entry.replace((item.result, item.replayed)).is_some() {
             return None;
         }
     }

@@ -2,12 +2,12 @@
 //!
 //! For a node, a command costs several times as much as a transfer in it. So while several commands of this kind are in
 //! progress for a group, further transfers are collected, and sent as one command when a response arrives, or when
-//! they are as many as those in progress. There is no timer: a few callers never wait for others, and more callers lead to
-//! larger commands.
+//! they are as many as those in progress. There is no timer: a few callers never wait for others, and more callers lead
+//! to larger commands.
 //!
-//! No caller is delayed by another one's transfer: the results of those that have to wait follow separately. The command
-//! is sent once; transfers that end without an outcome continue separately. Requests across groups are collected for each
-//! set of groups, so a group that is down delays only those that need it.
+//! No caller is delayed by another one's transfer: the results of those that have to wait follow separately. The
+//! command is sent once; transfers that end without an outcome continue separately. Requests across groups are
+//! collected for each set of groups, so a group that is down delays only those that need it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,7 +34,7 @@ const UNDER_WAY: usize = 4;
 /// The number of collected requests that is worth a command, however many are in progress.
 const PLENTY: usize = 64;
 
-/// What is in progress in a lane.
+/// The numbers of commands and requests that are in flight in a lane.
 #[derive(Clone, Copy, Default)]
 struct UnderWay {
     commands: usize,
@@ -42,14 +42,14 @@ struct UnderWay {
 }
 
 impl UnderWay {
-    /// Whether this many collected requests are sent now. Busy callers return one by one, so with a command for the first of
-    /// them, most commands would be tiny.
+    /// Whether this many collected requests are sent now. Busy callers return one by one, so with a command for the
+    /// first of them, most commands would be tiny.
     fn admits(self, collected: usize) -> bool {
         self.commands < UNDER_WAY && (self.requests < UNDER_WAY || collected >= self.requests.min(PLENTY))
     }
 }
 
-/// The groups of requests that are collected together.
+/// A set of groups. Only requests that need the same groups are batched together.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Lane {
     /// The group that gets the command.
@@ -59,7 +59,8 @@ pub(crate) struct Lane {
 }
 
 impl Lane {
-    /// For requests that need these groups, which may repeat. `None` if they are more than three: such requests rarely meet.
+    /// The lane for requests that need these groups, which may repeat. Returns `None` for more than three groups,
+    /// because such requests are too rare to batch.
     pub(crate) fn of(home: GroupId, groups: impl IntoIterator<Item = GroupId>) -> Option<Lane> {
         let mut others = [home; 2];
         for group in groups.into_iter().filter(|group| *group != home) {
@@ -121,7 +122,7 @@ struct Queue<T: Batchable> {
 /// A request with its waiting caller.
 struct Waiting<T: Batchable> {
     item: T,
-    // When it was routed.
+    // The version of the map by which it was routed.
     seen: Seen,
     deadline: Option<Instant>,
     caller: oneshot::Sender<BatchedAnswer<T::Answer>>,
@@ -141,7 +142,7 @@ struct BatchedAnswer<A> {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Sent {
     pub(crate) attempts: u32,
-    /// Whether one of them may have had an effect (hazard H26).
+    /// Whether one of them may have taken effect. If so, a later denial does not prove that the request has failed.
     pub(crate) is_in_doubt: bool,
 }
 
@@ -150,7 +151,7 @@ struct Attempts {
     count: u32,
     /// Only the callers that are denied wait for these.
     copies: Arc<Copies>,
-    /// Whether all were turned away, except for the one that got results.
+    /// Whether all attempts were refused, except for the one that got results.
     are_others_refused: bool,
 }
 
@@ -209,8 +210,8 @@ impl<T: Batchable> Batcher<T> {
     fn withdraw(&self, lane: Lane, item: &T) -> bool {
         let mut lanes = self.lanes();
         let waiting = &mut lanes.entry(lane).or_default().waiting;
-        let place = waiting.iter().position(|waiting| waiting.caller.is_closed() && waiting.item == *item);
-        place.map(|place| waiting.swap_remove(place)).is_some()
+        let index = waiting.iter().position(|waiting| waiting.caller.is_closed() && waiting.item == *item);
+        index.map(|index| waiting.swap_remove(index)).is_some()
     }
 }
 
@@ -262,22 +263,23 @@ impl<T: Batchable> Turn<T> {
         let routed = Routed { seen, accounts: waiting.iter().flat_map(|waiting| waiting.item.accounts()).collect() };
         let command = command(inner, kind, seen.epoch, waiting.iter().map(|waiting| &waiting.item));
         // The latest deadline of all callers.
-        let last =
+        let latest_deadline =
             waiting.iter().map(|waiting| waiting.deadline).max_by_key(|deadline| (deadline.is_none(), *deadline));
-        let last = last.flatten();
-        let mut retries =
-            RetryLoop::new(&inner.router, group, BTreeSet::from(self.lane.groups()), last).routed_by(&routed);
-        let heard = retries.answer(&|deadline| Call::Command(ClientCommand { deadline, ..command.clone() })).await;
+        let latest_deadline = latest_deadline.flatten();
+        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from(self.lane.groups()), latest_deadline)
+            .routed_by(&routed);
+        let attempt = retries.answer(&|deadline| Call::Command(ClientCommand { deadline, ..command.clone() })).await;
+
         let copies = Arc::new(retries.take_copies());
         let mut late = BTreeSet::new();
-        if let AttemptResult::Answer(response) = &heard {
+        if let AttemptResult::Answer(response) = &attempt {
             late.extend(response.late());
             // The result of each request says whether that is true for it.
             retries.turned_away();
         }
         let attempts = Attempts { count: retries.attempts(), copies, are_others_refused: retries.has_no_attempt() };
         let for_all = |result: TransferResult| vec![result.into(); waiting.len()];
-        let results = match heard {
+        let results = match attempt {
             AttemptResult::Answer(response) => T::results(response, waiting.len()).unwrap_or_default(),
             AttemptResult::Over if retries.status() == Status::Denied => for_all(TransferResult::Denied),
             AttemptResult::Refused(Why::Moved) => for_all(TransferResult::Moved),
@@ -290,14 +292,17 @@ impl<T: Batchable> Turn<T> {
             }
             _ => Vec::new(),
         };
+
+        // Reply at once, except to callers whose results follow later, and to those that need a newer map before they
+        // can retry.
         let has_moved = results.iter().any(|done| done.result == TransferResult::Moved);
         let replies = results.into_iter().map(|done| attempts.reply::<T>(done));
         let replies = replies.chain(std::iter::repeat_with(|| attempts.unknown()));
-        let mut patient = BTreeMap::new();
+        let mut late_callers = BTreeMap::new();
         let mut moved = Vec::new();
         for ((index, Waiting { caller, .. }), reply) in (0..).zip(waiting).zip(replies) {
             if late.contains(&index) {
-                patient.insert(index, caller);
+                late_callers.insert(index, caller);
             } else if has_moved && reply.answer.is_none() {
                 moved.push((caller, reply));
             } else {
@@ -306,10 +311,10 @@ impl<T: Batchable> Turn<T> {
             }
         }
         if let Some(results) = retries.take_late() {
-            tokio::spawn(pass_on::<T>(results, patient, attempts));
+            tokio::spawn(pass_on::<T>(results, late_callers, attempts));
         }
         if has_moved {
-            within(last, inner.router.refresh(&routed, retries.last())).await;
+            within(latest_deadline, inner.router.refresh(&routed, retries.last())).await;
             for (caller, reply) in moved {
                 let _ = caller.send(reply);
             }
@@ -345,15 +350,15 @@ impl<T: Batchable> Drop for Turn<T> {
     }
 }
 
-/// Executes a request together with others of its lane. `seen` says when it was routed. If there
-/// is no outcome, the caller has to continue separately.
+/// Executes a request together with others of its lane. `seen` identifies the map by which it was routed. If there is
+/// no outcome, the caller has to continue separately.
 pub(crate) async fn together<T: Batchable>(
     inner: &Arc<Inner>,
     (lane, seen): (Lane, Seen),
     item: T,
     deadline: Option<Instant>,
 ) -> (Option<T::Answer>, Sent) {
-    let (caller, told) = oneshot::channel();
+    let (caller, reply) = oneshot::channel();
     let waiting = Waiting { item: item.clone(), seen, deadline, caller };
     T::batcher(inner).lanes().entry(lane).or_default().push(waiting);
     match Turn::<T>::take(inner, lane) {
@@ -364,7 +369,7 @@ pub(crate) async fn together<T: Batchable>(
         Some(turn) => turn.spawn(),
         None => {}
     }
-    match within(deadline, told).await {
+    match within(deadline, reply).await {
         Some(Ok(BatchedAnswer { answer: Some((denial, Some(copies))), sent })) => {
             let is_final = Box::pin(within(deadline, copies.have_no_effect())).await == Some(true);
             (is_final.then_some(denial), sent)

@@ -17,7 +17,7 @@ const SIDE_BY_SIDE: usize = 512;
 /// One member of a batch.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Linked {
-    /// A transfer, a pending transfer, or the posting or voiding of one, with its own id.
+    /// A transfer, a hold, or the capture or release of a hold, with its own id.
     pub operation: Operation,
     /// Whether it takes effect only together with the next member.
     pub linked: bool,
@@ -27,10 +27,10 @@ pub struct Linked {
 fn chains(batch: &[Linked]) -> Vec<std::ops::Range<usize>> {
     let mut chains = Vec::new();
     let mut start = 0;
-    for (place, member) in batch.iter().enumerate() {
-        if !member.linked || place + 1 == batch.len() {
-            chains.push(start..place + 1);
-            start = place + 1;
+    for (index, member) in batch.iter().enumerate() {
+        if !member.linked || index + 1 == batch.len() {
+            chains.push(start..index + 1);
+            start = index + 1;
         }
     }
     chains
@@ -39,12 +39,12 @@ fn chains(batch: &[Linked]) -> Vec<std::ops::Range<usize>> {
 /// The member to which a chain's rejection is attributed; the others get `LinkedEventFailed`. It is the member that is
 /// invalid by itself, otherwise the last one.
 fn culprit(members: &[Linked], reason: Reason) -> usize {
-    let is_it = |member: &Linked| match (&member.operation, reason) {
-        (Operation::Transfer(it), Reason::ZeroAmount) => it.amount == 0,
-        (Operation::Pend(it), Reason::ZeroAmount) => it.transfer.amount == 0,
-        (Operation::Post(it), Reason::ZeroAmount) => it.amount == Some(0),
-        (Operation::Transfer(it), Reason::SameAccount) => it.debit == it.credit,
-        (Operation::Pend(it), Reason::SameAccount) => it.transfer.debit == it.transfer.credit,
+    let is_culprit = |member: &Linked| match (&member.operation, reason) {
+        (Operation::Transfer(transfer), Reason::ZeroAmount) => transfer.amount == 0,
+        (Operation::Pend(hold), Reason::ZeroAmount) => hold.transfer.amount == 0,
+        (Operation::Post(capture), Reason::ZeroAmount) => capture.amount == Some(0),
+        (Operation::Transfer(transfer), Reason::SameAccount) => transfer.debit == transfer.credit,
+        (Operation::Pend(hold), Reason::SameAccount) => hold.transfer.debit == hold.transfer.credit,
         (
             Operation::Post(_) | Operation::Void(_),
             Reason::PendingNotFound
@@ -56,7 +56,7 @@ fn culprit(members: &[Linked], reason: Reason) -> usize {
         ) => true,
         _ => false,
     };
-    members.iter().position(is_it).unwrap_or(members.len() - 1)
+    members.iter().position(is_culprit).unwrap_or(members.len() - 1)
 }
 
 /// The answer for each member, given the result of the whole chain.
@@ -72,20 +72,21 @@ fn told(members: &[Linked], answer: Answer) -> Vec<Answer> {
 /// Gives the status to one member, and `LinkedEventFailed` to all others.
 fn because_of(culprit: usize, members: usize, answer: Answer) -> Vec<Answer> {
     let failed = Status::Rejected(Reason::LinkedEventFailed);
-    let status = |place| if place == culprit { answer.status } else { failed };
-    (0..members).map(|place| Answer { status: status(place), ..answer }).collect()
+    let status = |index| if index == culprit { answer.status } else { failed };
+    (0..members).map(|index| Answer { status: status(index), ..answer }).collect()
 }
 
 /// The reason why a chain is invalid in any state, if it is.
 fn refusal(members: &[Linked], transaction: &Transaction) -> Option<Reason> {
     let is_open = members.last().is_some_and(|last| last.linked);
     let fits = (1..=OPERATIONS_LIMIT).contains(&members.len());
-    match (is_open, fits, transaction.fault()) {
-        (true, ..) => Some(Reason::LinkedEventChainOpen),
-        (_, false, _) => Some(Reason::TooLarge),
+    if is_open {
+        Some(Reason::LinkedEventChainOpen)
+    } else if !fits {
+        Some(Reason::TooLarge)
+    } else {
         // Missing or duplicate ids.
-        (.., Some(_)) => Some(Reason::IdConflict),
-        _ => None,
+        transaction.fault().map(|_| Reason::IdConflict)
     }
 }
 
@@ -106,46 +107,49 @@ pub(crate) async fn linked(client: &Client, batch: &[Linked], deadline: Option<I
         match refusal(members, &transaction) {
             Some(Reason::LinkedEventChainOpen) => {
                 let status = Status::Rejected(Reason::LinkedEventChainOpen);
-                for place in chain {
-                    answers[place] = Answer { status, ..unknown };
+                for index in chain {
+                    answers[index] = Answer { status, ..unknown };
                 }
             }
             Some(reason) => {
                 let status = Status::from(Outcome::Rejected(reason));
-                let told = told(members, Answer { status, ..unknown });
-                for (place, answer) in chain.zip(told) {
-                    answers[place] = answer;
+                for (index, answer) in chain.zip(told(members, Answer { status, ..unknown })) {
+                    answers[index] = answer;
                 }
             }
             None => others.push((chain, transaction)),
         }
     }
+
+    // Send the plain transfers and the chains concurrently.
     let transfers: Vec<Transfer> = plain.iter().map(|(_, transfer)| *transfer).collect();
     let chained = async {
         let mut done = Vec::with_capacity(others.len());
-        for some in others.chunks(SIDE_BY_SIDE) {
-            let asked = some.iter().map(|(_, transaction)| client.record_transaction(transaction, deadline));
-            done.extend(join_all(asked).await);
+        for chunk in others.chunks(SIDE_BY_SIDE) {
+            let calls = chunk.iter().map(|(_, transaction)| client.record_transaction(transaction, deadline));
+            done.extend(join_all(calls).await);
         }
         done
     };
     let (single, chained) = tokio::join!(client.record_transfers(&transfers, deadline), chained);
-    for ((place, _), answer) in plain.iter().zip(single) {
-        answers[*place] = answer;
+
+    for ((index, _), answer) in plain.iter().zip(single) {
+        answers[*index] = answer;
     }
     for ((chain, _), done) in others.into_iter().zip(chained) {
         let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
         let members = &batch[chain.clone()];
-        let mut told = told(members, answer);
+        let mut per_member = told(members, answer);
         if matches!(answer.status, Status::IdConflict(_)) && members.len() > 1 {
             // The conflict belongs to the member whose id has an outcome.
             let ids = members.iter().filter_map(|member| member.operation.named()).collect();
-            if let Some((place, outcome)) = owner(&client.inner, ids, deadline).await {
-                told = because_of(place, members.len(), Answer { status: Status::IdConflict(Some(outcome)), ..answer });
+            if let Some((index, outcome)) = owner(&client.inner, ids, deadline).await {
+                per_member =
+                    because_of(index, members.len(), Answer { status: Status::IdConflict(Some(outcome)), ..answer });
             }
         }
-        for (place, answer) in chain.zip(told) {
-            answers[place] = answer;
+        for (index, answer) in chain.zip(per_member) {
+            answers[index] = answer;
         }
     }
     answers

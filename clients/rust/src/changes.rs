@@ -1,4 +1,5 @@
-//! The change stream: proves a reader's cursor, and has the leaders confirm that it has caught up.
+//! Reads the change stream. It verifies that the cluster has the transaction before the reader's cursor, and asks the
+//! leaders to confirm that the reader has caught up.
 
 mod ahead;
 mod fetch;
@@ -23,9 +24,9 @@ use fetch::{Fetcher, Reading, data_groups, insist};
 
 /// The memory that a window takes at most, unless the consumer chooses.
 const WINDOW_BYTES: usize = 16 << 20;
-/// How long the leaders' word that a reader has caught up lasts.
+/// How long the leaders' confirmation that a reader has caught up stays valid.
 const CONFIRMED_FOR: Duration = Duration::from_secs(1);
-/// How long a new window waits for that word. Without it, the window is not current.
+/// How long a new window waits for that confirmation. Without it, the window is not marked as current.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// A cursor that is further ahead of this machine's clock must be confirmed by the cluster.
 const CLOCK_ERROR: Duration = Duration::from_secs(3600);
@@ -48,7 +49,8 @@ pub enum ChangesError {
     /// The deadline has passed while the stream waited for these groups, or for a move. Nothing is lost: call again.
     #[error("the change stream is waiting for {}", names(.0))]
     Waiting(Vec<GroupId>),
-    /// A transfer or a hold has only one side. All transactions before it have been delivered, and a node has been told.
+    /// A transfer or a hold has only one side. All transactions before it have been delivered, and a node has been
+    /// notified.
     #[error(
         "unreadable_change: one side of a transfer is missing from the history; run `drachma cluster audit`. To skip its transaction, \
          continue from {after}. The transaction is {}, and the side that exists is {:?}", row.txn, row.what
@@ -56,7 +58,7 @@ pub enum ChangesError {
     Unreadable {
         /// The side that exists.
         row: Box<Change>,
-        /// The place after its transaction.
+        /// The position after its transaction.
         after: ChangeCursor,
     },
     /// The stream cannot continue.
@@ -76,7 +78,9 @@ fn names(groups: &[GroupId]) -> String {
 /// # async fn follow(client: Client) -> Result<(), ChangesError> {
 /// let mut changes = client.changes(ChangeCursor::start(client.cluster()), ChangeFilter::LEDGER, None).await?.read_ahead();
 /// while let Some(window) = changes.next(None).await? {
-///     window.transactions().for_each(|rows| println!("{rows:?}"));
+///     for rows in window.transactions() {
+///         println!("{rows:?}");
+///     }
 ///     println!("continue with {}", changes.cursor());
 /// }
 /// # Ok(()) }
@@ -85,10 +89,10 @@ pub struct Changes {
     fetcher: Fetcher,
     reading: Reading,
     cursor: ChangeCursor,
-    /// The first place that the consumer wants.
+    /// The first position that the consumer wants.
     from: ChangeCursor,
     is_proved: bool,
-    /// When the reader began, or last lost a connection. What the leaders said before that does not count.
+    /// When the reader began, or last lost a connection. Earlier confirmations by the leaders are ignored.
     begun: Instant,
     filter: ChangeFilter,
     opening: Opening,
@@ -117,8 +121,8 @@ impl Client {
         }
     }
 
-    /// The changes after a cursor that the user may read, and that the filter selects. From [`ChangeCursor::start`], the opening
-    /// accounts come first.
+    /// The changes after a cursor that the user may read, and that the filter selects. From [`ChangeCursor::start`],
+    /// the opening accounts come first.
     ///
     /// # Errors
     /// As [`Client::origin`], and if the cursor belongs to another cluster.
@@ -149,7 +153,8 @@ impl Client {
         })
     }
 
-    /// The cursor after all changes below a [cut](Client::cut). Unlike [`ChangeCursor::before`], it proves the last of them.
+    /// The cursor after all changes below a [cut](Client::cut). Unlike [`ChangeCursor::before`], it proves the last of
+    /// them.
     ///
     /// # Errors
     /// As [`Client::origin`].
@@ -171,8 +176,9 @@ impl Client {
         within(self.until(deadline), fetcher.prove(cursor)).await.unwrap_or_else(|| Err(fetcher.waiting()))
     }
 
-    /// Checks that a cursor from outside is not in the future. If it claims no transaction, a stream would accept it, and silently skip
-    /// all changes until its time. It makes no request unless the cursor is more than an hour ahead of this machine's clock.
+    /// Checks that a cursor from outside is not in the future. If it claims no transaction, a stream would accept it,
+    /// and silently skip all changes until its time. It makes no request unless the cursor is more than an hour ahead
+    /// of this machine's clock.
     ///
     /// # Errors
     /// [`CursorError::Malformed`] if it is in the future; those of [`Client::origin`].
@@ -190,14 +196,16 @@ impl Client {
     /// A page of a shard's present keys, from any replica. It needs a reader of everything.
     ///
     /// # Errors
-    /// `Denied`, or `Waiting` if no replica of the shard has reached the question's mark in time.
+    /// `Denied`, or `Waiting` if no replica of the shard has reached the requested watermark in time.
     pub async fn shard_keys(
         &self,
         question: KeysQuestion,
         deadline: Option<Duration>,
     ) -> Result<ShardKeys, ChangesError> {
         let shard = question.shard;
-        let group = |inner: &Inner| inner.router.map().0.map.ownership(shard).map_or(GroupId::NONE, |it| it.owner);
+        let group = |inner: &Inner| {
+            inner.router.map().0.map.ownership(shard).map_or(GroupId::NONE, |ownership| ownership.owner)
+        };
         match insist(&self.inner, group, &ChangesCall::Keys(question), self.until(deadline)).await? {
             ChangesAnswer::Keys(page) => Ok(page),
             _ => Err(StreamError::Protocol.into()),
@@ -224,8 +232,8 @@ impl Changes {
         self
     }
 
-    /// Fetches the next two windows in the background while the stream is far behind. It then catches up faster, and takes the memory
-    /// of three windows.
+    /// Fetches the next two windows in the background while the stream is far behind. It then catches up faster, and
+    /// takes the memory of three windows.
     #[must_use]
     pub fn read_ahead(self) -> Changes {
         Changes { reads_ahead: true, ..self }
@@ -251,26 +259,28 @@ impl Changes {
         Changes { allows_gaps: true, ..self }
     }
 
-    /// Gives the timestamp of the last transaction before a cursor that proves nothing by itself. The stream fails if the cluster ever
-    /// lacks it.
+    /// Gives the timestamp of the last transaction before a cursor that proves nothing by itself. The stream fails if
+    /// the cluster ever lacks it.
     #[must_use]
     pub fn after(self, newest: Option<Timestamp>) -> Changes {
         let Some(newest) = newest else { return self };
         Changes { cursor: ChangeCursor::through(self.cursor.cluster, newest), is_proved: false, ..self }
     }
 
-    /// Ends the stream with the changes below a timestamp, such as that of [`Client::cut`]. It continues if the end is raised.
+    /// Ends the stream with the changes below a timestamp, such as that of [`Client::cut`]. It continues if the end is
+    /// raised.
     pub fn stop_at(&mut self, end: Option<Timestamp>) {
         self.reading.stop_at(end);
     }
 
-    /// The place after the last window: that of its last transaction, selected or not.
+    /// The position after the last window: that of its last transaction, selected or not.
     pub fn cursor(&self) -> ChangeCursor {
         self.cursor
     }
 
-    /// The next window, which may have no rows; `None` at the end. An idle cluster gives an empty one every 10 ms, but only while the
-    /// leaders of all groups respond: a replica that is cut off looks idle, too. Nothing is lost if the future is dropped.
+    /// The next window, which may have no rows; `None` at the end. An idle cluster gives an empty one every 10 ms, but
+    /// only while the leaders of all groups respond: a replica that is cut off looks idle, too. Nothing is lost if the
+    /// future is dropped.
     ///
     /// # Errors
     /// After `Waiting`, call again. The others are final.
@@ -297,14 +307,15 @@ impl Changes {
     /// Reads a window and checks it. Each step may be interrupted, and repeated.
     async fn read(&mut self) -> Result<Option<Window>, ChangesError> {
         while self.held.is_none() {
-            // The cluster may have restarted on older disks (hazard B30).
+            // The cluster may have restarted from older disks, and lost changes that were already delivered. So verify
+            // the cursor again.
             if self.reading.restart_if_disconnected(&self.fetcher.client) {
                 self.is_proved = false;
                 self.begun = Instant::now();
                 self.ahead = Ahead::default();
             }
             let has_ended = self.reading.reader.has_ended();
-            // A new reader's first window mostly has the proof.
+            // A new reader's first window usually contains the proof, which saves a request.
             if !self.is_proved && (has_ended || !self.reading.is_new) {
                 self.fetcher.prove(self.cursor).await?;
                 self.is_proved = true;
@@ -325,20 +336,24 @@ impl Changes {
             self.fetcher.prove(self.cursor).await?;
         }
         self.is_proved = true;
-        // Every change of a key has a permanent row beside it. Without one after the cursor, the gap has nothing for this reader.
+        // Every change of a key has a permanent row beside it. Without one after the cursor, the gap has nothing for
+        // this reader.
         if let Some(trimmed) = window.trimmed.filter(|_| !self.allows_gaps && self.cursor.is_through()) {
             let newest = self.cursor.timestamp;
             if trimmed <= newest || self.fetcher.newest_before(trimmed.next()).await? <= newest {
                 window.trimmed = None;
             }
         }
+
+        // A partitioned replica also appears to have nothing newer, so only the leaders can confirm that the window is
+        // current.
         window.is_current &= !self.reading.reader.has_ended();
         if window.is_current {
             let now = Instant::now();
-            let oldest = now.checked_sub(CONFIRMED_FOR).map_or(self.begun, |it| it.max(self.begun));
+            let oldest = now.checked_sub(CONFIRMED_FOR).map_or(self.begun, |instant| instant.max(self.begun));
             let is_idle = window.until == window.since;
             let cut = within((!is_idle).then(|| now + CONFIRM_TIMEOUT), self.fetcher.cut(oldest)).await.transpose()?;
-            for cut in cut {
+            if let Some(cut) = cut {
                 self.reading.reader.expect(cut);
             }
             window.is_current = cut.is_some_and(|cut| cut <= window.until);

@@ -68,7 +68,8 @@ impl ConnectionError {
 
 /// The most informative of several errors: a refusal, a waiting node's reason, or else the last one.
 pub(crate) fn worst(mut errors: Vec<ConnectionError>) -> Option<ConnectionError> {
-    let refusal = errors.iter().find(|it| matches!(it, ConnectionError::Protocol(_) | ConnectionError::Identity(_)));
+    let refusal =
+        errors.iter().find(|error| matches!(error, ConnectionError::Protocol(_) | ConnectionError::Identity(_)));
     let waiting = errors.iter().find(|error| matches!(error, ConnectionError::Waiting(_)));
     refusal.or(waiting).cloned().or_else(|| errors.pop())
 }
@@ -114,7 +115,7 @@ struct InFlight {
     closed: bool,
     next: u64,
     waiting: HashMap<u64, oneshot::Sender<(Response, Option<LateResults>)>>,
-    // Requests of which some results are late: how many, and who waits for them.
+    // For each request with late results: how many are outstanding, and the channel to its caller.
     late: HashMap<u64, (usize, mpsc::UnboundedSender<TransactionItem>)>,
     outbox: Vec<u8>,
     // When the first request without any later response was sent.
@@ -154,7 +155,7 @@ impl Connection {
         self.flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a request as soon as the connection has room for it.
+    /// Sends a request as soon as the connection has capacity for it.
     pub(crate) async fn send(self: Arc<Connection>, request: &Request) -> Result<Answer, SendError> {
         let cost = u32::try_from(cost(request)).map_err(|_| SendError::TooLarge)?;
         let budget = Arc::clone(&self.budget);
@@ -162,7 +163,7 @@ impl Connection {
         self.enqueue(request, permit)
     }
 
-    /// Sends a request if the connection has room for it now; otherwise returns `None`.
+    /// Sends a request if the connection has capacity for it now; otherwise returns `None`.
     pub(crate) fn send_now(self: Arc<Connection>, request: &Request) -> Option<Result<Answer, SendError>> {
         let cost = u32::try_from(cost(request)).ok()?;
         let permit = Arc::clone(&self.budget).try_acquire_many_owned(cost).ok()?;
@@ -190,14 +191,23 @@ impl Connection {
         flight.waiting.insert(correlation, sender);
         flight.unheard_since.get_or_insert(sent);
         flight.next += 1;
-        let heard = flight.heard;
+        let responses = flight.heard;
         drop(flight);
         self.outbox.notify_one();
-        Ok(Answer { pipe: self, correlation, sent, heard, receiver, over: false, late: None, _permit: permit })
+        Ok(Answer {
+            pipe: self,
+            correlation,
+            sent,
+            heard: responses,
+            receiver,
+            over: false,
+            late: None,
+            _permit: permit,
+        })
     }
 
-    /// Asks the node whether it still works on a request; returns the number of responses so far. Otherwise the request
-    /// ends as if the connection was lost.
+    /// Asks the node whether it is still working on a request. If it is not, the request ends as if the connection was
+    /// lost. Returns the number of responses so far.
     fn ping(&self, request: u64) -> u64 {
         let mut flight = self.flight();
         if !flight.closed {
@@ -363,15 +373,15 @@ pub(crate) struct LateResults {
 impl LateResults {
     /// The next result; `None` if there is none: all have arrived, the connection was lost, or the node is silent.
     pub(crate) async fn next(&mut self) -> Option<TransactionItem> {
-        let mut heard = None;
+        let mut responses_seen = None;
         loop {
             if let Ok(next) = timeout(PING_AFTER, self.receiver.recv()).await {
                 return next;
             }
-            if heard == Some(self.pipe.flight().heard) {
+            if responses_seen == Some(self.pipe.flight().heard) {
                 return None;
             }
-            heard = Some(self.pipe.ping(self.correlation));
+            responses_seen = Some(self.pipe.ping(self.correlation));
         }
     }
 }
@@ -393,36 +403,36 @@ impl Running {
     /// Prepares a connection for requests.
     pub(crate) fn new(greeted: Greeted) -> (Arc<Connection>, Running) {
         let Greeted { welcome, frames, writer } = greeted;
-        let pipe = Arc::new(Connection::new(welcome.version));
-        (Arc::clone(&pipe), Running { frames, writer, pipe })
+        let connection = Arc::new(Connection::new(welcome.version));
+        (Arc::clone(&connection), Running { frames, writer, pipe: connection })
     }
 
     /// Runs the connection until it ends, and returns the reason. Calls `ending` before any waiting request learns of
     /// it. The second value is whether any response has arrived.
     pub(crate) async fn until_the_end(self, ending: impl FnOnce(&ConnectionError)) -> (ConnectionError, bool) {
-        let Running { frames, writer, pipe } = self;
-        let mut writing = AbortOnDropHandle::new(tokio::spawn(write(writer, Arc::clone(&pipe))));
-        let trouble = tokio::select! {
-            Err(error) = read(frames, &pipe) => error.into(),
+        let Running { frames, writer, pipe: connection } = self;
+        let mut writing = AbortOnDropHandle::new(tokio::spawn(write(writer, Arc::clone(&connection))));
+        let reason = tokio::select! {
+            Err(error) = read(frames, &connection) => error.into(),
             ended = &mut writing => match ended {
                 Ok(Err(error)) => ReadError::Io(error).into(),
                 Err(_) => ConnectionError::Unreachable("the writer has ended".to_owned()),
             },
-            () = pipe.abandoned.notified() => ConnectionError::Silent("timed out: nothing received".to_owned()),
+            () = connection.abandoned.notified() => ConnectionError::Silent("timed out: nothing received".to_owned()),
         };
-        ending(&trouble);
-        pipe.close();
-        (trouble, pipe.was_heard())
+        ending(&reason);
+        connection.close();
+        (reason, connection.was_heard())
     }
 }
 
 /// Writes the contents of the outbox. Requests are encoded into it, so nothing is copied on the way to the socket.
-async fn write(mut stream: Writer, pipe: Arc<Connection>) -> io::Result<Infallible> {
+async fn write(mut stream: Writer, connection: Arc<Connection>) -> io::Result<Infallible> {
     let mut batch = Vec::new();
     loop {
-        std::mem::swap(&mut batch, &mut pipe.flight().outbox);
+        std::mem::swap(&mut batch, &mut connection.flight().outbox);
         if batch.is_empty() {
-            pipe.outbox.notified().await;
+            connection.outbox.notified().await;
             continue;
         }
         stream.write_all(&batch).await?;
@@ -433,9 +443,12 @@ async fn write(mut stream: Writer, pipe: Arc<Connection>) -> io::Result<Infallib
 }
 
 /// Passes each response to the request that waits for it.
-async fn read(mut frames: FramedRead<Reader, FrameCodec>, pipe: &Arc<Connection>) -> Result<Infallible, ReadError> {
+async fn read(
+    mut frames: FramedRead<Reader, FrameCodec>,
+    connection: &Arc<Connection>,
+) -> Result<Infallible, ReadError> {
     loop {
         let answer = frames.next().await.ok_or(ReadError::Closed)??.expect(Kind::Response)?;
-        pipe.answered(answer.correlation, answer.value()?);
+        connection.answered(answer.correlation, answer.value()?);
     }
 }

@@ -1,7 +1,8 @@
-//! Finds out whether a denial means that a request had no effect (hazard H26).
+//! Determines whether a denial means that a request had no effect. The user's rights may have changed between two
+//! attempts, so an earlier one may have been executed.
 //!
-//! If the leader is slow, the other nodes get [copies](crate::request) of a request. They usually turn them away, but that
-//! may arrive after the leader's denial.
+//! If the leader is slow, the other nodes get [copies](crate::request) of a request. They usually refuse them, but
+//! their refusals may arrive after the leader's denial.
 
 use drachma_types::message::client::{Response, Why};
 use tokio::sync::Mutex;
@@ -21,13 +22,14 @@ impl Copies {
         Copies { open: Mutex::new(open), until }
     }
 
-    /// Whether all of them are turned away in time. Several callers may ask, and may stop waiting.
+    /// Whether all of them are refused in time. Several callers may wait for this, and may be dropped.
     pub(crate) async fn have_no_effect(&self) -> bool {
         let mut open = self.open.lock().await;
         while let Some(answers) = &mut *open {
             let Some(answer) = answers.last_mut() else { return true };
             let response = timeout_at(self.until, answer).await;
             answers.pop();
+            // A deposed leader may already have proposed the command, so its refusal proves nothing.
             if !matches!(response, Ok(Some(Response::Refused(refused))) if refused.why != Why::Deposed) {
                 *open = None;
             }

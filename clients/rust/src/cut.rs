@@ -22,37 +22,38 @@ use crate::route::Route;
 use crate::{Client, Inner, Status, single};
 
 impl Client {
-    /// The posted debits and credits of a ledger's accounts, by code. All groups are read at one cut, which includes everything that
-    /// was acknowledged before the call. So debits equal credits even while transfers and moves are in progress, and none of them
-    /// waits. Each group scans all its accounts, so this takes longer than other reads. It needs a reader of the ledger.
+    /// The posted debits and credits of a ledger's accounts, by code. All groups are read at one cut, which includes
+    /// everything that was acknowledged before the call. So debits equal credits even while transfers and moves are in
+    /// progress, and none of them waits. Each group scans all its accounts, so this takes longer than other reads. It
+    /// needs a reader of the ledger.
     ///
     /// # Errors
     /// `Denied`; `Unavailable` or `Unknown` if a group does not respond in time, or keeps a transaction in doubt.
     pub async fn trial_balance(&self, ledger: u32, deadline: Option<Duration>) -> Result<TrialBalance, Status> {
         let question = |cut, bookmark| CutQuestion::Sums(SumsQuestion { ledger, cut, bookmark });
-        let accept = |answer| if let CutAnswer::Sums(it) = answer { Some(it) } else { None };
+        let accept = |answer| if let CutAnswer::Sums(sums) = answer { Some(sums) } else { None };
         let inner = &*self.inner;
         let until = self.until(deadline);
         let (cut, parts) = between_moves(inner, until, || at_one_cut(inner, &question, accept, until)).await?;
         Ok(TrialBalance::of_groups(cut, parts))
     }
 
-    /// The digests of the whole state at one cut, which includes everything that was acknowledged before the call. A replay of the
-    /// change stream must lead to them. It needs a reader of everything.
+    /// The digests of the whole state at one cut, which includes everything that was acknowledged before the call. A
+    /// replay of the change stream must lead to them. It needs a reader of everything.
     ///
     /// # Errors
     /// As [`Client::trial_balance`].
     pub async fn check(&self, deadline: Option<Duration>) -> Result<Check, Status> {
         let question = |cut, bookmark| CutQuestion::Check(CheckQuestion { cut, bookmark });
-        let accept = |answer| if let CutAnswer::Check(it) = answer { Some(it) } else { None };
+        let accept = |answer| if let CutAnswer::Check(digests) = answer { Some(digests) } else { None };
         let inner = &*self.inner;
         let until = self.until(deadline);
         let (cut, parts) = between_moves(inner, until, || at_one_cut(inner, &question, accept, until)).await?;
         Ok(Check::of_groups(cut, parts))
     }
 
-    /// A timestamp above every change that was acknowledged before the call, and above every change that is dated before `date`.
-    /// It waits until that date has passed in all groups.
+    /// A timestamp above every change that was acknowledged before the call, and above every change that is dated
+    /// before `date`. It waits until that date has passed in all groups.
     ///
     /// # Errors
     /// As [`Client::trial_balance`].
@@ -64,21 +65,21 @@ impl Client {
             .await
     }
 
-    /// Whether the cluster was created for a restore that has not finished. Requests for its missing shards time out. A group that does
-    /// not respond in time does not count.
+    /// Whether the cluster was created for a restore that has not finished. Requests for its missing shards time out. A
+    /// group that does not respond in time does not count.
     pub async fn awaits_restore(&self, deadline: Option<Duration>) -> bool {
         let inner = &*self.inner;
         let until = self.until(deadline);
         let route = &inner.router.route([]);
         let groups: BTreeSet<GroupId> = route.shards().owners.iter().copied().collect();
-        let accept = |answer| if let CutAnswer::AwaitsRestore(it) = answer { Some(it) } else { None };
-        let asked =
+        let accept = |answer| if let CutAnswer::AwaitsRestore(awaits) = answer { Some(awaits) } else { None };
+        let requests =
             groups.iter().map(|group| ask(inner, route, *group, CutQuestion::AwaitsRestore(Nothing {}), accept, until));
-        join_all(asked).await.iter().any(|answer| matches!(answer, Ok(true)))
+        join_all(requests).await.iter().any(|answer| matches!(answer, Ok(true)))
     }
 
-    /// Whether an account will never get another posting or hold that is dated before `until`: that date has passed in its group,
-    /// and no earlier transaction is in doubt there. A statement that is read after a `true` is final.
+    /// Whether an account will never get another posting or hold that is dated before `until`: that date has passed in
+    /// its group, and no earlier transaction is in doubt there. A statement that is read after a `true` is final.
     ///
     /// # Errors
     /// `Denied`; `Unavailable` or `Unknown` if the group does not respond in time.
@@ -90,7 +91,8 @@ impl Client {
     ) -> Result<bool, Status> {
         let question = CutQuestion::Complete(CompleteQuestion { account, until });
         let call = |deadline, _| Call::Cut(CutCall { question: question.clone(), deadline });
-        let accept = |response| if let Response::Cut(CutAnswer::Complete(it)) = response { Some(it) } else { None };
+        let accept =
+            |response| if let Response::Cut(CutAnswer::Complete(complete)) = response { Some(complete) } else { None };
         // An id outside all ranges never gets a row.
         single::ask(&self.inner, account, self.until(deadline), call, accept).await.result.unwrap_or(Ok(true))
     }
@@ -124,11 +126,11 @@ async fn now(
     until: Option<Instant>,
 ) -> Result<(Timestamp, Vec<(GroupId, Cursor)>), Miss> {
     let groups: BTreeSet<GroupId> = route.shards().owners.iter().copied().collect();
-    let now = |answer| if let CutAnswer::Now(it) = answer { Some(it) } else { None };
-    let asked = groups.iter().map(|group| ask(inner, route, *group, question.clone(), now, until));
-    let nows = join_all(asked).await.into_iter().collect::<Result<Vec<_>, Miss>>()?;
-    let cut = cut_after(nows.iter(), route.shards().owners.len()).ok_or(Miss::Moved(None))?;
-    Ok((cut, groups.into_iter().zip(nows.into_iter().map(|now| now.bookmark)).collect()))
+    let now = |answer| if let CutAnswer::Now(position) = answer { Some(position) } else { None };
+    let requests = groups.iter().map(|group| ask(inner, route, *group, question.clone(), now, until));
+    let positions = join_all(requests).await.into_iter().collect::<Result<Vec<_>, Miss>>()?;
+    let cut = cut_after(positions.iter(), route.shards().owners.len()).ok_or(Miss::Moved(None))?;
+    Ok((cut, groups.into_iter().zip(positions.into_iter().map(|now| now.bookmark)).collect()))
 }
 
 /// The answers of all groups that have shards; none if something has moved.
@@ -139,15 +141,15 @@ pub(crate) async fn leaders(
 ) -> Result<Vec<CutAnswer>, Status> {
     let route = &inner.router.route([]);
     let groups: BTreeSet<GroupId> = route.shards().owners.iter().copied().collect();
-    let asked = groups.iter().map(|group| ask(inner, route, *group, question.clone(), Some, until));
-    match join_all(asked).await.into_iter().collect::<Result<Vec<_>, Miss>>() {
+    let requests = groups.iter().map(|group| ask(inner, route, *group, question.clone(), Some, until));
+    match join_all(requests).await.into_iter().collect::<Result<Vec<_>, Miss>>() {
         Ok(answers) => Ok(answers),
         Err(Miss::Moved(_)) => Ok(Vec::new()),
         Err(Miss::Over(status)) => Err(status),
     }
 }
 
-/// Both rounds. They fail if something moves between them.
+/// Chooses a cut in a first round, and reads all groups at that cut in a second. Fails if something moves in between.
 async fn at_one_cut<T>(
     inner: &Inner,
     question: &impl Fn(Timestamp, Cursor) -> CutQuestion,
@@ -156,8 +158,9 @@ async fn at_one_cut<T>(
 ) -> Result<(Timestamp, Vec<T>), Miss> {
     let route = &inner.router.route([]);
     let (cut, bookmarks) = now(inner, route, &CutQuestion::Now(Nothing {}), until).await?;
-    let asked = bookmarks.into_iter().map(|(group, it)| ask(inner, route, group, question(cut, it), accept, until));
-    Ok((cut, join_all(asked).await.into_iter().collect::<Result<_, Miss>>()?))
+    let requests =
+        bookmarks.into_iter().map(|(group, bookmark)| ask(inner, route, group, question(cut, bookmark), accept, until));
+    Ok((cut, join_all(requests).await.into_iter().collect::<Result<_, Miss>>()?))
 }
 
 /// Asks a group until `accept` accepts an answer.
@@ -170,7 +173,7 @@ pub(crate) async fn ask<T>(
     until: Option<Instant>,
 ) -> Result<T, Miss> {
     let call = |deadline| Call::Cut(CutCall { question: question.clone(), deadline });
-    // A mark waits for the decisions of any other group.
+    // A group's watermark may wait for the commit decisions of any other group.
     let needed = route.shards().owners.iter().copied().collect();
     let mut retries = RetryLoop::new(&inner.router, group, needed, until).routed_by(&route.routed);
     loop {

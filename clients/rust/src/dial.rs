@@ -1,4 +1,5 @@
-//! Opens a connection to a node: TCP or a tunnel through another node, then TLS if the client has an identity, then Hello.
+//! Opens a connection to a node: TCP or a tunnel through another node, then TLS if the client has an identity, then
+//! Hello.
 
 use std::io;
 use std::net::SocketAddr;
@@ -35,9 +36,9 @@ const TLS_TIMEOUT: Duration = Duration::from_secs(5);
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of bytes per read from the socket. `rustls` by itself reads 4 KiB.
 const READ: usize = 64 * 1024;
-/// How long an address or an entry may take before the next one is tried, too.
+/// How long an address or an entry point may take before the next one is tried, too.
 const STAGGER: Duration = Duration::from_millis(100);
-/// Once an entry has said that it cannot reach a node, the others have this much time left.
+/// Once an entry point has reported that it cannot reach a node, the others have this much time left.
 const SECOND_OPINION: Duration = Duration::from_millis(250);
 
 /// The beginning of every HTTP response.
@@ -103,8 +104,8 @@ impl Dialer {
             .map_err(|errors| worst(errors).unwrap_or_else(none))
     }
 
-    /// Connects to `node` through another one, which is not at the address `except`. On failure returns the reason if all
-    /// entries refuse the client's identity.
+    /// Connects to `node` through another one, which is not at the address `except`. On failure returns the reason if
+    /// all entries refuse the client's identity.
     pub(crate) async fn tunnel(&self, node: NodeId, except: Option<&str>) -> Result<Greeted, Option<ConnectionError>> {
         let refused = &Notify::new();
         let through = |entry: String| async move {
@@ -129,7 +130,7 @@ impl Dialer {
         })
     }
 
-    /// The handshakes on a stream, with a check of who responds.
+    /// Runs the TLS and Hello handshakes on a stream, and checks the cluster and the node that respond.
     async fn introduce(
         &self,
         reader: Reader,
@@ -200,7 +201,7 @@ fn of_handshake(error: ReadError) -> ConnectionError {
     match &error {
         // Read as a frame, the response begins with an impossible length.
         ReadError::Frame(found) if frame::length(&HTTP, LIMIT_HELLO).as_ref() == Err(found) => http(),
-        ReadError::Io(cause) if cause.get_ref().is_some_and(|it| it.is::<IsHttp>()) => http(),
+        ReadError::Io(cause) if cause.get_ref().is_some_and(|source| source.is::<IsHttp>()) => http(),
         ReadError::Io(cause) => drachma_tls::explain(cause).map_or_else(|| error.into(), ConnectionError::Identity),
         _ => error.into(),
     }
@@ -258,7 +259,8 @@ mod tests {
         let sockets = vec![hanging.local_addr().unwrap(), refusing.local_addr().unwrap(), node(1).await, node(2).await];
         let dialer = Dialer::new(crate::router::hello(), None, &[]);
         let accepted = AtomicBool::new(false);
-        let open = async |node| dialer.open_any(sockets.clone(), node, &accepted).await.map(|it| it.welcome.node);
+        let open =
+            async |node| dialer.open_any(sockets.clone(), node, &accepted).await.map(|greeted| greeted.welcome.node);
         assert!(open(None).await.is_ok());
         assert_eq!(open(Some(NodeId(2))).await, Ok(NodeId(2)));
     }

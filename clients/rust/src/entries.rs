@@ -26,13 +26,13 @@ impl Entries {
     /// Records whether a node has responded at an address.
     pub(crate) fn note(&self, address: &str, has_responded: bool) {
         let mut addresses = self.addresses();
-        let known = addresses.iter().position(|it| it == address).map(|place| addresses.remove(place));
+        let known = addresses.iter().position(|other| other == address).map(|index| addresses.remove(index));
         if has_responded { addresses.insert(0, address.to_owned()) } else { addresses.extend(known) }
     }
 
     /// The entries to try.
     pub(crate) fn best(&self, except: Option<&str>) -> Vec<String> {
-        self.addresses().iter().filter(|it| Some(it.as_str()) != except).take(TRIES).cloned().collect()
+        self.addresses().iter().filter(|address| Some(address.as_str()) != except).take(TRIES).cloned().collect()
     }
 
     /// Records that a node was reached through an entry.

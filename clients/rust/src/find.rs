@@ -106,7 +106,7 @@ async fn refuse_other(inner: &Inner, txn: TxnId, until: Option<Instant>) -> Resu
 async fn find(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<Vec<Recorded>, Status> {
     let before = inner.router.map().1.epoch;
     let (found, is_complete) = find_once(inner, id, until).await?;
-    // An id that moves meanwhile may be missed in both groups. And a pending transfer whose shard is still arriving looks like a
+    // An id that moves meanwhile may be missed in both groups. And a hold whose shard is still arriving looks like a
     // transaction without transfers.
     let map = inner.router.map().0;
     let is_moving = map.map.epoch != before || !map.map.has_each_account_once();
@@ -178,7 +178,7 @@ fn merged(found: Vec<Recorded>) -> Vec<Recorded> {
     let mut rows: BTreeMap<(TxnId, Option<TxnId>), Recorded> = BTreeMap::new();
     for row in found {
         let known = rows.entry((row.txn, row.transfer.as_ref().map(TxnId::from))).or_insert(row);
-        // One group may have been queried before the pending transfer ended.
+        // One group may have been queried before the hold ended.
         known.state = known.state.max(row.state);
     }
     // In a group where a transaction posted nothing, there is only its outcome. Other groups may have more.

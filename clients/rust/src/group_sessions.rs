@@ -125,27 +125,27 @@ struct Report {
 pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Option<Instant>) -> Vec<Created> {
     let mut results = vec![Ok(CreateResult::Moved); accounts.len()];
     let mut open: Vec<(usize, NewAccount)> = accounts.iter().copied().enumerate().collect();
-    let mut follower = Follower::new();
+    let mut rerouter = Follower::new();
     let mut running = Vec::new();
-    // `Moved` from a group is never the result, however often it comes (hazard G17).
+    // A group's `Moved` is never final, however often it repeats: during a handover, no group has the shard.
     loop {
         let route = inner.router.route(ids(&open));
         let seen = route.routed.seen;
         for chunk in split(&route, open) {
-            let mut follower = follower.clone();
+            let mut rerouter = rerouter.clone();
             running.push(Box::pin(async move {
                 let report = carry_out(inner, chunk, deadline).await;
                 if !report.moved.is_empty() {
-                    follower.follow(inner, &Routed { seen, accounts: ids(&report.moved) }, report.node, deadline).await;
+                    rerouter.follow(inner, &Routed { seen, accounts: ids(&report.moved) }, report.node, deadline).await;
                 }
-                (report, follower)
+                (report, rerouter)
             }));
         }
         if running.is_empty() {
             return results;
         }
         let report;
-        (report, follower) = first(&mut running).await;
+        (report, rerouter) = first(&mut running).await;
         for (index, result) in report.results {
             results[index] = result;
         }
@@ -157,7 +157,8 @@ fn ids(items: &[(usize, NewAccount)]) -> Vec<AccountId> {
     items.iter().map(|(_, account)| account.id).collect()
 }
 
-/// Splits accounts into commands. Reserved ids and those outside all ranges cannot be created anywhere, and stay `Moved`.
+/// Splits accounts into commands. Reserved ids and those outside all ranges cannot be created anywhere, and stay
+/// `Moved`.
 fn split(route: &Route, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
     let mut chunks: Vec<Chunk> = Vec::new();
     let mut filling: BTreeMap<GroupId, usize> = BTreeMap::new();
@@ -165,12 +166,12 @@ fn split(route: &Route, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
         let id = item.1.id;
         let is_reserved = route.shards().layout.is_reserved(id) || id.needs_label();
         let Some(group) = route.owner_of(id).filter(|_| !is_reserved) else { continue };
-        let place = filling.entry(group).or_insert(usize::MAX);
-        if chunks.get(*place).is_none_or(|chunk| chunk.items.len() == BATCH_LIMIT) {
-            *place = chunks.len();
+        let chunk_index = filling.entry(group).or_insert(usize::MAX);
+        if chunks.get(*chunk_index).is_none_or(|chunk| chunk.items.len() == BATCH_LIMIT) {
+            *chunk_index = chunks.len();
             chunks.push(Chunk { group, seen: route.routed.seen, items: Vec::new() });
         }
-        chunks[*place].items.push(item);
+        chunks[*chunk_index].items.push(item);
     }
     chunks
 }

@@ -41,10 +41,10 @@ impl Hedging {
     }
 
     /// Records the latency of a request.
-    pub(crate) fn measured(&mut self, took: Duration) {
-        let (mean, deviation) = self.latency.unwrap_or((took, took / 2));
-        let off = took.abs_diff(mean);
-        self.latency = Some(((mean * 7 + took) / 8, (deviation * 3 + off) / 4));
+    pub(crate) fn measured(&mut self, latency: Duration) {
+        let (mean, deviation) = self.latency.unwrap_or((latency, latency / 2));
+        let error = latency.abs_diff(mean);
+        self.latency = Some(((mean * 7 + latency) / 8, (deviation * 3 + error) / 4));
     }
 
     /// How long to wait for a node before another one gets the request, too.
@@ -71,12 +71,12 @@ impl Budget {
     /// Takes an additional request from the budget; returns false if it is used up.
     pub(crate) fn take(&mut self) -> bool {
         let now = Instant::now();
-        let whole = self.whole.max(now) + INTERVAL;
-        let is_there = whole - now <= INTERVAL * BURST;
-        if is_there {
-            self.whole = whole;
+        let full_at = self.whole.max(now) + INTERVAL;
+        let is_available = full_at - now <= INTERVAL * BURST;
+        if is_available {
+            self.whole = full_at;
         }
-        is_there
+        is_available
     }
 }
 

@@ -1,5 +1,5 @@
 //! Records histories for checkers: the requests and responses of clients, with their times, one JSON object per line.
-//! `docs/reference/histories.md` describes the format.
+//! `docs/reference/file-formats.md#histories` describes the format.
 //!
 //! There is one line when an operation begins, and one when it ends. An operation without an end may have taken effect
 //! or not.
@@ -101,8 +101,8 @@ impl Client {
     }
 
     /// Records the start of an operation, if this handle is recorded.
-    pub(crate) fn begin(&self, asked: Asked<'_>, level: Level) -> Option<Begun> {
-        Some(self.recording.as_ref()?.begin_at(asked.recorded(), level))
+    pub(crate) fn begin(&self, request: Asked<'_>, level: Level) -> Option<Begun> {
+        Some(self.recording.as_ref()?.begin_at(request.recorded(), level))
     }
 }
 
@@ -149,7 +149,7 @@ impl Asked<'_> {
 /// A recorded operation in progress.
 pub struct Begun {
     recorder: Recorder,
-    // Of its beginning.
+    // The line that recorded its start.
     line: HistoryLine,
 }
 
@@ -177,7 +177,7 @@ impl Begun {
     }
 }
 
-/// The type of an end, and the outcome, in the words of the format.
+/// Translates a status into the history format's line type, outcome and reason.
 fn words(status: Status) -> (LineKind, RecordedOutcome, Option<Reason>) {
     match status {
         Status::Committed => (LineKind::Ok, RecordedOutcome::Committed, None),
@@ -205,27 +205,27 @@ pub(crate) trait Ended {
 
 impl Ended for Option<Begun> {
     fn transferred(self, answer: &Answer) {
-        if let Some(begun) = self {
-            begun.wrote(answer.status, answer.replayed, None);
+        if let Some(call) = self {
+            call.wrote(answer.status, answer.replayed, None);
         }
     }
 
     fn transacted(self, done: &TransactionAnswer) {
-        if let Some(begun) = self {
-            begun.wrote(done.status, done.replayed, done.replies.as_ref());
+        if let Some(call) = self {
+            call.wrote(done.status, done.replayed, done.replies.as_ref());
         }
     }
 
     fn found(self, account: Result<Option<Account>, Status>) {
-        if let Some(begun) = self {
+        if let Some(call) = self {
             let reply = |account: Option<Account>| account.map_or(Reply::Done(Nothing {}), Reply::Account);
-            begun.read(account.map(|account| vec![reply(account)]).as_ref().map_err(|status| *status));
+            call.read(account.map(|account| vec![reply(account)]).as_ref().map_err(|status| *status));
         }
     }
 
     fn settled(self, outcome: Result<Outcome, Status>) {
-        if let Some(begun) = self {
-            begun.wrote(outcome.map_or_else(|status| status, Status::from), false, None);
+        if let Some(call) = self {
+            call.wrote(outcome.map_or_else(|status| status, Status::from), false, None);
         }
     }
 }

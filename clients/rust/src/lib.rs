@@ -1,7 +1,8 @@
 //! The client library for Drachma, a sharded, replicated ledger. It moves money between accounts, exactly once.
 //!
-//! **Start with [`books`]**: names for payments, accounts and ledgers, decimal amounts, holds, refunds and statements. The rest of
-//! this page describes the raw calls below it, which are faster. They take numbers, and an id is only unique per debit account.
+//! **Start with [`books`]**: names for payments, accounts and ledgers, decimal amounts, holds, refunds and statements.
+//! The rest of this page describes the raw calls below it, which are faster. They take numbers, and an id is only
+//! unique per debit account.
 //!
 //! ```no_run
 //! use drachma_client::{AccountId, Client, NewAccount, Status, Transfer, new_id};
@@ -10,7 +11,8 @@
 //! // Any nodes of the cluster. The client finds the others, and the leaders.
 //! let client = Client::connect("127.0.0.1:7101,127.0.0.1:7104").await?;
 //!
-//! let (till, customer) = (AccountId(700_001), AccountId(700_002));
+//! let till = AccountId(700_001);
+//! let customer = AccountId(700_002);
 //! let euros = 978;
 //! let accounts = [till, customer].map(|id| NewAccount { id, ledger: euros, ..NewAccount::default() });
 //! client.create_accounts(&accounts, None).await;
@@ -46,7 +48,8 @@
 //! [`Status::Unknown`] are not: the transfer may have committed, or may still do so. Resend it with the same id as
 //! often as you like (it is executed only once), or get a final outcome with [`Client::settle`]. Until the deadline,
 //! the library does this itself: after any failure (no leader, an overload, moved data, a lost connection) it retries
-//! with the same id. Requests that wait for the same groups share their retries, and all requests share one connection to each node.
+//! with the same id. Requests that wait for the same groups share their retries, and all requests share one connection
+//! to each node.
 //!
 //! # Amounts, accounts, ids
 //!
@@ -60,15 +63,17 @@
 //!
 //! # Shards and accounts that move
 //!
-//! Requests follow a shard or an account to its new group, also if the old one is down. Ids, pending transfers, session tokens
-//! and the cursors of an account's lists stay valid. Only a read of all groups has to notice moves: see [`Client::between_moves`].
+//! Requests follow a shard or an account to its new group, also if the old one is down. Ids, pending transfers, session
+//! tokens and the cursors of an account's lists stay valid. Only a read of all groups has to notice moves: see
+//! [`Client::between_moves`].
 //!
 //! The first request for a moved account takes two more round trips. The client remembers 65,536 such accounts.
 //!
 //! # Clusters that change
 //!
-//! The client follows new nodes, new members, and groups that are founded or closed. It refreshes its map whenever a response
-//! or a silence suggests a change, and every five seconds. So it keeps working after all its endpoints are gone.
+//! The client follows new nodes, new members, and groups that are created or closed. It refreshes its map whenever a
+//! response or a silence suggests a change, and every five seconds. So it keeps working after all its endpoints are
+//! gone.
 //!
 //! # Nodes out of reach
 //!
@@ -279,8 +284,8 @@ pub enum ClientError {
 }
 
 impl From<ConnectionError> for ClientError {
-    fn from(trouble: ConnectionError) -> ClientError {
-        match trouble {
+    fn from(error: ConnectionError) -> ClientError {
+        match error {
             ConnectionError::Unreachable(text) | ConnectionError::Silent(text) => ClientError::Unreachable(text),
             ConnectionError::Waiting(text) => ClientError::Waiting(text),
             ConnectionError::Protocol(text) => ClientError::Protocol(text),
@@ -318,7 +323,7 @@ struct Inner {
 /// The answer to a write.
 #[derive(Clone, Copy, Debug)]
 pub struct Answer {
-    /// What became of it.
+    /// The outcome, or the reason why there is none.
     pub status: Status,
     /// Whether the request had its outcome before the attempt that was answered, because it was sent before: by earlier
     /// attempts of this request, or by another request.
@@ -330,7 +335,7 @@ pub struct Answer {
 /// The answer to a transaction.
 #[derive(Clone, Debug)]
 pub struct TransactionAnswer {
-    /// What became of it.
+    /// The outcome, or the reason why there is none.
     pub status: Status,
     /// Whether it had its outcome before the attempt that was answered.
     pub replayed: bool,
@@ -368,15 +373,18 @@ impl Client {
         if let Some(file) = &dialer.identity {
             drachma_tls::Credentials::load(file).map_err(|error| ClientError::Identity(error.to_string()))?;
         }
+
         let until = deadline_in(Some(options.deadline.unwrap_or(CONNECT_DEADLINE)));
-        let nothing = if options.endpoints.is_empty() { "no endpoints given" } else { "timed out" };
-        let mut last = ClientError::Unreachable(nothing.to_owned());
-        let found = within(until, search(&options, &dialer, &mut last)).await.flatten();
-        let Some((map, cluster, awake)) = found else { return Err(last) };
+        let reason = if options.endpoints.is_empty() { "no endpoints given" } else { "timed out" };
+        let mut last_error = ClientError::Unreachable(reason.to_owned());
+        let found = within(until, search(&options, &dialer, &mut last_error)).await.flatten();
+        let Some((map, cluster, responder)) = found else { return Err(last_error) };
+
+        // From now on, every connection must lead to the same cluster.
         dialer.hello.cluster = Some(cluster);
         let named = map.nodes.iter().filter(|known| options.endpoints.contains(&known.address)).map(|known| known.node);
-        let near: BTreeSet<NodeId> = named.collect();
-        let router = Arc::new(Router::new(map, dialer, awake, &options.endpoints));
+        let preferred_nodes: BTreeSet<NodeId> = named.collect();
+        let router = Arc::new(Router::new(map, dialer, responder, &options.endpoints));
         let inner = Inner {
             _refreshing: AbortOnDropHandle::new(tokio::spawn(Arc::clone(&router).keep_fresh())),
             router,
@@ -387,7 +395,7 @@ impl Client {
             sighting: changes::Sighting::default(),
             sequence: AtomicU64::new(1),
             deadline: options.deadline,
-            near,
+            near: preferred_nodes,
         };
         Ok(Client { inner: Arc::new(inner), recording: None })
     }
@@ -409,19 +417,20 @@ impl Client {
         self.inner.router.map().0.groups.iter().find_map(|group| self.inner.router.refusal(group.group))
     }
 
-    /// The shard map of this client. It may lack recent changes: see [`Client::current_map`] and [`Client::refresh_map`].
+    /// The shard map of this client. It may lack recent changes: see [`Client::current_map`] and
+    /// [`Client::refresh_map`].
     pub fn map(&self) -> MapDone {
         MapDone::clone(&self.inner.router.map().0)
     }
 
-    /// The group of an account, as far as this client knows; `None` if the id is outside all ranges. It knows that an account has
-    /// moved after a request that needed to, or after [`Client::locate`].
+    /// The group of an account, as far as this client knows; `None` if the id is outside all ranges. It knows that an
+    /// account has moved after a request that needed to, or after [`Client::locate`].
     pub fn group_of(&self, account: AccountId) -> Option<GroupId> {
         self.inner.router.groups_of([account]).0[0]
     }
 
-    /// Finds out which of these accounts have moved, as far as a node knows. Requests do not need this; it only saves them a detour.
-    /// Does nothing if the client knows of no account move at all, or no node responds in time.
+    /// Finds out which of these accounts have moved, as far as a node knows. Requests do not need this; it only saves
+    /// them a detour. Does nothing if the client knows of no account move at all, or no node responds in time.
     pub async fn locate(&self, accounts: impl IntoIterator<Item = AccountId>, deadline: Option<Duration>) {
         let router = &self.inner.router;
         let until = self.until(deadline);
@@ -440,9 +449,9 @@ impl Client {
     /// belongs to that account, which no group owns, so the transfer can never take effect. A transfer with the id 0
     /// returns `Rejected(ZeroId)`; generate ids with [`new_id`].
     pub async fn transfer(&self, transfer: Transfer, deadline: Option<Duration>) -> Answer {
-        let begun = self.begin(Asked::Transfer(&transfer), Level::Linearizable);
+        let recording = self.begin(Asked::Transfer(&transfer), Level::Linearizable);
         let answer = self.transfer_until(transfer, self.until(deadline)).await;
-        begun.transferred(&answer);
+        recording.transferred(&answer);
         answer
     }
 
@@ -461,13 +470,13 @@ impl Client {
 
     async fn record_transfers(&self, transfers: &[Transfer], until: Option<Instant>) -> Vec<Answer> {
         let begin = |transfer| self.begin(Asked::Transfer(transfer), Level::Linearizable);
-        let begun: Vec<Option<Begun>> = match self.recording {
+        let recording: Vec<Option<Begun>> = match self.recording {
             Some(_) => transfers.iter().map(begin).collect(),
             None => Vec::new(),
         };
         let mut answers = batch::transfers(&self.inner, transfers, until).await;
-        for (begun, answer) in begun.into_iter().zip(&answers) {
-            begun.transferred(answer);
+        for (recording, answer) in recording.into_iter().zip(&answers) {
+            recording.transferred(answer);
         }
         Box::pin(conflict::explain(&self.inner, transfers, &mut answers, until)).await;
         answers
@@ -485,20 +494,20 @@ impl Client {
         chain::linked(self, batch, self.until(deadline)).await
     }
 
-    /// Reserves money, exactly once under the transfer's id. It stays reserved until [`Client::post`] posts it,
-    /// [`Client::void`] releases it, or it expires.
-    pub async fn pend(&self, pend: Pend, deadline: Option<Duration>) -> Answer {
-        self.alone(Operation::Pend(pend), deadline).await
+    /// Places a hold, exactly once under the transfer's id. The money stays reserved until [`Client::post`] captures
+    /// it, [`Client::void`] releases it, or it expires.
+    pub async fn pend(&self, hold: Pend, deadline: Option<Duration>) -> Answer {
+        self.alone(Operation::Pend(hold), deadline).await
     }
 
-    /// Posts a pending transfer, fully or partially, exactly once under the posting's id.
-    pub async fn post(&self, post: PostPending, deadline: Option<Duration>) -> Answer {
-        self.alone(Operation::Post(post), deadline).await
+    /// Captures a hold, fully or partially, exactly once under the capture's id.
+    pub async fn post(&self, capture: PostPending, deadline: Option<Duration>) -> Answer {
+        self.alone(Operation::Post(capture), deadline).await
     }
 
-    /// Releases a pending transfer, exactly once under the voiding's id.
-    pub async fn void(&self, void: VoidPending, deadline: Option<Duration>) -> Answer {
-        self.alone(Operation::Void(void), deadline).await
+    /// Releases a hold, exactly once under the release's id.
+    pub async fn void(&self, release: VoidPending, deadline: Option<Duration>) -> Answer {
+        self.alone(Operation::Void(release), deadline).await
     }
 
     async fn alone(&self, operation: Operation, deadline: Option<Duration>) -> Answer {
@@ -517,9 +526,9 @@ impl Client {
     }
 
     async fn record_transaction(&self, transaction: &Transaction, until: Option<Instant>) -> TransactionAnswer {
-        let begun = self.begin(Asked::Transact(transaction), Level::Linearizable);
+        let recording = self.begin(Asked::Transact(transaction), Level::Linearizable);
         let done = self.transact_until(transaction, until).await;
-        begun.transacted(&done);
+        recording.transacted(&done);
         done
     }
 
@@ -535,13 +544,13 @@ impl Client {
     /// as many as a transaction may have. Returns one reply for each; `Done` for an account that does not exist.
     ///
     /// # Errors
-    /// `Denied`, `Unavailable` or `Unknown`; `Rejected` with `too_large` if the result exceeds the size limit of a reply, and
-    /// with `no_such_account` if such an account had to be read together with data in doubt.
+    /// `Denied`, `Unavailable` or `Unknown`; `Rejected` with `too_large` if the result exceeds the size limit of a
+    /// reply, and with `no_such_account` if such an account had to be read together with data in doubt.
     pub async fn query(&self, operations: &[Operation], deadline: Option<Duration>) -> Result<Vec<Reply>, Status> {
-        let begun = self.begin(Asked::Query(operations), Level::Linearizable);
+        let recording = self.begin(Asked::Query(operations), Level::Linearizable);
         let read = transaction::query(&self.inner, operations, self.until(deadline)).await;
-        if let Some(begun) = begun {
-            begun.read(read.as_ref().map_err(|status| *status));
+        if let Some(recording) = recording {
+            recording.read(read.as_ref().map_err(|status| *status));
         }
         read
     }
@@ -553,8 +562,8 @@ impl Client {
     /// [`Client::between_moves`].
     ///
     /// # Errors
-    /// `Denied`, `Unavailable` or `Unknown`; `Rejected` with `no_such_account`, or with `no_history` for the balances of an
-    /// account that does not store them; [`Client::BAD_CURSOR`].
+    /// `Denied`, `Unavailable` or `Unknown`; `Rejected` with `no_such_account`, or with `no_history` for the balances
+    /// of an account that does not store them; [`Client::BAD_CURSOR`].
     pub async fn list(&self, group: GroupId, list: List, deadline: Option<Duration>) -> Result<Listed, Status> {
         transaction::list(&self.inner, group, list, self.until(deadline)).await
     }
@@ -564,9 +573,9 @@ impl Client {
 
     /// Reads an account, linearizably.
     pub async fn read(&self, account: AccountId, deadline: Option<Duration>) -> ReadAnswer {
-        let begun = self.begin(Asked::Query(&[Operation::Read(account)]), Level::Linearizable);
+        let recording = self.begin(Asked::Query(&[Operation::Read(account)]), Level::Linearizable);
         let answer = self.read_account(account, deadline).await;
-        begun.found(answer.account);
+        recording.found(answer.account);
         answer
     }
 
@@ -576,9 +585,9 @@ impl Client {
             Response::Read(done) if done.account.is_none_or(|found| found.id == account) => Some(done),
             _ => None,
         };
-        let asked = single::ask(&self.inner, account, self.until(deadline), call, accept).await;
-        let attempts = asked.attempts;
-        match asked.result {
+        let reply = single::ask(&self.inner, account, self.until(deadline), call, accept).await;
+        let attempts = reply.attempts;
+        match reply.result {
             Some(Ok(done)) => ReadAnswer { account: Ok(done.account), slot: done.slot, attempts },
             Some(Err(status)) => ReadAnswer { account: Err(status), slot: Slot(0), attempts },
             None => ReadAnswer { account: Ok(None), slot: Slot(0), attempts },
@@ -607,9 +616,9 @@ impl Client {
     ///
     /// An id under an account that no group owns returns `Rejected(NoSuchAccount)`: see [`Client::transfer`].
     pub async fn settle(&self, txn: TxnId, deadline: Option<Duration>) -> Answer {
-        let begun = self.begin(Asked::Cancel(txn), Level::Linearizable);
+        let recording = self.begin(Asked::Cancel(txn), Level::Linearizable);
         let answer = self.settle_id(txn, deadline).await;
-        begun.settled(match answer.status {
+        recording.settled(match answer.status {
             Status::Committed => Ok(Outcome::Committed),
             Status::Rejected(reason) => Ok(Outcome::Rejected(reason)),
             status => Err(status),
@@ -623,9 +632,9 @@ impl Client {
             Response::Outcome(done) => done.outcome,
             _ => None,
         };
-        let asked = single::ask(&self.inner, txn.first, self.until(deadline), call, accept).await;
-        let attempts = asked.attempts;
-        match asked.result {
+        let reply = single::ask(&self.inner, txn.first, self.until(deadline), call, accept).await;
+        let attempts = reply.attempts;
+        match reply.result {
             Some(Ok(outcome)) => {
                 let replayed = outcome != Outcome::Rejected(Reason::Cancelled);
                 Answer { status: outcome.into(), replayed, attempts }
@@ -635,6 +644,7 @@ impl Client {
         }
     }
 
+    /// The absolute deadline of a call that starts now, with the client's default for `None`.
     fn until(&self, deadline: Option<Duration>) -> Option<Instant> {
         deadline_in(deadline.or(self.inner.deadline))
     }
@@ -649,21 +659,21 @@ async fn search(options: &Options, dialer: &Dialer, last: &mut ClientError) -> O
     let link = |endpoint: &String| Link::new(endpoint.clone(), dialer.clone(), None, Box::new(|_| {}));
     let links: Vec<Link> = options.endpoints.iter().map(link).collect();
     let mut backoff = Backoff::of_requests();
-    let mut patience = FIRST_MAP;
+    let mut map_timeout = FIRST_MAP;
     while !links.is_empty() {
-        let asked = links.iter().map(|link| async move {
-            let asked = timeout(patience, router::fetch_map(link, MapCall::default())).await;
-            asked.unwrap_or_else(|_| Err(ConnectionError::Silent(format!("{}: no response", link.address()))))
+        let fetch = links.iter().map(|link| async move {
+            let fetch = timeout(map_timeout, router::fetch_map(link, MapCall::default())).await;
+            fetch.unwrap_or_else(|_| Err(ConnectionError::Silent(format!("{}: no response", link.address()))))
         });
-        match race::race_ok(asked.collect(), Hedging::new().delay()).await {
+        match race::race_ok(fetch.collect(), Hedging::new().delay()).await {
             Ok(found) => return Some(found),
-            Err(troubles) => *last = connection::worst(troubles)?.into(),
+            Err(errors) => *last = connection::worst(errors)?.into(),
         }
         if !matches!(last, ClientError::Unreachable(_) | ClientError::Waiting(_)) {
             return None;
         }
         // A slow node continues to connect meanwhile, and the next round waits longer for its response.
-        patience = (patience * 2).min(LAST_MAP);
+        map_timeout = (map_timeout * 2).min(LAST_MAP);
         sleep(backoff.pause()).await;
     }
     None

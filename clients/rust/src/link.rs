@@ -1,8 +1,9 @@
 //! Connects to a node on demand, and reconnects with backoff.
 //!
-//! A node that cannot be reached directly is tried through a tunnel. Usually it is down, and each attempt costs other nodes a
-//! handshake, just when thousands of clients fail over. So there is none unless a request needs the node or tunnels have
-//! helped before, none right after a direct connection has ended, and a longer pause after one that has failed.
+//! A node that cannot be reached directly is tried through a tunnel. But usually such a node is down, and each tunnel
+//! costs another node a handshake, just when thousands of clients fail over. So a tunnel is only tried if a request
+//! needs the node or tunnels have helped before, never right after a direct connection has ended, and with a longer
+//! backoff.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -68,7 +69,8 @@ impl Link {
         let state = watch::Sender::new(State::Down(None, Instant::now()));
         let backoff = Mutex::new(Backoff::new(Duration::from_millis(10), Duration::from_millis(500)));
         let tunnels = Mutex::new((Instant::now(), Backoff::new(Duration::from_millis(250), Duration::from_secs(2))));
-        let (refusal, is_wanted) = Default::default();
+        let refusal = Mutex::new(None);
+        let is_wanted = AtomicBool::new(false);
         let shared = Shared { address, dialer, refusal, node, state, backoff, is_wanted, tunnels, on_change };
         Link { shared: Arc::new(shared), task: Mutex::new(None) }
     }
@@ -80,7 +82,7 @@ impl Link {
     /// The open connection, if there is one.
     pub(crate) fn open(&self) -> Option<Arc<Connection>> {
         match &*self.shared.state.borrow() {
-            State::Up(pipe, _) => Some(Arc::clone(pipe)),
+            State::Up(connection, _) => Some(Arc::clone(connection)),
             State::Down(..) | State::Connecting => None,
         }
     }
@@ -99,10 +101,10 @@ impl Link {
     /// reason at once, unless `now` requests another attempt.
     pub(crate) async fn pipe(&self, now: bool) -> Result<(Arc<Connection>, Welcome), ConnectionError> {
         match &*self.shared.state.borrow() {
-            State::Up(pipe, welcome) => return Ok((Arc::clone(pipe), welcome.clone())),
-            State::Down(Some(trouble), until) if !now && Instant::now() < *until => {
+            State::Up(connection, welcome) => return Ok((Arc::clone(connection), welcome.clone())),
+            State::Down(Some(error), until) if !now && Instant::now() < *until => {
                 self.shared.is_wanted.store(true, Ordering::Relaxed);
-                return Err(trouble.clone());
+                return Err(error.clone());
             }
             State::Down(..) | State::Connecting => self.shared.is_wanted.store(true, Ordering::Relaxed),
         }
@@ -113,8 +115,8 @@ impl Link {
         self.start(now);
         let gone = |_| ConnectionError::Unreachable("the client is closed".to_owned());
         match &*changes.wait_for(|state| !matches!(state, State::Connecting)).await.map_err(gone)? {
-            State::Up(pipe, welcome) => Ok((Arc::clone(pipe), welcome.clone())),
-            State::Down(Some(trouble), _) => Err(trouble.clone()),
+            State::Up(connection, welcome) => Ok((Arc::clone(connection), welcome.clone())),
+            State::Down(Some(error), _) => Err(error.clone()),
             State::Down(None, _) | State::Connecting => Err(ConnectionError::Unreachable("not connected".to_owned())),
         }
     }
@@ -150,23 +152,23 @@ async fn run(shared: Arc<Shared>) {
     };
     let (greeted, way) = match opened {
         Ok(opened) => opened,
-        Err(trouble) => return shared.down(trouble, true),
+        Err(error) => return shared.down(error, true),
     };
     tracing::debug!(address = %shared.address, node = %greeted.welcome.node, ?way, "connected");
     (shared.on_change)(true);
     let welcome = greeted.welcome.clone();
-    let (pipe, running) = Running::new(greeted);
-    shared.state.send_replace(State::Up(pipe, welcome));
+    let (connection, driver) = Running::new(greeted);
+    shared.state.send_replace(State::Up(connection, welcome));
     // Waiting requests immediately look for another node, so the state must change before they are informed.
-    let on_end = |trouble: &ConnectionError| {
+    let on_end = |error: &ConnectionError| {
         shared.dialer.ended.fetch_add(1, Ordering::Relaxed);
-        shared.note(trouble);
+        shared.note(error);
     };
-    let (trouble, heard) = running.until_the_end(on_end).await;
+    let (error, has_responded) = driver.until_the_end(on_end).await;
     if way == Way::Direct {
         shared.tunnels().0 = Instant::now() + FAILOVER;
     }
-    shared.down(trouble, !heard);
+    shared.down(error, !has_responded);
 }
 
 impl Shared {
@@ -182,17 +184,17 @@ impl Shared {
                 Ok(greeted) = self.tunnel(Some(&self.address)) => return Ok((greeted, Way::Tunnel)),
             },
         };
-        let trouble = match opened {
+        let error = match opened {
             Ok(greeted) => return Ok((greeted, Way::Direct)),
-            Err(trouble) => trouble,
+            Err(error) => error,
         };
         // Requests look for another node meanwhile.
-        self.note(&trouble);
+        self.note(&error);
         // A forwarded port may have the address of one node, and lead to another.
-        let has_responded = matches!(trouble, ConnectionError::Protocol(_) | ConnectionError::Identity(_));
+        let has_responded = matches!(error, ConnectionError::Protocol(_) | ConnectionError::Identity(_));
         match self.tunnel((!has_responded).then_some(&self.address)).await {
             Ok(greeted) => Ok((greeted, Way::Tunnel)),
-            Err(refusal) => Err(refusal.filter(|_| !has_responded).unwrap_or(trouble)),
+            Err(refusal) => Err(refusal.filter(|_| !has_responded).unwrap_or(error)),
         }
     }
 
@@ -223,7 +225,7 @@ impl Shared {
 
     /// Records that the connection has ended. If it was useful, the next attempt follows at once, otherwise after a
     /// pause.
-    fn down(&self, trouble: ConnectionError, pause: bool) {
+    fn down(&self, error: ConnectionError, pause: bool) {
         let mut backoff = self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
         let until = if pause {
             Instant::now() + backoff.pause()
@@ -231,6 +233,6 @@ impl Shared {
             backoff.reset();
             Instant::now()
         };
-        self.state.send_replace(State::Down(Some(trouble), until));
+        self.state.send_replace(State::Down(Some(error), until));
     }
 }

@@ -1,15 +1,16 @@
 //! Checks and merges the maps that nodes send.
 //!
-//! No map replaces another as a whole, because each may know something that the other does not (hazard G42). Owners are merged
-//! by their terms, and members by their versions. A group stays closed, and a node removed.
+//! No map replaces another as a whole, not even one with a higher epoch, because each may have a fact that the other
+//! lacks. Shard owners are merged by generation, and members by version. A group stays closed, and a node stays
+//! removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_types::ids::{GroupId, NodeId};
 use drachma_types::message::client::{GroupNodes, MapDone, NodeAddress};
 
-/// Checks the invariants on which the client relies. A map may name owners and members that it does not describe, because its
-/// node learns each fact separately.
+/// Checks the invariants on which the client relies. A map may name owners and members that it does not describe,
+/// because its node learns each fact separately.
 pub(crate) fn check(map: &MapDone) -> Result<(), &'static str> {
     map.map.check()?;
     if map.nodes.is_empty() {
@@ -21,20 +22,22 @@ pub(crate) fn check(map: &MapDone) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// What two valid maps with the same layout know together. Either may have the older address of a node, so an address is
+/// The union of two valid maps with the same layout. Either may have the older address of a node, so an address is
 /// only replaced if it `has_failed`.
 pub(crate) fn merged(known: &MapDone, other: MapDone, has_failed: impl Fn(NodeId) -> bool) -> MapDone {
     let mut map = known.map.clone();
     map.learn(other.map.moved());
     let closed: BTreeSet<GroupId> = known.closed.iter().copied().chain(other.closed).collect();
     let removed: BTreeSet<NodeId> = known.removed.iter().copied().chain(other.removed).collect();
-    let mut groups: BTreeMap<GroupId, GroupNodes> = known.groups.iter().map(|it| (it.group, it.clone())).collect();
+    let mut groups: BTreeMap<GroupId, GroupNodes> =
+        known.groups.iter().map(|members| (members.group, members.clone())).collect();
     for new in other.groups {
         if groups.get(&new.group).is_none_or(|old| old.version < new.version) {
             groups.insert(new.group, new);
         }
     }
-    let mut nodes: BTreeMap<NodeId, NodeAddress> = known.nodes.iter().map(|it| (it.node, it.clone())).collect();
+    let mut nodes: BTreeMap<NodeId, NodeAddress> =
+        known.nodes.iter().map(|address| (address.node, address.clone())).collect();
     for new in other.nodes {
         if !nodes.contains_key(&new.node) || has_failed(new.node) {
             nodes.insert(new.node, new);
@@ -43,9 +46,11 @@ pub(crate) fn merged(known: &MapDone, other: MapDone, has_failed: impl Fn(NodeId
     let placements = other.placement.into_iter().chain(known.placement.clone());
     MapDone {
         map,
-        placement: placements.filter(|it| !closed.contains(&it.group)).max_by_key(|it| (it.group, it.version)),
-        groups: groups.into_values().filter(|it| !closed.contains(&it.group)).collect(),
-        nodes: nodes.into_values().filter(|it| !removed.contains(&it.node)).collect(),
+        placement: placements
+            .filter(|members| !closed.contains(&members.group))
+            .max_by_key(|members| (members.group, members.version)),
+        groups: groups.into_values().filter(|members| !closed.contains(&members.group)).collect(),
+        nodes: nodes.into_values().filter(|address| !removed.contains(&address.node)).collect(),
         name: other.name,
         closed: closed.into_iter().collect(),
         removed: removed.into_iter().collect(),
@@ -55,7 +60,7 @@ pub(crate) fn merged(known: &MapDone, other: MapDone, has_failed: impl Fn(NodeId
 
 /// The groups that may have data: the open ones, and all owners of shards.
 pub(crate) fn groups(map: &MapDone) -> BTreeSet<GroupId> {
-    map.groups.iter().map(|it| it.group).chain(map.map.owners.iter().copied()).collect()
+    map.groups.iter().map(|members| members.group).chain(map.map.owners.iter().copied()).collect()
 }
 
 /// Whether a group is closed, and the map knows where its shards have gone.

@@ -1,7 +1,8 @@
 //! Follows shards and accounts that move between groups.
 //!
 //! A group that no longer has them answers `Moved`, and its nodes know the new owner. For a few milliseconds the new
-//! owner answers `Moved`, too. A group that is down says nothing, so the [retry loop](crate::request) looks for moves itself.
+//! owner answers `Moved`, too. A group that is down says nothing, so the [retry loop](crate::request) looks for moves
+//! itself.
 
 use drachma_types::ids::NodeId;
 use tokio::time::{Instant, sleep};
@@ -26,7 +27,8 @@ impl From<Status> for Miss {
     }
 }
 
-/// The first rounds of a request, in which it trusts that news is about its own data, and that the old owner knows the new one.
+/// For this many rounds, a request assumes that any move that the client learns of concerns its own data, and that the
+/// old owner knows the new one.
 const HOPEFUL_ROUNDS: u32 = 4;
 
 /// The pauses of a request that follows its data.
@@ -41,7 +43,8 @@ impl Follower {
         Follower { backoff: Backoff::of_moves(), rounds: 0 }
     }
 
-    /// Waits until a request should be routed again: not at all if there is news of a move, otherwise for a short pause.
+    /// Waits until a request should be routed again: not at all if there is news of a move, otherwise for a short
+    /// pause.
     pub(crate) async fn follow(
         &mut self,
         inner: &Inner,
@@ -49,14 +52,15 @@ impl Follower {
         node: Option<NodeId>,
         until: Option<Instant>,
     ) {
-        let is_hopeful = self.rounds < HOPEFUL_ROUNDS;
+        let is_optimistic = self.rounds < HOPEFUL_ROUNDS;
         self.rounds = self.rounds.wrapping_add(1);
-        // A node that is cut off from an account's new group never gets its guest list.
-        let node = node.filter(|_| is_hopeful || self.rounds.is_multiple_of(2));
+        // Ask other nodes, too: one that is cut off from an account's new group never learns the account's location.
+        let node = node.filter(|_| is_optimistic || self.rounds.is_multiple_of(2));
         within(until, inner.router.refresh(routed, node)).await;
-        // Other requests may locate accounts all the time.
+        // Other requests may raise the version all the time, so after the first rounds only a new epoch skips the
+        // pause.
         let now = inner.router.map().1;
-        if now.epoch == routed.seen.epoch && (now.version == routed.seen.version || !is_hopeful) {
+        if now.epoch == routed.seen.epoch && (now.version == routed.seen.version || !is_optimistic) {
             within(until, sleep(self.backoff.pause())).await;
         }
     }
@@ -66,10 +70,10 @@ impl Follower {
         &mut self,
         inner: &Inner,
         routed: &Routed,
-        miss: Miss,
+        error: Miss,
         until: Option<Instant>,
     ) -> Result<(), Status> {
-        match miss {
+        match error {
             Miss::Over(status) => Err(status),
             Miss::Moved(_) if until.is_some_and(|until| until <= Instant::now()) => Err(Status::Unknown),
             Miss::Moved(node) => {

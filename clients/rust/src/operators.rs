@@ -21,9 +21,9 @@ use crate::{Client, ClientError};
 const GRACE: Duration = Duration::from_millis(500);
 
 impl Client {
-    /// Asks all known nodes for their maps, so that [`Client::map`] has the nodes, groups, members and owners that they know.
-    /// Waits only briefly for the others once one has responded, and does nothing if none does within `timeout`. Requests do
-    /// not need this, because the client follows changes by itself.
+    /// Asks all known nodes for their maps, so that [`Client::map`] has the nodes, groups, members and owners that they
+    /// know. Waits only briefly for the others once one has responded, and does nothing if none does within `timeout`.
+    /// Requests do not need this, because the client follows changes by itself.
     pub async fn refresh_map(&self, timeout: Duration) {
         within(deadline_in(Some(timeout)), self.inner.router.learn_from_all()).await;
     }
@@ -50,8 +50,8 @@ impl Client {
         }
     }
 
-    /// Sends any request to one node, once, over the same separate connection, and returns its first response. For tools that
-    /// choose nodes and build requests themselves.
+    /// Sends any request to one node, once, over the same separate connection, and returns its first response. For
+    /// tools that choose nodes and build requests themselves.
     ///
     /// # Errors
     /// If the node does not respond within `timeout`, or is not in the cluster.
@@ -66,7 +66,8 @@ impl Client {
         self::timeout(timeout, ask(&link, node, request)).await.map_err(|_| silent(node))?
     }
 
-    /// The cluster maps of all nodes that respond, [gathered](ClusterMap::gather). Afterwards this client can reach every node in it.
+    /// The cluster maps of all nodes that respond, [gathered](ClusterMap::gather). Afterwards this client can reach
+    /// every node in it.
     ///
     /// # Errors
     /// If no node responds within `timeout`.
@@ -97,13 +98,13 @@ impl Client {
     pub async fn grant(&self, timeout: Duration) -> Result<Grant, ClientError> {
         let router = &self.inner.router;
         let request = &Request { group: GroupId::NONE, call: Call::Grant(Nothing {}) };
-        let asked = self.map().nodes.into_iter().map(|known| async move {
+        let requests = self.map().nodes.into_iter().map(|known| async move {
             match ask(&*router.operator_link(known.node)?, known.node, request).await {
                 Ok(Response::Grant(grant)) => Some(grant),
                 _ => None,
             }
         });
-        let found = self::timeout(timeout, race(asked.collect(), router.hedge_delay())).await;
+        let found = self::timeout(timeout, race(requests.collect(), router.hedge_delay())).await;
         found.ok().flatten().ok_or_else(|| ClientError::Unreachable("cannot get the user's rights".to_owned()))
     }
 
@@ -112,22 +113,22 @@ impl Client {
     /// instead of the whole `timeout`.
     pub async fn operators(
         &self,
-        asked: Vec<(NodeId, GroupId, OperatorCall)>,
+        calls: Vec<(NodeId, GroupId, OperatorCall)>,
         timeout: Duration,
     ) -> Vec<Result<OperatorAnswer, ClientError>> {
-        let count = asked.len();
-        let mut answers: Vec<_> = asked.iter().map(|(node, ..)| Err(silent(*node))).collect();
+        let count = calls.len();
+        let mut answers: Vec<_> = calls.iter().map(|(node, ..)| Err(silent(*node))).collect();
         let ask =
-            |(place, (node, group, call))| async move { (place, self.operator(node, group, call, timeout).await) };
-        let mut running: Vec<_> = asked.into_iter().enumerate().map(ask).map(Box::pin).collect();
+            |(index, (node, group, call))| async move { (index, self.operator(node, group, call, timeout).await) };
+        let mut running: Vec<_> = calls.into_iter().enumerate().map(ask).map(Box::pin).collect();
         let mut end = Instant::now() + timeout;
         while !running.is_empty() {
-            let (place, answer) = tokio::select! {
+            let (index, answer) = tokio::select! {
                 biased;
                 answered = first(&mut running) => answered,
                 () = sleep_until(end) => break,
             };
-            answers[place] = answer;
+            answers[index] = answer;
             if (count - running.len()) == count / 2 + 1 {
                 end = end.min(Instant::now() + GRACE);
             }
@@ -187,8 +188,8 @@ fn silent(node: NodeId) -> ClientError {
 
 async fn ask(link: &Link, node: NodeId, request: &Request) -> Result<Response, ClientError> {
     let lost = || ClientError::Unreachable(format!("{node}: connection lost"));
-    let (pipe, _) = link.pipe(true).await?;
-    let answer = match pipe.send(request).await {
+    let (connection, _) = link.pipe(true).await?;
+    let answer = match connection.send(request).await {
         Ok(answer) => answer.await,
         Err(SendError::TooLarge) => return Err(ClientError::Protocol("the request is larger than a frame".into())),
         Err(SendError::Closed | SendError::Congested) => return Err(lost()),

@@ -1,9 +1,9 @@
 //! Lets the requests that wait for the same groups share their retries.
 //!
-//! Each request pauses between its rounds, but thousands of them would still flood the nodes that are trying to elect a leader,
-//! or the healthy coordinator of a group that is down. So after a failed round, the next one needs a part of a shared
-//! [`Budget`]; without it, the request just pauses again. Once one of the requests is answered, all of them may try again, each
-//! at the end of its pause. No request has a special role, so any of them can end at any time.
+//! Each request pauses between its rounds, but thousands of them would still flood the nodes that are trying to elect a
+//! leader, or the healthy coordinator of a group that is down. So after a failed round, the next one needs a part of a
+//! shared [`Budget`]; without it, the request just pauses again. Once one of the requests is answered, all of them may
+//! try again, each at the end of its pause. No request has a special role, so any of them can end at any time.
 //!
 //! A request that has not failed never gets here, and neither do those for other groups.
 

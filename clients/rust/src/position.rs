@@ -46,7 +46,7 @@ pub(crate) async fn position(
 
 /// Learns every move from or to a group that had ended before this call.
 pub(crate) async fn learn(inner: &Inner, group: GroupId, until: Option<Instant>) -> Result<(), Status> {
-    let mut follower = Follower::new();
+    let mut rerouter = Follower::new();
     loop {
         let route = inner.router.route([]);
         if maps::is_gone(&route.map, group) {
@@ -57,7 +57,7 @@ pub(crate) async fn learn(inner: &Inner, group: GroupId, until: Option<Instant>)
                 return Ok(());
             }
             Err(Miss::Over(status)) => return Err(status),
-            _ => follower.follow(inner, &route.routed, None, until).await,
+            _ => rerouter.follow(inner, &route.routed, None, until).await,
         }
     }
 }

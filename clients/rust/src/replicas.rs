@@ -50,7 +50,7 @@ pub(crate) async fn any(
 ) -> Result<Option<ReplicaAnswer>, Miss> {
     let mut backoff = Backoff::of_requests();
     loop {
-        let asked = in_turn(inner, group).into_iter().map(|node| async move {
+        let reads = in_turn(inner, group).into_iter().map(|node| async move {
             match ask(inner, (group, node), operations, (after, settled), until).await? {
                 Response::ReplicaRead(done) if done.slot >= after => {
                     return Some(told(done, operations.len()).map(Some).map_err(Miss::Over));
@@ -67,7 +67,7 @@ pub(crate) async fn any(
             }
             None
         });
-        if let Some(found) = race(asked.collect(), inner.router.hedge_delay()).await {
+        if let Some(found) = race(reads.collect(), inner.router.hedge_delay()).await {
             return found;
         }
         if until.is_some_and(|until| until <= Instant::now()) {
@@ -145,7 +145,7 @@ async fn one(
 pub(crate) fn differ<'a>(answers: impl Iterator<Item = &'a ReplicaReadDone>) -> bool {
     let mut known: BTreeMap<(usize, Slot), &Reply> = BTreeMap::new();
     let found = answers.flat_map(|done| done.found.iter().flatten().enumerate());
-    found.into_iter().any(|(place, found)| *known.entry((place, found.version)).or_insert(&found.reply) != &found.reply)
+    found.into_iter().any(|(index, found)| *known.entry((index, found.version)).or_insert(&found.reply) != &found.reply)
 }
 
 /// Asks one replica once; `None` if it does not respond.
@@ -162,7 +162,7 @@ async fn ask(
     ask_node(inner, at, call, until).await
 }
 
-/// The same for any call, which gets the time that the replica has.
+/// Sends a call to one replica once; `None` if it does not respond. `call` gets the time that the replica has left.
 pub(crate) async fn ask_node(
     inner: &Inner,
     (group, node): (GroupId, NodeId),
@@ -171,12 +171,12 @@ pub(crate) async fn ask_node(
 ) -> Option<Response> {
     let link = inner.router.link(node)?;
     let now = Instant::now();
-    let patience = until.map_or(now + PATIENCE, |until| until.min(now + PATIENCE));
-    let deadline = Span(u64::try_from((patience - now).as_micros()).unwrap_or(u64::MAX));
+    let give_up_at = until.map_or(now + PATIENCE, |until| until.min(now + PATIENCE));
+    let deadline = Span(u64::try_from((give_up_at - now).as_micros()).unwrap_or(u64::MAX));
     let request = Request { group, call: call(deadline) };
-    let asking = timeout_at(patience, async {
-        let (pipe, _) = link.pipe(false).await.ok()?;
-        pipe.send(&request).await.ok()?.await
+    let asking = timeout_at(give_up_at, async {
+        let (connection, _) = link.pipe(false).await.ok()?;
+        connection.send(&request).await.ok()?.await
     });
     tokio::pin!(asking);
     let answer = match timeout_at(now + inner.router.hedge_delay(), &mut asking).await {

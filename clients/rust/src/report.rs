@@ -21,14 +21,15 @@ use crate::race::within;
 use crate::route::Route;
 use crate::{Client, Inner, Status, cut, replicas, request, single};
 
-/// How long a replica may lag before the next one is asked. That one would have to load the names, and may be the leader.
+/// How long a replica may lag before the next one is asked. That one would have to load the names, and may be the
+/// leader.
 const LAG_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Why a report or a sorted page has no result.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum ReportFailure {
-    /// `Denied`; or `Unavailable` or `Unknown` if a group has not responded in time, keeps a transaction in doubt, or has a hole in the
-    /// history of all its replicas.
+    /// `Denied`; or `Unavailable` or `Unknown` if a group has not responded in time, keeps a transaction in doubt, or
+    /// has a hole in the history of all its replicas.
     #[error("no result ({})", .0.name())]
     Status(Status),
     /// Repeating the request would not help.
@@ -37,11 +38,12 @@ pub enum ReportFailure {
 }
 
 impl Client {
-    /// The sums of a ledger's accounts by line, at one cut, which includes everything that was acknowledged before the call. It needs
-    /// a reader of the ledger. [`Books::report`](crate::books::Books::report) adds labels, decimals and signs.
+    /// The sums of a ledger's accounts by line, at one cut, which includes everything that was acknowledged before the
+    /// call. It needs a reader of the ledger. [`Books::report`](crate::books::Books::report) adds labels, decimals and
+    /// signs.
     ///
-    /// It reads all accounts and the postings since the period's start, on read-only members if there are any. So give it a long
-    /// deadline. A move makes it begin again. Dropping the call ends the work.
+    /// It reads all accounts and the postings since the period's start, on read-only members if there are any. So give
+    /// it a long deadline. A move makes it begin again. Dropping the call ends the work.
     ///
     /// # Errors
     /// See [`ReportFailure`].
@@ -53,7 +55,8 @@ impl Client {
         }
     }
 
-    /// A page of a ledger's named accounts, sorted by name. It takes one pass over all names, and needs a reader of the ledger.
+    /// A page of a ledger's named accounts, sorted by name. It takes one pass over all names, and needs a reader of the
+    /// ledger.
     ///
     /// # Errors
     /// See [`ReportFailure`].
@@ -84,11 +87,11 @@ async fn drive(inner: &Inner, mut reporter: Reporter, until: Option<Instant>) ->
             if has_passed(until) {
                 return Err(ReportFailure::Status(Status::Unknown));
             }
-            let asked = questions
+            let requests = questions
                 .iter()
-                .map(|(group, it)| ask(inner, &route, (*group, replicas.get(group).copied()), it, until));
+                .map(|(group, question)| ask(inner, &route, (*group, replicas.get(group).copied()), question, until));
             let mut answers = Vec::new();
-            let found = join_all(asked.into_iter().collect::<Vec<_>>()).await;
+            let found = join_all(requests.collect::<Vec<_>>()).await;
             for ((group, _), found) in questions.iter().zip(found) {
                 let (answer, node) = found?.unzip();
                 replicas.extend(node.flatten().map(|node| (*group, node)));
@@ -125,8 +128,8 @@ async fn ask(
     }
 }
 
-/// The replicas of a group: the one that has answered last, the read-only members, the followers, and the leader. Otherwise all clients
-/// use the same order, so that only one replica keeps the names.
+/// The replicas of a group: the one that has answered last, the read-only members, the followers, and the leader.
+/// Otherwise all clients use the same order, so that only one replica keeps the names.
 fn in_turn(inner: &Inner, group: GroupId, last: Option<NodeId>) -> Vec<NodeId> {
     let mut nodes = inner.router.readers(group);
     let voters = inner.router.nodes(group);

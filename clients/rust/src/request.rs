@@ -5,9 +5,9 @@
 //! Requests that wait for the same groups [share a budget](crate::outage) for these rounds. A request of many
 //! bytes is too costly for polling, so its next round also waits until a node names a leader, for up to half a second.
 //!
-//! An attempt without a response is not abandoned, and a node that works on it gets no copy, because a copy costs as much
-//! as the request, and would wait in the same queue. The node is asked with a small message instead, a *ping*, whether it
-//! still works on the request. If it does not, the request was lost, and is repeated at once.
+//! An attempt without a response is not abandoned, and a node that works on it gets no copy, because a copy costs as
+//! much as the request, and would wait in the same queue. The node is asked with a small message instead, a *ping*,
+//! whether it still works on the request. If it does not, the request was lost, and is repeated at once.
 //!
 //! If a node sends nothing at all for some tens of milliseconds ([`Hedging`](crate::hedge)), not even the response to a
 //! ping, the other nodes of the group are asked, too, because one of them may lead by now. The first response counts.
@@ -15,11 +15,11 @@
 //!
 //! The cost: while a request waits and its node is silent, the group's other nodes, which usually refuse it, are asked
 //! in rounds, with pauses that grow to a second. Within the first half second this is limited by the client's budget.
-//! The pauses do not delay a failover: the other nodes [name the successor](crate::succession) as soon as it is elected, and
-//! it gets all waiting requests at once.
+//! The pauses do not delay a failover: the other nodes [name the successor](crate::succession) as soon as it is
+//! elected, and it gets all waiting requests at once.
 //!
-//! After a round without a response, another node is asked for its map, because the data may have moved, or the group may have
-//! other members.
+//! After a round without a response, another node is asked for its map, because the data may have moved, or the group
+//! may have other members.
 
 use std::collections::BTreeSet;
 use std::future::{Future, pending, poll_fn};
@@ -58,7 +58,8 @@ const NO_DEADLINE: Duration = Duration::from_secs(10);
 const LONGEST_WISH: Duration = Duration::from_secs(1);
 /// Maximum pause between rounds of asking the other nodes, while one has not responded.
 const LONGEST_LOOK: Duration = Duration::from_secs(1);
-/// With pauses this long, the result `Retry` is not due to a handover, but to a group that does not respond to its coordinator.
+/// With pauses this long, the result `Retry` is not due to a handover, but to a group that does not respond to its
+/// coordinator.
 const NO_HANDOVER: Duration = Duration::from_millis(50);
 /// The size in bytes from which a request waits for a leader instead of polling for one.
 const COSTLY_BYTES: usize = 8 * 1024;
@@ -115,10 +116,11 @@ pub(crate) struct RetryLoop<'a> {
     // All groups that must be reachable for a result.
     needed: BTreeSet<GroupId>,
     deadline: Option<Instant>,
+    // The number of attempts that were put on a connection.
     attempts: u32,
     // The number of attempts, including those that were not sent.
     tries: u32,
-    // The number of attempts that a node has turned away without effect.
+    // The number of attempts that a node has refused without effect.
     refusals: u32,
     outstanding: Vec<Try>,
     // When the next attempt is due.
@@ -155,11 +157,12 @@ pub(crate) struct RetryLoop<'a> {
     waiter: Option<Waiter>,
 }
 
+/// One attempt of a request, at one node.
 struct Try {
     number: u32,
     node: NodeId,
     begun: Instant,
-    // Whether the node was asked about it, and has not been heard since.
+    // Whether the node was pinged about it, and has not responded since.
     pinged: bool,
     // Whether a response shows that the node leads. Not the case for a lookup, which any replica serves.
     for_leader: bool,
@@ -167,7 +170,7 @@ struct Try {
 }
 
 enum Stage {
-    // Waiting for a connection, or for room on it.
+    // Waiting for a connection, or for capacity on it.
     Leaving(Pin<Box<dyn Future<Output = Option<Answer>> + Send>>),
     Sent(Answer),
 }
@@ -215,8 +218,8 @@ impl Try {
 
     /// The response, or `None` if there will be none. Counts the attempt when it is put on a connection.
     fn poll(&mut self, attempts: &mut u32, context: &mut Context<'_>) -> Poll<Option<Response>> {
-        if let Stage::Leaving(leaving) = &mut self.stage {
-            let Some(answer) = std::task::ready!(leaving.as_mut().poll(context)) else { return Poll::Ready(None) };
+        if let Stage::Leaving(sending) = &mut self.stage {
+            let Some(answer) = std::task::ready!(sending.as_mut().poll(context)) else { return Poll::Ready(None) };
             *attempts = attempts.saturating_add(1);
             self.stage = Stage::Sent(answer);
         }
@@ -227,6 +230,7 @@ impl Try {
     }
 }
 
+/// What wakes the retry loop.
 enum Event {
     Over,
     Due,
@@ -301,22 +305,26 @@ impl<'a> RetryLoop<'a> {
         self.attempts
     }
 
-    /// Ends the request after a response. Unless its other attempts are turned away, a denial says nothing about them, because they
-    /// may have had other rights (hazard H26).
+    /// Ends the request after a response, and returns its other attempts. A denial only proves that the request had no
+    /// effect if those are refused, too, because the user may have had other rights when they arrived.
     pub(crate) fn take_copies(&mut self) -> Copies {
-        let sent = |it: Try| if let Stage::Sent(answer) = it.stage { Some(answer) } else { None };
+        let sent = |attempt: Try| if let Stage::Sent(answer) = attempt.stage { Some(answer) } else { None };
         let open: Vec<Answer> = self.outstanding.drain(..).filter_map(sent).collect();
-        let are_all = self.attempts.saturating_sub(self.refusals) as usize <= open.len() + 1;
-        let patient = Instant::now() + self.patience;
-        Copies::new(are_all.then_some(open), self.deadline.map_or(patient, |deadline| deadline.min(patient)))
+        // Every attempt must be refused, still open, or the one that was answered. A lost one may have been executed.
+        let all_accounted_for = self.attempts.saturating_sub(self.refusals) as usize <= open.len() + 1;
+        let wait_until = Instant::now() + self.patience;
+        Copies::new(
+            all_accounted_for.then_some(open),
+            self.deadline.map_or(wait_until, |deadline| deadline.min(wait_until)),
+        )
     }
 
-    /// Notes that the last response says that its attempt has no effect.
+    /// Records that, according to the last response, its attempt had no effect.
     pub(crate) fn turned_away(&mut self) {
         self.refusals = self.refusals.saturating_add(1);
     }
 
-    /// Whether every attempt was turned away.
+    /// Whether every attempt was refused without effect.
     pub(crate) fn has_no_attempt(&self) -> bool {
         self.attempts <= self.refusals
     }
@@ -444,8 +452,8 @@ impl<'a> RetryLoop<'a> {
     /// Waits for the first of: the end of an attempt, a change of leader, the deadline, the time of the next attempt.
     async fn event(&mut self) -> Event {
         let now = Instant::now();
-        let over = self.deadline.is_some_and(|deadline| deadline <= now);
-        if self.outstanding.is_empty() && !over && self.due <= now {
+        let is_expired = self.deadline.is_some_and(|deadline| deadline <= now);
+        if self.outstanding.is_empty() && !is_expired && self.due <= now {
             return Event::Due;
         }
         let wake = self.deadline.map_or(self.due, |deadline| deadline.min(self.due));
@@ -453,10 +461,10 @@ impl<'a> RetryLoop<'a> {
         let group = self.group;
         let followed = self.followed;
         let slow = self.outstanding.last().filter(|_| self.has_waited).map(|last| (last.node, last.begun));
-        let succeeded = async move {
-            let Some((node, begun)) = slow else { return pending().await };
+        let new_leader = async move {
+            let Some((node, started_at)) = slow else { return pending().await };
             // Boxed, because futures are moved, and this one is rarely needed.
-            Box::pin(router.successor(group, node, begun, followed)).await
+            Box::pin(router.successor(group, node, started_at, followed)).await
         };
         let outstanding = &mut self.outstanding;
         let attempts = &mut self.attempts;
@@ -469,7 +477,7 @@ impl<'a> RetryLoop<'a> {
                 _ => Event::Due,
             },
             () = poll_fn(|context| poll_side_task(&mut self.election, context)) => Event::Due,
-            leader = succeeded => Event::Succeeded(leader),
+            leader = new_leader => Event::Succeeded(leader),
         }
     }
 
@@ -478,16 +486,18 @@ impl<'a> RetryLoop<'a> {
         let now = Instant::now();
         let silence = self.silence();
         let Some(last) = self.outstanding.last_mut() else { return true };
-        let patient = last.begun + self.patience;
+        let ping_at = last.begun + self.patience;
         self.has_waited = true;
-        // After `patient`, a quiet connection is normal until a ping has no response.
-        if (last.pinged || now < patient) && last.unheard_for() >= self.look {
+        // After `ping_at`, a quiet connection is normal until a ping has no response.
+        if (last.pinged || now < ping_at) && last.unheard_for() >= self.look {
             self.router.watch(self.group, last.node, last.begun);
         }
+
+        // Ping the node before sending a copy anywhere else.
         if !last.pinged {
-            if !last.is_silent() && now < patient {
+            if !last.is_silent() && now < ping_at {
                 // The node may still fall silent.
-                self.due = patient.min(now + self.look);
+                self.due = ping_at.min(now + self.look);
             } else {
                 last.ping();
                 self.due = now + silence / 2;
@@ -500,10 +510,14 @@ impl<'a> RetryLoop<'a> {
             self.due = now + self.patience;
             return false;
         }
-        if now < patient && !self.is_large && !self.router.may_hedge(self.group, last.node, last.begun) {
-            self.due = patient.min(now + self.look);
+
+        // The node has not answered the ping. Early copies are limited by the client's hedging budget.
+        if now < ping_at && !self.is_large && !self.router.may_hedge(self.group, last.node, last.begun) {
+            self.due = ping_at.min(now + self.look);
             return false;
         }
+
+        // Mark the unresponsive nodes, so that other requests avoid them, too.
         for waiting in &self.outstanding {
             if waiting.is_silent() {
                 self.router.silent(waiting.node);
@@ -519,8 +533,8 @@ impl<'a> RetryLoop<'a> {
 
     /// The next node that was not tried in this round and does not have the request already.
     fn next(&self) -> Option<NodeId> {
-        let has_it = |node| self.outstanding.iter().any(|of| of.node == node);
-        self.router.next(self.group, |node| self.asked.contains(&node) || has_it(node))
+        let has_request = |node| self.outstanding.iter().any(|attempt| attempt.node == node);
+        self.router.next(self.group, |node| self.asked.contains(&node) || has_request(node))
     }
 
     fn send(&mut self, call: &(impl Fn(Span) -> Call + Sync)) {
@@ -539,9 +553,9 @@ impl<'a> RetryLoop<'a> {
         let request = Request { group: self.group, call: call(self.remaining()) };
         self.bytes = cost(&request);
         let for_leader = !matches!(request.call, Call::Lookup(_));
-        let begun = Instant::now();
+        let started_at = Instant::now();
         self.tries = self.tries.saturating_add(1);
-        let stage = match link.open().and_then(|pipe| pipe.send_now(&request)) {
+        let stage = match link.open().and_then(|connection| connection.send_now(&request)) {
             Some(Ok(answer)) => {
                 self.attempts = self.attempts.saturating_add(1);
                 Stage::Sent(answer)
@@ -553,8 +567,8 @@ impl<'a> RetryLoop<'a> {
             }
             None => Stage::Leaving(Box::pin(leave(self.group, link, request))),
         };
-        self.outstanding.push(Try { number: self.tries, node, begun, pinged: false, for_leader, stage });
-        self.due = begun + self.silence() / 2;
+        self.outstanding.push(Try { number: self.tries, node, begun: started_at, pinged: false, for_leader, stage });
+        self.due = started_at + self.silence() / 2;
     }
 
     /// Reacts to a refusal, or returns its reason if the caller must do so.
@@ -565,7 +579,7 @@ impl<'a> RetryLoop<'a> {
         // `Malformed` ends the request like a denial, so it is the one response that `take_copies` allows for.
         let is_counted = !matches!(refused.why, Why::Deposed | Why::Malformed);
         self.refusals = self.refusals.saturating_add(u32::from(is_counted));
-        let wish = Some(Duration::from_micros(refused.after.0));
+        let retry_after = Some(Duration::from_micros(refused.after.0));
         match refused.why {
             Why::NotLeader | Why::Deposed | Why::NoQuorum | Why::WrongNode | Why::Lagging => {
                 let no_quorum = refused.why == Why::NoQuorum;
@@ -573,13 +587,13 @@ impl<'a> RetryLoop<'a> {
                 if refused.why == Why::WrongNode {
                     self.router.doubt(Some(ended.node));
                 }
-                self.failed(ended.number, wish.filter(|wish| !wish.is_zero()));
+                self.failed(ended.number, retry_after.filter(|retry_after| !retry_after.is_zero()));
                 None
             }
             Why::Overloaded | Why::Expired => {
                 // The same node may accept it later; the others would only redirect to it.
                 self.router.busy(self.group, ended.node);
-                self.failed(ended.number, wish);
+                self.failed(ended.number, retry_after);
                 None
             }
             Why::Moved | Why::UnknownSession | Why::SessionWindow | Why::Malformed | Why::Level | Why::Denied => {
@@ -588,26 +602,26 @@ impl<'a> RetryLoop<'a> {
         }
     }
 
-    /// Handles a failed attempt. Only the last one in progress determines when the next one is due. With a `wish`, at
-    /// least that much time must pass first.
-    fn failed(&mut self, number: u32, wish: Option<Duration>) {
+    /// Handles a failed attempt. Only the latest attempt determines when the next one is due. `retry_after` is the
+    /// minimum pause that the node has requested.
+    fn failed(&mut self, number: u32, retry_after: Option<Duration>) {
         if number != self.tries {
             return;
         }
         self.router.poke(&self.needed);
-        match wish {
+        match retry_after {
             None if self.next().is_some() => self.due = Instant::now(),
-            _ => self.rest(wish.unwrap_or_default()),
+            _ => self.rest(retry_after.unwrap_or_default()),
         }
     }
 
-    /// Begins the next round after a pause of at least `wish`.
-    fn rest(&mut self, wish: Duration) {
+    /// Begins the next round after a pause of at least `retry_after`.
+    fn rest(&mut self, retry_after: Duration) {
         // A node that asks for a pause serves the group.
-        self.is_stuck = wish.is_zero();
+        self.is_stuck = retry_after.is_zero();
         self.wait_with_others();
         let probable_leader = self.asked.first().copied();
-        self.pause(wish);
+        self.pause(retry_after);
         if let Some(node) = probable_leader
             && self.is_stuck
             && self.outstanding.is_empty()
@@ -631,16 +645,16 @@ impl<'a> RetryLoop<'a> {
         }));
     }
 
-    /// Pauses for at least `wish`, and meanwhile finds out whether the data of a stuck request has moved.
-    fn pause(&mut self, wish: Duration) {
-        for routed in self.routed.iter().filter(|_| self.is_stuck) {
+    /// Pauses for at least `retry_after`, and meanwhile finds out whether the data of a stuck request has moved.
+    fn pause(&mut self, retry_after: Duration) {
+        if let Some(routed) = self.routed.filter(|_| self.is_stuck) {
             self.router.want(routed);
         }
         if self.is_stuck && self.looking.is_none() && self.router.may_look() {
             self.looking = Some(Box::pin(self.router.look(self.group)));
         }
         self.asked.clear();
-        let mut pause = self.backoff.pause().max(wish.min(LONGEST_WISH));
+        let mut pause = self.backoff.pause().max(retry_after.min(LONGEST_WISH));
         if !self.outstanding.is_empty() {
             pause = pause.max(self.look);
             self.look = (self.look * 3 / 2).min(LONGEST_LOOK);
@@ -655,10 +669,10 @@ impl<'a> RetryLoop<'a> {
     }
 }
 
-/// Sends a request once there is a connection with room for it; returns `None` if there is none.
+/// Sends a request once there is a connection with capacity for it; returns `None` if there is none.
 async fn leave(group: GroupId, link: Arc<Link>, request: Request) -> Option<Answer> {
-    let (pipe, _) = link.pipe(false).await.ok()?;
-    pipe.send(&request).await.inspect_err(|error| note(group, *error)).ok()
+    let (connection, _) = link.pipe(false).await.ok()?;
+    connection.send(&request).await.inspect_err(|error| note(group, *error)).ok()
 }
 
 fn note(group: GroupId, error: SendError) {

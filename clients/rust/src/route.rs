@@ -1,7 +1,8 @@
-//! What a request is routed by: the shard map, and the hosts of those of its accounts that have moved.
+//! The routing information of a request: the shard map, and the host shards of those of its accounts that have moved.
 //!
-//! A client holds no guest lists. When a request gets `Moved`, its accounts are named in the next request for the map, and the
-//! hosts in the response are cached. Requests that wait together share that request.
+//! A client does not hold the locations of all moved accounts. When a request gets `Moved`, its accounts are named in
+//! the next request for the map, and the hosts in the response are cached. Requests that wait together share that
+//! request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use drachma_types::model::Subject;
 use drachma_types::placement::guests::{Hosts, LOCATE_LIMIT};
 use drachma_types::placement::map::ShardMap;
 
-/// How much the client knew when it routed a request.
+/// The version of the client's routing information when it routed a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seen {
     pub(crate) epoch: Epoch,
@@ -32,7 +33,7 @@ pub(crate) struct Routed {
 /// The groups of one request's accounts and keys, at one moment.
 pub(crate) struct Route {
     pub(crate) map: Arc<MapDone>,
-    /// The guests among its accounts.
+    /// The host shard of each of its accounts that has moved.
     pub(crate) hosts: BTreeMap<AccountId, ShardId>,
     pub(crate) routed: Routed,
 }
@@ -53,7 +54,7 @@ impl Route {
     }
 }
 
-/// The accounts that requests want located.
+/// The accounts whose locations are to be looked up with the next requests for the map.
 #[derive(Default)]
 pub(crate) struct Wanted {
     /// Each with the number of the first question that may name it.
@@ -64,7 +65,9 @@ pub(crate) struct Wanted {
 impl Wanted {
     /// Adds accounts, and returns the number of the next question.
     pub(crate) fn add(&mut self, accounts: &[AccountId]) -> u64 {
-        accounts.iter().for_each(|account| _ = self.accounts.entry(*account).or_insert(self.questions));
+        for account in accounts {
+            self.accounts.entry(*account).or_insert(self.questions);
+        }
         self.questions
     }
 

@@ -31,7 +31,8 @@ const MAP_TIMEOUT: Duration = Duration::from_millis(500);
 const MAP_GRACE: Duration = Duration::from_millis(100);
 /// Minimum interval at which a client looks for moves because a group does not respond.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Interval at which the map is refreshed in any case, so that an idle client still knows some nodes when it needs them.
+/// Interval at which the map is refreshed in any case, so that an idle client still knows some nodes when it needs
+/// them.
 const REFRESH_EVERY: Duration = Duration::from_secs(5);
 /// Minimum pause between two refreshes in the background.
 const REFRESH_PAUSE: Duration = Duration::from_millis(25);
@@ -86,10 +87,10 @@ impl State {
         self.locations.owner_of(&self.map.map, account)
     }
 
-    /// Takes in which of the accounts `asked` a node has located.
-    fn locate(&mut self, asked: &[AccountId], told: &MapDone) {
+    /// Records the locations that a node has reported for the accounts `asked`.
+    fn locate(&mut self, asked: &[AccountId], response: &MapDone) {
         let before: Vec<Option<GroupId>> = asked.iter().map(|account| self.owner_of(*account)).collect();
-        if self.locations.learn(asked, &told.map, &told.located) {
+        if self.locations.learn(asked, &response.map, &response.located) {
             self.version += 1;
             for (account, before) in asked.iter().zip(before) {
                 if self.owner_of(*account) != before {
@@ -130,13 +131,13 @@ impl State {
 }
 
 impl Router {
-    /// A router for a valid `map`. `dialer` knows the cluster. `awake` has just responded, so it is tried first in
+    /// A router for a valid `map`. `dialer` knows the cluster. `responder` has just responded, so it is tried first in
     /// its groups.
-    pub(crate) fn new(map: MapDone, dialer: Dialer, awake: NodeId, endpoints: &[String]) -> Router {
+    pub(crate) fn new(map: MapDone, dialer: Dialer, responder: NodeId, endpoints: &[String]) -> Router {
         let mut routes = Routes::new([]);
         for group in map.all_groups() {
             routes.set(group.group, &group.nodes, &group.witnesses);
-            routes.confirm(group.group, awake);
+            routes.confirm(group.group, responder);
         }
         let others = endpoints.iter().filter(|endpoint| map.nodes.iter().all(|known| known.address != **endpoint));
         let link = |endpoint: &String| Arc::new(Link::new(endpoint.clone(), dialer.clone(), None, Box::new(|_| {})));
@@ -161,9 +162,16 @@ impl Router {
             knows_more: None,
         };
         let refreshed = tokio::sync::Mutex::new(0);
-        let doubted = Notify::new();
+        let refresh_requested = Notify::new();
         let outages = Outages::default();
-        let router = Router { state: Arc::new(Mutex::new(state)), dialer, outages, refreshed, doubted, endpoints };
+        let router = Router {
+            state: Arc::new(Mutex::new(state)),
+            dialer,
+            outages,
+            refreshed,
+            doubted: refresh_requested,
+            endpoints,
+        };
         router.lay_links(&mut router.state());
         router
     }
@@ -183,8 +191,8 @@ impl Router {
     pub(crate) fn route(&self, accounts: impl IntoIterator<Item = AccountId>) -> Route {
         let accounts: Vec<_> = accounts.into_iter().collect();
         let state = self.state();
-        let guests = accounts.iter().take_while(|_| state.has_guests).map(|account| account.anchor());
-        let hosts = guests.filter_map(|account| Some((account, state.locations.host(account)?))).collect();
+        let anchors = accounts.iter().take_while(|_| state.has_guests).map(|account| account.anchor());
+        let hosts = anchors.filter_map(|account| Some((account, state.locations.host(account)?))).collect();
         Route { map: Arc::clone(&state.map), hosts, routed: Routed { seen: state.seen(), accounts } }
     }
 
@@ -205,8 +213,8 @@ impl Router {
         groups.iter().any(|group| state.losses.get(group).is_some_and(|lost| *lost > seen.version))
     }
 
-    /// Has the next [look](Router::look) locate the accounts of a request that gets no response. They may have left a group that
-    /// is down.
+    /// Queues the accounts of a request that gets no response, so that the next probe of the map locates them. They may
+    /// have left a group that is down.
     pub(crate) fn want(&self, routed: &Routed) {
         let mut state = self.state();
         if state.has_guests {
@@ -233,7 +241,8 @@ impl Router {
         in_turn.filter(|node| !excluded(*node)).min_by_key(|node| state.is_last(*node))
     }
 
-    /// The number of connections that have ended. While it stays the same, no node that this client talks to has restarted.
+    /// The number of connections that have ended. While it stays the same, no node that this client talks to has
+    /// restarted.
     pub(crate) fn disconnections(&self) -> u64 {
         self.dialer.ended.load(std::sync::atomic::Ordering::Relaxed)
     }
@@ -261,8 +270,8 @@ impl Router {
         state.successor(group, node, sent).is_some() || state.hedging.take()
     }
 
-    /// Asks the other nodes of `group` to name the successor of `silent`, which has not responded since `sent`, unless that is in
-    /// progress or known.
+    /// Asks the other nodes of `group` to name the successor of `silent`, which has not responded since `sent`, unless
+    /// that is in progress or known.
     pub(crate) fn watch(&self, group: GroupId, silent: NodeId, sent: Instant) {
         let mut state = self.state();
         let is_watched = state.watches.get(&group).is_some_and(|watch| !watch.is_finished());
@@ -290,10 +299,10 @@ impl Router {
         sent: Instant,
         except: Option<NodeId>,
     ) -> NodeId {
-        let succeeded = Arc::clone(&self.state().succeeded);
+        let leader_changed = Arc::clone(&self.state().succeeded);
         loop {
             // Before the check, so that no signal is missed.
-            let signal = succeeded.notified();
+            let signal = leader_changed.notified();
             let successor = self.state().successor(group, node, sent);
             match successor.filter(|leader| Some(*leader) != except) {
                 Some(leader) => return leader,
@@ -319,7 +328,8 @@ impl Router {
     /// The nodes that serve reads from any replica: the voters that have the state, and the read-only members.
     pub(crate) fn readers(&self, group: GroupId) -> Vec<NodeId> {
         let state = self.state();
-        let read_only = state.map.groups.iter().filter(|it| it.group == group).flat_map(|it| &it.read_only);
+        let read_only =
+            state.map.groups.iter().filter(|members| members.group == group).flat_map(|members| &members.read_only);
         state.routes.nodes(group).iter().chain(read_only).copied().collect()
     }
 
@@ -378,17 +388,17 @@ impl Router {
         self.doubted.notify_one();
     }
 
-    /// Refreshes the map when it is [doubted](Router::doubt), and at intervals. Never returns.
+    /// Refreshes the map on request, and at intervals. Never returns.
     pub(crate) async fn keep_fresh(self: Arc<Router>) {
         loop {
-            let is_doubted = timeout(REFRESH_EVERY, self.doubted.notified()).await.is_ok();
+            let is_requested = timeout(REFRESH_EVERY, self.doubted.notified()).await.is_ok();
             let mut nodes = self.in_turn();
             {
                 let mut state = self.state();
                 let first = state.knows_more.take();
                 // A routine refresh is not worth a new connection.
                 let is_open = |node: &NodeId| state.links.get(node).is_some_and(|link| link.open().is_some());
-                nodes.sort_by_key(|node| if is_doubted { Some(*node) != first } else { !is_open(node) });
+                nodes.sort_by_key(|node| if is_requested { Some(*node) != first } else { !is_open(node) });
             }
             self.learn_from_any(nodes, &[]).await;
             sleep(REFRESH_PAUSE).await;
@@ -427,7 +437,7 @@ impl Router {
         }
     }
 
-    /// The same for those groups that seemed unavailable at the last attempt.
+    /// Tries to connect to every node of those groups that seemed unavailable at the last attempt.
     pub(crate) fn poke_lost(&self, groups: &BTreeSet<GroupId>) {
         let links = {
             let state = self.state();
@@ -449,7 +459,8 @@ impl Router {
         state.routes.nodes(group).iter().try_fold(None, |_, node| state.links.get(node)?.refusal().map(Some))?
     }
 
-    /// Refreshes the shard map and locates a request's accounts, at `first` if possible, unless another request does that meanwhile.
+    /// Refreshes the shard map and locates a request's accounts, at `first` if possible, unless another request does
+    /// that meanwhile.
     pub(crate) async fn refresh(&self, Routed { seen, accounts }: &Routed, first: Option<NodeId>) {
         let question = self.state().wanted.add(accounts);
         let mut refreshed = self.refreshed.lock().await;
@@ -467,7 +478,7 @@ impl Router {
         self.state().refreshes = *refreshed;
     }
 
-    /// Whether it is time to [look](Router::look) for changes again. The caller then does so for all requests.
+    /// Whether it is time to probe for changes of the map again. The caller then does so for all requests.
     pub(crate) fn may_look(&self) -> bool {
         let mut state = self.state();
         let now = Instant::now();
@@ -478,7 +489,8 @@ impl Router {
         is_due
     }
 
-    /// Asks whether a group that does not respond has lost shards or accounts, or has other members. Its own nodes are asked last.
+    /// Asks whether a group that does not respond has lost shards or accounts, or has other members. Its own nodes are
+    /// asked last.
     pub(crate) async fn look(&self, silent: GroupId) {
         let mut nodes = self.in_turn();
         let members = self.nodes(silent);
@@ -495,13 +507,14 @@ impl Router {
         nodes
     }
 
-    /// Merges the map of the first node that responds. It also locates these accounts, and those that other requests want.
+    /// Merges the map of the first node that responds. It also locates these accounts, and those that other requests
+    /// want.
     async fn learn_from_any(&self, nodes: Vec<NodeId>, own: &[AccountId]) {
         let accounts = self.state().wanted.take(own);
         let accounts = &accounts;
         let links = nodes.into_iter().filter_map(|node| self.link(node)).chain(self.endpoints.iter().cloned());
-        let asked = links.map(|link| async move { self.learn_at(&link, accounts).await.then_some(()) });
-        race(asked.collect(), self.hedge_delay()).await;
+        let fetches = links.map(|link| async move { self.learn_at(&link, accounts).await.then_some(()) });
+        race(fetches.collect(), self.hedge_delay()).await;
     }
 
     /// Merges the maps of all nodes into this one, except for those that are much slower than the first.
@@ -523,12 +536,12 @@ impl Router {
 
     async fn learn_at(&self, link: &Link, accounts: &[AccountId]) -> bool {
         let call = MapCall { epoch: self.map().1.epoch, accounts: accounts.to_vec() };
-        let asked = ask_map(link, call, Instant::now() + MAP_TIMEOUT).await;
-        let asked = asked.inspect_err(|trouble| tracing::debug!(?trouble, "no map"));
-        asked.map(|other| self.merge(other, accounts)).is_ok()
+        let fetched = ask_map(link, call, Instant::now() + MAP_TIMEOUT).await;
+        let fetched = fetched.inspect_err(|trouble| tracing::debug!(?trouble, "no map"));
+        fetched.map(|other| self.merge(other, accounts)).is_ok()
     }
 
-    /// Takes in what is newer in another map, and what it says of the accounts `asked`.
+    /// Merges the newer facts of another map, and the locations that it reports for the accounts `asked`.
     fn merge(&self, other: MapDone, asked: &[AccountId]) {
         let mut state = self.state();
         let old = Arc::clone(&state.map);
@@ -540,6 +553,7 @@ impl Router {
         if other == *old {
             return;
         }
+
         let has_failed =
             |node| state.is_last(node) || state.operator_links.get(&node).is_some_and(|link| link.has_failed());
         let merged = maps::merged(&old, other, has_failed);
@@ -547,6 +561,8 @@ impl Router {
             return;
         }
         tracing::debug!(epoch = %merged.map.epoch, "the map has changed");
+
+        // Record which groups have lost a shard, so that requests that are stuck on them are routed again.
         let owners = old.map.owners.iter().zip(&merged.map.owners);
         let version = state.version + u64::from(merged.map.epoch > old.map.epoch);
         state.losses.extend(owners.filter(|(before, now)| before != now).map(|(before, _)| (*before, version)));
@@ -609,14 +625,14 @@ async fn ask_map(link: &Link, call: MapCall, until: Instant) -> Result<MapDone, 
 /// Gets the shard map from the node at the end of `link`, with the ids of its cluster and of the node.
 pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<(MapDone, ClusterId, NodeId), ConnectionError> {
     let address = link.address();
-    let (pipe, welcome) = link.pipe(false).await?;
+    let (connection, welcome) = link.pipe(false).await?;
     let request = Request { group: GroupId::NONE, call: Call::Map(call) };
     let lost = || ConnectionError::Unreachable(format!("{address}: connection lost"));
-    let answer = pipe.send(&request).await.map_err(|_| lost())?.await;
+    let answer = connection.send(&request).await.map_err(|_| lost())?.await;
     match answer.ok_or_else(lost)? {
         Response::Map(map) => {
             maps::check(&map)
-                .map_err(|what| ConnectionError::Protocol(format!("{address}: invalid shard map: {what}")))?;
+                .map_err(|reason| ConnectionError::Protocol(format!("{address}: invalid shard map: {reason}")))?;
             Ok((*map, welcome.cluster, welcome.node))
         }
         Response::Refused(refused) => {

@@ -1,6 +1,7 @@
-//! Reads single rows of the history, in any number: records, labels, pending transfers and outcomes.
+//! Reads any number of single rows of the history: records, labels, holds and outcomes.
 //!
-//! Each read is linearizable, but they are no snapshot. No transaction can read them, so what is in doubt is asked for again.
+//! Each read is linearizable, but together they are not a snapshot. Transactions cannot read these rows under locks, so
+//! a row that is in doubt is requested again.
 
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ impl Client {
         Ok(replies.await?.into_iter().map(label).collect())
     }
 
-    /// Pending transfers, open or ended, by id and debit account.
+    /// Holds, open or ended, by id and debit account.
     ///
     /// # Errors
     /// As [`Client::labels`].
@@ -56,8 +57,8 @@ impl Client {
         Ok(replies.await?.into_iter().map(hold).collect())
     }
 
-    /// The outcomes of ids, each with its first transfer, and the transaction that contains it. `None` is not final. Unlike
-    /// [`Client::lookup`], it does not search under other accounts.
+    /// The outcomes of ids, each with its first transfer, and the transaction that contains it. `None` is not final.
+    /// Unlike [`Client::lookup`], it does not search under other accounts.
     ///
     /// # Errors
     /// As [`Client::labels`].
@@ -67,8 +68,8 @@ impl Client {
         Ok(replies.await?.into_iter().map(recorded).collect())
     }
 
-    /// The totals of everything that an account has before a date, or at all. The pending amounts are 0 if it does not store its
-    /// balances.
+    /// The totals of everything that an account has before a date, or at all. The pending amounts are 0 if it does not
+    /// store its balances.
     ///
     /// # Errors
     /// As [`Client::list`].
@@ -97,33 +98,34 @@ impl Client {
 /// One reply for each read; `Done` if no group can have its account.
 async fn read(inner: &Inner, reads: Vec<Operation>, until: Option<Instant>) -> Result<Vec<Reply>, Status> {
     let mut replies = vec![None; reads.len()];
-    let mut follower = Follower::new();
+    let mut rerouter = Follower::new();
     loop {
-        let places: Vec<usize> = (0..reads.len()).filter(|at| replies[*at].is_none()).take(OPERATIONS_LIMIT).collect();
-        if places.is_empty() {
+        let unanswered: Vec<usize> =
+            (0..reads.len()).filter(|at| replies[*at].is_none()).take(OPERATIONS_LIMIT).collect();
+        if unanswered.is_empty() {
             return Ok(replies.into_iter().flatten().collect());
         }
-        let asked: Vec<Operation> = places.iter().map(|at| reads[*at].clone()).collect();
-        let route = route(inner, subjects_of(&asked));
-        let mut found = vec![None; asked.len()];
+        let batch: Vec<Operation> = unanswered.iter().map(|at| reads[*at].clone()).collect();
+        let route = route(inner, subjects_of(&batch));
+        let mut found = vec![None; batch.len()];
         let mut missed = None;
-        let shares = shares(&route, &asked, &mut found);
+        let shares = shares(&route, &batch, &mut found);
         let answers = shares.iter().map(|(group, (_, share))| settled(inner, (*group, &route.routed), share, until));
         for ((indexes, _), answer) in shares.values().zip(join_all(answers).await) {
             match answer {
                 Ok(answer) => {
-                    for (index, it) in indexes.iter().zip(answer) {
-                        found[*index] = Some(it.reply);
+                    for (index, row) in indexes.iter().zip(answer) {
+                        found[*index] = Some(row.reply);
                     }
                 }
                 Err(miss) => missed = Some(miss),
             }
         }
-        for (at, reply) in places.into_iter().zip(found) {
+        for (at, reply) in unanswered.into_iter().zip(found) {
             replies[at] = reply.filter(|reply| !matches!(reply, Reply::Later(_)));
         }
         if let Some(miss) = missed {
-            follower.after(inner, &route.routed, miss, until).await?;
+            rerouter.after(inner, &route.routed, miss, until).await?;
         }
     }
 }

@@ -6,13 +6,13 @@
 //! replica of every group involved has the data.
 //!
 //! Reads at the levels `session` and `any` use the replicas of a group in turn, including read-only members, but no
-//! witnesses: first those named as endpoints, if
-//! these are not all nodes, then the others in random order. If a replica lags or is slow, the next one is asked, too.
-//! If no replica can serve a session, its leader does.
+//! witnesses: first those named as endpoints, if these are not all nodes, then the others in random order. If a replica
+//! lags or is slow, the next one is asked, too. If no replica can serve a session, its leader does.
 //!
-//! A position says nothing about a shard that the session has used in another group. So the token also records in which
-//! groups it has seen each shard, and the first read after a move gets the current position of the new owner (hazard G13).
-//! It names an account by its birth shard, wherever the account is, so the same holds for accounts that move.
+//! A position says nothing about a shard that the session has used in another group: if the shard has moved away and
+//! back, a lagging replica still has its old state. So the token also records in which groups it has seen each shard,
+//! and the first read after a move gets the current position of the new owner. The token names an account by its
+//! original shard, wherever the account is, so the same holds for accounts that move.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -79,8 +79,8 @@ pub struct WithLevel<T> {
     /// The answer.
     pub answer: T,
     /// At level `all`: whether every replica has the data. At other levels, false if a write is final but the
-    /// session did not get the groups' positions, so that its next reads may not include the write. At every level, false
-    /// if the write is `Unavailable`, `Unknown` or `Denied`.
+    /// session did not get the groups' positions, so that its next reads may not include the write. At every level,
+    /// false if the write is `Unavailable`, `Unknown` or `Denied`.
     pub level_met: bool,
 }
 
@@ -155,11 +155,11 @@ impl Session {
         level: Level,
         deadline: Option<Duration>,
     ) -> Result<WithLevel<Answer>, LevelError> {
-        let begun = self.client.begin(Asked::Transfer(&transfer), level);
+        let recording = self.client.begin(Asked::Transfer(&transfer), level);
         let mut done = self.send_transfer(transfer, level, deadline).await;
         match &done {
-            Ok(done) => begun.transferred(&done.answer),
-            Err(_) => begun.settled(Err(Status::Unknown)), // Nothing was sent, so there is no outcome.
+            Ok(done) => recording.transferred(&done.answer),
+            Err(_) => recording.settled(Err(Status::Unknown)), // Nothing was sent, so there is no outcome.
         }
         if let Ok(done) = &mut done {
             let until = self.client.until(deadline);
@@ -201,11 +201,11 @@ impl Session {
         level: Level,
         deadline: Option<Duration>,
     ) -> Result<WithLevel<TransactionAnswer>, LevelError> {
-        let begun = self.client.begin(Asked::Transact(transaction), level);
+        let recording = self.client.begin(Asked::Transact(transaction), level);
         let mut done = self.send_transaction(transaction, level, deadline).await;
         match &done {
-            Ok(done) => begun.transacted(&done.answer),
-            Err(_) => begun.settled(Err(Status::Unknown)), // Nothing was sent, so there is no outcome.
+            Ok(done) => recording.transacted(&done.answer),
+            Err(_) => recording.settled(Err(Status::Unknown)), // Nothing was sent, so there is no outcome.
         }
         if let Ok(done) = &mut done {
             explain_transaction(self.inner(), transaction, &mut done.answer.status, self.client.until(deadline)).await;
@@ -245,10 +245,10 @@ impl Session {
         until: Option<Instant>,
     ) -> Result<Option<(TransactionAnswer, bool)>, LevelError> {
         let router = &self.inner().router;
-        let mut follower = Follower::new();
+        let mut rerouter = Follower::new();
         let mut attempts = 0;
         let mut is_first = true;
-        let mut has_looked = false;
+        let mut has_refreshed = false;
         loop {
             let route = route(self.inner(), subjects.iter().copied());
             let groups = used(&route, subjects.iter().copied());
@@ -259,7 +259,7 @@ impl Session {
                     return Ok(None);
                 }
                 // A move may have brought them together.
-                if std::mem::replace(&mut has_looked, true) || !(router.has_guests() || router.may_look()) {
+                if std::mem::replace(&mut has_refreshed, true) || !(router.has_guests() || router.may_look()) {
                     return Err(LevelError::SeveralGroups);
                 }
                 within(until, router.refresh(&route.routed, None)).await;
@@ -272,7 +272,7 @@ impl Session {
             if let Some((done, level_met)) = ended {
                 return Ok(Some((TransactionAnswer { attempts, ..done }, level_met)));
             }
-            follower.follow(self.inner(), &route.routed, retries.last(), until).await;
+            rerouter.follow(self.inner(), &route.routed, retries.last(), until).await;
         }
     }
 
@@ -301,8 +301,8 @@ impl Session {
                         WriteResult::Accepted(_) if level == Level::Any => {
                             return Some((TransactionAnswer::without(Status::Accepted), true));
                         }
-                        WriteResult::Transaction(told) => told,
-                        WriteResult::Transfers(told) => match results(1, &told).as_deref() {
+                        WriteResult::Transaction(answer) => answer,
+                        WriteResult::Transfers(answer) => match results(1, &answer).as_deref() {
                             Some([(result, replayed)]) => TransactionDone { replayed: *replayed, ..(*result).into() },
                             _ => TransferResult::Unknown.into(),
                         },
@@ -311,9 +311,9 @@ impl Session {
                     match result {
                         TransferResult::Done(outcome) => {
                             self.saw(group, done.slot, shards.iter().copied());
-                            let told =
+                            let answer =
                                 TransactionAnswer { status: outcome.into(), replayed, replies, decision, attempts: 0 };
-                            return Some((told, done.level_met || level != Level::All));
+                            return Some((answer, done.level_met || level != Level::All));
                         }
                         TransferResult::Moved => return None,
                         TransferResult::Denied => return Some((TransactionAnswer::without(Status::Denied), false)),
@@ -360,8 +360,8 @@ impl Session {
         }
     }
 
-    /// Gets the positions of the owners of these accounts and keys, and returns them. `None` unless all have responded, and, if
-    /// requested, every replica has reached its group's position.
+    /// Gets the positions of the owners of these accounts and keys, and returns them. `None` unless all have responded,
+    /// and, if requested, every replica has reached its group's position.
     ///
     /// The map may be outdated: a replica at the current position of an earlier owner says that the data has moved.
     async fn see(
@@ -371,31 +371,35 @@ impl Session {
         until: Option<Instant>,
     ) -> Option<BTreeMap<GroupId, Slot>> {
         let inner = self.inner();
-        let mut follower = Follower::new();
+        let mut rerouter = Follower::new();
         loop {
-            let has_guests = inner.router.has_guests();
+            let has_moved_accounts = inner.router.has_guests();
             let before = route(inner, subjects.iter().copied());
             let groups = used(&before, subjects.iter().copied());
             let before = &before;
-            let asked = groups.iter().map(|(group, shards)| async move {
-                if everywhere && has_guests {
+            let requests = groups.iter().map(|(group, shards)| async move {
+                if everywhere && has_moved_accounts {
                     confirm(inner, before, *group, until).await?;
                 }
-                let (told, leader) = position(inner, *group, everywhere, Some(&before.routed), until).await?;
-                self.saw(*group, told.slot, shards.iter().copied());
+                let (reached, leader) = position(inner, *group, everywhere, Some(&before.routed), until).await?;
+                self.saw(*group, reached.slot, shards.iter().copied());
                 // The replicas of an earlier owner do not count.
-                if let Some(leader) = leader.filter(|_| everywhere && told.everywhere)
+                if let Some(leader) = leader.filter(|_| everywhere && reached.everywhere)
                     && within(until, inner.router.learn_from(leader)).await != Some(true)
                 {
                     learn(inner, *group, until).await?;
                 }
-                if everywhere && !told.everywhere { Err(Miss::Over(Status::Unknown)) } else { Ok((*group, told.slot)) }
+                if everywhere && !reached.everywhere {
+                    Err(Miss::Over(Status::Unknown))
+                } else {
+                    Ok((*group, reached.slot))
+                }
             });
             let now = || used(&route(inner, subjects.iter().copied()), subjects.iter().copied());
-            match join_all(asked).await.into_iter().collect() {
-                Ok(_) if everywhere && (now() != groups || inner.router.has_guests() != has_guests) => {}
+            match join_all(requests).await.into_iter().collect() {
+                Ok(_) if everywhere && (now() != groups || inner.router.has_guests() != has_moved_accounts) => {}
                 Ok(slots) => return Some(slots),
-                Err(miss) => follower.after(inner, &before.routed, miss, until).await.ok()?,
+                Err(miss) => rerouter.after(inner, &before.routed, miss, until).await.ok()?,
             }
         }
     }
@@ -430,15 +434,15 @@ impl Session {
         level: Level,
         deadline: Option<Duration>,
     ) -> Result<ReadAtLevel, ReadError> {
-        let begun = self.client.begin(Asked::Query(operations), level);
+        let recording = self.client.begin(Asked::Query(operations), level);
         let until = self.client.until(deadline);
         let read = match level {
             Level::Linearizable => self.query_leaders(operations, until).await,
             Level::All => self.query_everywhere(operations, until).await,
             Level::Session | Level::Any => self.query_replicas(operations, level == Level::Session, until).await,
         };
-        if let Some(begun) = begun {
-            begun.read(match &read {
+        if let Some(recording) = recording {
+            recording.read(match &read {
                 Ok(read) => Ok(&read.replies),
                 Err(ReadError::Status(status)) => Err(*status),
                 Err(ReadError::Differ(_)) => Err(Status::Unknown),
@@ -461,24 +465,24 @@ impl Session {
         operations: &[Operation],
         until: Option<Instant>,
     ) -> Result<ReadAtLevel, ReadError> {
-        let mut follower = Follower::new();
+        let mut rerouter = Follower::new();
         loop {
             let mut read = self.query_leaders(operations, until).await?;
             let route = route(self.inner(), subjects_of(operations));
             let shares = shares(&route, operations, &mut vec![None; operations.len()]);
             let slots = &read.slots;
-            let asked = shares.iter().map(|(group, (_, share))| async move {
+            let requests = shares.iter().map(|(group, (_, share))| async move {
                 let after = slots.get(group).copied().ok_or(Miss::Moved(None))?;
                 Ok((*group, replicas::every(self.inner(), *group, share, after, until).await?))
             });
-            let told: Vec<_> = match join_all(asked).await.into_iter().collect() {
-                Ok(told) => told,
+            let responses: Vec<_> = match join_all(requests).await.into_iter().collect() {
+                Ok(responses) => responses,
                 Err(miss) => {
-                    follower.after(self.inner(), &route.routed, miss, until).await?;
+                    rerouter.after(self.inner(), &route.routed, miss, until).await?;
                     continue;
                 }
             };
-            for (group, answers) in told {
+            for (group, answers) in responses {
                 read.level_met &= answers.iter().all(Option::is_some);
                 if replicas::differ(answers.iter().flatten()) {
                     return Err(ReadError::Differ(group));
@@ -495,26 +499,27 @@ impl Session {
         settled: bool,
         until: Option<Instant>,
     ) -> Result<ReadAtLevel, ReadError> {
-        let mut follower = Follower::new();
+        let mut rerouter = Follower::new();
         loop {
             let mut replies = vec![None; operations.len()];
             let route = route(self.inner(), subjects_of(operations));
             let shares = shares(&route, operations, &mut replies);
-            let asked = shares.iter().map(|(group, (_, share))| self.query_one(&route, *group, share, settled, until));
-            let told: Vec<_> = match join_all(asked).await.into_iter().collect() {
-                Ok(told) => told,
+            let requests =
+                shares.iter().map(|(group, (_, share))| self.query_one(&route, *group, share, settled, until));
+            let response: Vec<_> = match join_all(requests).await.into_iter().collect() {
+                Ok(response) => response,
                 Err(miss) => {
-                    follower.after(self.inner(), &route.routed, miss, until).await?;
+                    rerouter.after(self.inner(), &route.routed, miss, until).await?;
                     continue;
                 }
             };
             let mut read =
                 ReadAtLevel { replies: Vec::new(), slots: BTreeMap::new(), age: Some(Duration::ZERO), level_met: true };
-            for ((group, (places, _)), told) in shares.iter().zip(told) {
-                read.slots.insert(*group, told.slot);
-                read.age = read.age.zip(told.age).map(|(oldest, age)| oldest.max(age));
-                for (place, reply) in places.iter().zip(told.replies) {
-                    replies[*place] = Some(reply);
+            for ((group, (indexes, _)), response) in shares.iter().zip(response) {
+                read.slots.insert(*group, response.slot);
+                read.age = read.age.zip(response.age).map(|(oldest, age)| oldest.max(age));
+                for (index, reply) in indexes.iter().zip(response.replies) {
+                    replies[*index] = Some(reply);
                 }
             }
             if settled {
@@ -525,7 +530,8 @@ impl Session {
         }
     }
 
-    /// Reads the data of one group from one of its replicas, or finally from its leader, and records that in the session.
+    /// Reads the data of one group from one of its replicas, or finally from its leader, and records that in the
+    /// session.
     async fn query_one(
         &self,
         route: &Route,
@@ -541,16 +547,17 @@ impl Session {
             let has_moved = settled && shards.iter().any(|shard| token.needs_position(*shard, group));
             (if settled { token.slot(group) } else { Slot(0) }, has_moved.then(|| token.clone()))
         });
+        // After a move, the token's slot does not cover the shard. The owner's current position does.
         if before.is_some() {
             after = after.max(position(inner, group, false, Some(routed), until).await?.0.slot);
         }
-        let Some(told) = replicas::any(inner, (group, routed), share, (after, settled), until).await? else {
+        let Some(answer) = replicas::any(inner, (group, routed), share, (after, settled), until).await? else {
             let replies = crate::transaction::query(inner, share, until).await?;
             let slot = position(inner, group, false, Some(routed), until).await?.0.slot;
             self.saw(group, slot, shards);
             return Ok(replicas::ReplicaAnswer { replies, slot, age: None });
         };
-        self.saw(group, told.slot, shards.iter().copied());
+        self.saw(group, answer.slot, shards.iter().copied());
         if let Some(before) = before {
             self.known(|token| {
                 for shard in shards.iter() {
@@ -558,7 +565,7 @@ impl Session {
                 }
             });
         }
-        Ok(told)
+        Ok(answer)
     }
 }
 
@@ -578,14 +585,14 @@ fn used<'a>(route: &Route, subjects: impl Iterator<Item = Subject<'a>>) -> BTree
     groups
 }
 
-/// Checks that a group has the accounts that a route expects there. A coordinator finds a moved partner by itself, so even a write
-/// that has committed does not prove that.
+/// Checks that a group has the accounts that a route expects there. A coordinator finds a moved partner by itself, so
+/// even a write that has committed does not prove that.
 async fn confirm(inner: &Inner, route: &Route, group: GroupId, until: Option<Instant>) -> Result<(), Miss> {
     let own = route.routed.accounts.iter().filter(|account| route.owner_of(**account) == Some(group));
     let reads: Vec<Operation> = own.map(|account| Operation::Read(*account)).collect();
     for reads in reads.chunks(OPERATIONS_LIMIT) {
         match ask(inner, group, reads, (false, &route.routed), until).await {
-            // A user who may not read them has to rely on the nodes' guest lists.
+            // A user who may not read them has to rely on the account locations that the nodes report.
             Err(Miss::Over(Status::Denied)) => _ = within(until, inner.router.refresh(&route.routed, None)).await,
             read => _ = read?,
         }

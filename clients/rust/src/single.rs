@@ -21,7 +21,7 @@ pub(crate) struct Asked<T> {
     pub(crate) result: Option<Result<T, Status>>,
     /// How often the request was sent.
     pub(crate) attempts: u32,
-    /// Whether a request that was denied had another attempt, which may have taken effect (hazard H26).
+    /// Whether a request that was denied had another attempt, which may have taken effect.
     pub(crate) is_in_doubt: bool,
 }
 
@@ -33,7 +33,7 @@ pub(crate) async fn ask<T>(
     call: impl Fn(Span, Epoch) -> Call + Sync,
     accept: impl Fn(Response) -> Option<T>,
 ) -> Asked<T> {
-    let mut follower = Follower::new();
+    let mut rerouter = Follower::new();
     let mut attempts = 0;
     let mut is_in_doubt = false;
     loop {
@@ -70,7 +70,7 @@ pub(crate) async fn ask<T>(
         };
         attempts += retries.attempts();
         is_in_doubt |= !retries.has_no_attempt();
-        follower.follow(inner, routed, moved, deadline).await;
+        rerouter.follow(inner, routed, moved, deadline).await;
     }
 }
 
@@ -81,8 +81,8 @@ pub(crate) async fn lookup(inner: &Inner, txn: TxnId, deadline: Option<Duration>
         Response::Outcome(done) => Some(done.outcome),
         _ => None,
     };
-    let asked = ask(inner, txn.first, deadline_in(deadline.or(inner.deadline)), call, accept).await;
-    asked.result.unwrap_or(Ok(Some(Outcome::Rejected(Reason::NoSuchAccount))))
+    let reply = ask(inner, txn.first, deadline_in(deadline.or(inner.deadline)), call, accept).await;
+    reply.result.unwrap_or(Ok(Some(Outcome::Rejected(Reason::NoSuchAccount))))
 }
 
 /// Handles an unexpected response, as if there were none.

@@ -1,7 +1,7 @@
 //! Finds the successor of a silent leader as soon as it is elected.
 //!
-//! Polling would find it late, or load the nodes during their election. So the group's other nodes get one small request
-//! each, which they answer at the next sign of a leader. All requests of a client to the group share it.
+//! Polling would find it late, or load the nodes during their election. So the group's other nodes get one small
+//! request each, which they answer at the next sign of a leader. All requests of a client to the group share it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +20,13 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) async fn next_leader(group: GroupId, silent: NodeId, nodes: Vec<Arc<Link>>) -> Option<NodeId> {
     let request = &Request { group, call: Call::Leader(LeaderCall { silent }) };
     let ask = |link: Arc<Link>| async move {
-        let (pipe, _) = link.pipe(false).await.ok()?;
-        let answer = pipe.send(request).await.ok()?;
+        let (connection, _) = link.pipe(false).await.ok()?;
+        let answer = connection.send(request).await.ok()?;
         match answer.await? {
             Response::Leader(done) => done.leader,
             _ => None,
         }
     };
-    let asked: Vec<_> = nodes.into_iter().map(ask).collect();
-    timeout(TIMEOUT, race(asked, Duration::ZERO)).await.ok().flatten()
+    let requests: Vec<_> = nodes.into_iter().map(ask).collect();
+    timeout(TIMEOUT, race(requests, Duration::ZERO)).await.ok().flatten()
 }

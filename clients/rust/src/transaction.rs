@@ -154,15 +154,15 @@ async fn alone(
         return TransactionAnswer::unsent(Reason::TooLarge);
     }
     let sequence = inner.sequence.fetch_add(1, Ordering::Relaxed);
-    let mut follower = Follower::new();
+    let mut rerouter = Follower::new();
     let mut attempts = sent.attempts;
-    let mut is_first = !sent.is_in_doubt;
+    let mut had_no_effect = !sent.is_in_doubt;
     loop {
         let route = route(inner, transaction.subjects());
         let first = transaction.txn(route.shards()).first;
         let Some(group) = route.owner_of(first) else { return TransactionAnswer::unsent(Reason::NoSuchAccount) };
         let needed: BTreeSet<GroupId> =
-            transaction.subjects().filter_map(|it| route.owner(it)).chain([group]).collect();
+            transaction.subjects().filter_map(|subject| route.owner(subject)).chain([group]).collect();
         let kind = if needed.len() > 1 { CommandKind::TransactionAcross } else { CommandKind::Transaction };
         let session = None;
         let epoch = route.routed.seen.epoch;
@@ -174,13 +174,15 @@ async fn alone(
         let ended = settle(&mut retries, group, &call).await;
         attempts += retries.attempts();
         let Some(ended) = ended else {
-            is_first &= retries.has_no_attempt();
-            follower.follow(inner, &route.routed, retries.last(), deadline).await;
+            had_no_effect &= retries.has_no_attempt();
+            rerouter.follow(inner, &route.routed, retries.last(), deadline).await;
             continue;
         };
+
+        // A denial is only reported if no other attempt can have committed while the user still had the right.
         let copies = retries.take_copies();
         let claims_no_effect = ended.status == Status::Denied && is_of_books(transaction);
-        if claims_no_effect && !(is_first && copies.have_no_effect().await) {
+        if claims_no_effect && !(had_no_effect && copies.have_no_effect().await) {
             return TransactionAnswer { attempts, ..TransactionAnswer::without(Status::Unknown) };
         }
         let replies = ended.replies.or_else(|| plain(transaction, ended.status));
@@ -188,10 +190,10 @@ async fn alone(
     }
 }
 
-/// Whether it has a name or manages accounts. Callers take its denial to mean that this call had no effect (hazard H26).
+/// Whether a transaction has a name or manages accounts. Callers take its denial to mean that this call had no effect.
 fn is_of_books(transaction: &Transaction) -> bool {
-    let manages = |it: &Operation| {
-        matches!(it, Operation::Create(_) | Operation::Close(_) | Operation::Open(_) | Operation::Update(_))
+    let manages = |operation: &Operation| {
+        matches!(operation, Operation::Create(_) | Operation::Close(_) | Operation::Open(_) | Operation::Update(_))
     };
     transaction.naming.is_some() || transaction.operations.iter().any(manages)
 }
@@ -288,13 +290,13 @@ pub(crate) async fn query(
     operations: &[Operation],
     deadline: Option<Instant>,
 ) -> Result<Vec<Reply>, Status> {
-    let mut follower = Follower::new();
+    let mut rerouter = Follower::new();
     loop {
         let route = route(inner, subjects_of(operations));
         match unlocked(inner, &route, operations, deadline).await {
             Ok(Some(replies)) => return Ok(replies),
             Ok(None) => return locked(inner, operations, deadline).await,
-            Err(miss) => follower.after(inner, &route.routed, miss, deadline).await?,
+            Err(miss) => rerouter.after(inner, &route.routed, miss, deadline).await?,
         }
     }
 }
@@ -310,19 +312,21 @@ async fn unlocked(
     let shares = shares(route, operations, &mut replies);
     let routed = &route.routed;
     let read = async |confirmed: bool| -> Result<Option<Vec<Vec<Found>>>, Miss> {
-        let asked = shares.iter().map(|(group, (_, share))| ask(inner, *group, share, (confirmed, routed), deadline));
-        join_all(asked).await.into_iter().collect()
+        let requests =
+            shares.iter().map(|(group, (_, share))| ask(inner, *group, share, (confirmed, routed), deadline));
+        join_all(requests).await.into_iter().collect()
     };
     let mut before = if shares.len() > 1 { read(false).await? } else { None };
     for _ in 0..TRIES {
         let Some(found) = read(true).await? else { break };
+        // A single group's read is a snapshot by itself. Several groups must return the same versions twice in a row.
         if shares.len() > 1 && before.as_ref() != Some(&found) {
             before = Some(found);
             continue;
         }
-        for ((places, _), found) in shares.values().zip(found) {
-            for (place, found) in places.iter().zip(found) {
-                replies[*place] = Some(found.reply);
+        for ((indexes, _), found) in shares.values().zip(found) {
+            for (index, found) in indexes.iter().zip(found) {
+                replies[*index] = Some(found.reply);
             }
         }
         return Ok(Some(replies.into_iter().flatten().collect()));
@@ -363,7 +367,7 @@ pub(crate) async fn list(
     list: List,
     deadline: Option<Instant>,
 ) -> Result<Listed, Status> {
-    let mut follower = Follower::new();
+    let mut rerouter = Follower::new();
     loop {
         let route = inner.router.route(list.of.account());
         let group = list.of.account().and_then(|account| route.owner_of(account)).unwrap_or(group);
@@ -375,7 +379,7 @@ pub(crate) async fn list(
         }
         match list_in(inner, (group, &route.routed), list.clone(), deadline).await {
             Ok(listed) => return Ok(listed),
-            Err(miss) => follower.after(inner, &route.routed, miss, deadline).await?,
+            Err(miss) => rerouter.after(inner, &route.routed, miss, deadline).await?,
         }
     }
 }
@@ -390,7 +394,8 @@ async fn list_in(inner: &Inner, at: (GroupId, &Routed), list: List, deadline: Op
     }
 }
 
-/// Reads the history of one group, and repeats that while some of the data is in doubt. The first read is always answered.
+/// Reads the history of one group, and repeats that while some of the data is in doubt. The first read is always
+/// answered.
 pub(crate) async fn settled(
     inner: &Inner,
     (group, routed): (GroupId, &Routed),
@@ -421,8 +426,7 @@ pub(crate) async fn settled(
     }
 }
 
-/// Reads in a transaction. An account that does not exist rejects the whole transaction, so such accounts are found and
-/// removed one by one.
+/// Reads in a transaction, under locks. An account that does not exist rejects the whole transaction.
 async fn locked(inner: &Arc<Inner>, operations: &[Operation], deadline: Option<Instant>) -> Result<Vec<Reply>, Status> {
     let id = TransferId(u128::from(random()) << 64 | u128::from(random()));
     let transaction = Transaction::new(id, Vec::new(), operations.to_vec());

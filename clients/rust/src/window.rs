@@ -5,10 +5,10 @@
 //! slow one shrinks the window, which then grows slowly (Jacobson, "Congestion Avoidance and Control", 1988; using
 //! delay instead of loss as the signal: Brakmo and Peterson, "TCP Vegas", 1995).
 //!
-//! A batch reserves its room once, before any part of it is sent, and keeps it until the end, regardless of retries. So
-//! no batch waits for room while holding some. If a batch has waited so long that no time is left for a response, it
-//! leaves its room to the next one. Otherwise, once the queue was longer than the deadlines, every batch would be sent
-//! too late.
+//! A batch reserves its capacity once, before any part of it is sent, and keeps it until the end, regardless of
+//! retries. So no batch waits for capacity while holding some. If a batch has waited so long that no time is left for a
+//! response, it yields its capacity to the next one. Otherwise, once the queue was longer than the deadlines, every
+//! batch would be sent too late.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -70,7 +70,7 @@ impl Window {
         }
     }
 
-    /// Waits until there is room for a batch of `bytes` bytes; returns `None`, at the deadline at the latest, if no
+    /// Waits until there is capacity for a batch of `bytes` bytes; returns `None`, at the deadline at the latest, if no
     /// time is left for it.
     pub(crate) async fn enter(&self, bytes: usize, deadline: Option<Instant>) -> Option<Room> {
         let cost = u32::try_from(bytes.min(LEAST)).expect("a window has less than 4 GiB");
@@ -89,24 +89,25 @@ impl Window {
     }
 
     /// Records the end of a batch, with or without a response.
-    pub(crate) fn leave(&self, room: Room) {
-        let took = room.since.elapsed();
-        self.took(room, took);
+    pub(crate) fn leave(&self, reserved: Room) {
+        let took = reserved.since.elapsed();
+        self.took(reserved, took);
     }
 
-    fn took(&self, mut room: Room, took: Duration) {
+    /// Shrinks the window after a slow batch, and grows it after a fast one.
+    fn took(&self, mut reserved: Room, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let quickest = self.quickest.fetch_min(micros, Ordering::Relaxed).min(micros);
         self.last.store(micros, Ordering::Relaxed);
         if took > Duration::from_micros(quickest) * 2 + SLOW {
             self.was_narrowed.store(true, Ordering::Relaxed);
-            let half = room.permit.num_permits() / 2;
+            let half = reserved.permit.num_permits() / 2;
             if self.change(|size| size.checked_sub(half).filter(|size| *size >= LEAST)) {
-                room.permit.split(half).expect("a half of it").forget();
+                reserved.permit.split(half).expect("a half of it").forget();
             }
         } else {
-            let share = if self.was_narrowed.load(Ordering::Relaxed) { 8 } else { 1 };
-            let more = room.permit.num_permits() / share;
+            let divisor = if self.was_narrowed.load(Ordering::Relaxed) { 8 } else { 1 };
+            let more = reserved.permit.num_permits() / divisor;
             if self.change(|size| size.checked_add(more).filter(|size| *size <= MOST)) {
                 self.room.add_permits(more);
             }
@@ -131,8 +132,8 @@ mod tests {
 
     async fn carry_out(window: &Window, batches: usize, took: Duration) {
         for _ in 0..batches {
-            let room = window.enter(BATCH, None).await.expect("enough time is left");
-            window.took(room, took);
+            let permit = window.enter(BATCH, None).await.expect("enough time is left");
+            window.took(permit, took);
         }
     }
 
@@ -167,7 +168,7 @@ mod tests {
             let window = Arc::clone(&window);
             tokio::spawn(async move { window.enter(BATCH, deadline).await.is_some() })
         };
-        // Both wait until there is room. The first one then has less time than a response takes.
+        // Both wait until there is capacity. The first one then has less time than a response takes.
         let late = enter(Some(Instant::now() + Duration::from_millis(100)));
         tokio::task::yield_now().await;
         let patient = enter(None);

@@ -65,11 +65,11 @@ fn text(value: &Value) -> &str {
 }
 
 fn parsed<T: FromStr<Err: Debug>>(value: &Value) -> Option<T> {
-    value.as_str().map(|it| it.parse().unwrap())
+    value.as_str().map(|text| text.parse().unwrap())
 }
 
 fn date(value: &Value) -> Option<Date> {
-    value.as_str().map(|it| Date(drachma_formats::date::parse(it).unwrap()))
+    value.as_str().map(|text| Date(drachma_formats::date::parse(text).unwrap()))
 }
 
 fn day(date: Date) -> String {
@@ -93,7 +93,7 @@ async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
     let body = &line["body"];
     let of = text(&line["of"]).parse().unwrap();
     let deadline = line["timeout_ms"].as_u64().map(Duration::from_millis);
-    let each = || Amounts::Each(items(&body["amounts"]).map(|it| text(it).parse().unwrap()).collect());
+    let each = || Amounts::Each(items(&body["amounts"]).map(|amount| text(amount).parse().unwrap()).collect());
     let amounts = if body["full"] == true { Amounts::Full } else { each() };
     let action = match text(&line["call"]) {
         "pay" => Action::Pay,
@@ -120,20 +120,20 @@ async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
         }
         _ => return statement(books, &ledger(line), name.as_str()).await,
     };
-    let leg = |it: &Value| {
-        let [ledger, from, to] = ["ledger", "from", "to"].map(|member| text(&it[member]));
-        let leg = if it["sweep"] == true {
+    let leg = |transfer: &Value| {
+        let [ledger, from, to] = ["ledger", "from", "to"].map(|member| text(&transfer[member]));
+        let leg = if transfer["sweep"] == true {
             Leg::sweep(ledger, from, to)
         } else {
-            Leg::parse(ledger, from, to, text(&it["amount"]))
+            Leg::parse(ledger, from, to, text(&transfer["amount"]))
         };
-        leg.map(|leg| Leg { force: it["force"] == true, ..leg })
+        leg.map(|leg| Leg { force: transfer["force"] == true, ..leg })
     };
-    let update = |it: &Value| AccountUpdate {
-        frozen: parsed(&it["frozen"]),
-        overdraft_limit: parsed(&it["overdraft_limit"]),
-        metadata: serde_json::from_value(it["metadata"].clone()).unwrap_or_default(),
-        ..AccountUpdate::new(ledger(it), parsed(&it["name"]).unwrap())
+    let update = |change: &Value| AccountUpdate {
+        frozen: parsed(&change["frozen"]),
+        overdraft_limit: parsed(&change["overdraft_limit"]),
+        metadata: serde_json::from_value(change["metadata"].clone()).unwrap_or_default(),
+        ..AccountUpdate::new(ledger(change), parsed(&change["name"]).unwrap())
     };
     let Ok(transfers) = items(&body["transfers"]).map(leg).collect() else { return Ok(json!({"outcome": "refused"})) };
     let seconds = |hold: &Value| Hold::Seconds(serde_json::from_value(hold["seconds"].clone()).unwrap_or(0));
@@ -164,32 +164,40 @@ async fn all<R, F: Future<Output = Result<Page<R>, Error>>>(page: impl Fn(Paging
 }
 
 fn read(rows: impl Iterator<Item = String>) -> Value {
-    json!({"outcome": "read", "rows": rows.into_iter().collect::<Vec<_>>()})
+    json!({"outcome": "read", "rows": rows.collect::<Vec<_>>()})
 }
 
 async fn statement(books: &Books, ledger: &LedgerRef, account: &str) -> Result<Value, Error> {
     let account: &AccountRef = &account.parse().unwrap();
     let period = Period::default();
-    let page = |paging| async move { books.statement(ledger, account, period, &paging, None).await.map(|it| it.page) };
+    let page = |paging| async move {
+        books.statement(ledger, account, period, &paging, None).await.map(|statement| statement.page)
+    };
     let (amounts, forced): (Vec<_>, Vec<_>) =
-        all(page).await?.iter().map(|it| (it.amount.to_string(), it.forced)).unzip();
+        all(page).await?.iter().map(|entry| (entry.amount.to_string(), entry.forced)).unzip();
     Ok(json!({"outcome": "read", "amounts": amounts, "forced": forced}))
 }
 
 async fn account(books: &Books, ledger: &LedgerRef, name: &str) -> Result<Value, Error> {
     let name: AccountRef = name.parse().unwrap();
-    let it = books.account(ledger, &name, None).await?;
+    let found = books.account(ledger, &name, None).await?;
     let metadata = books.metadata(ledger, &name, None).await?;
-    let terms = format!("{} {} {}", it.frozen, cell(it.overdraft_limit), cell(it.spendable));
-    Ok(read(once(terms).chain(metadata.pairs.iter().map(|(key, value)| format!("{key} {value}")))))
+    let controls = format!("{} {} {}", found.frozen, cell(found.overdraft_limit), cell(found.spendable));
+    Ok(read(once(controls).chain(metadata.pairs.iter().map(|(key, value)| format!("{key} {value}")))))
 }
 
 async fn updates(books: &Books, ledger: &LedgerRef, account: &str) -> Result<Value, Error> {
     let account: &AccountRef = &account.parse().unwrap();
     let found =
         all(|paging| async move { books.updates(ledger, account, Period::default(), &paging, None).await }).await?;
-    Ok(read(found.into_iter().map(|it| {
-        format!("{} {} {} {}", cell(it.transaction), cell(it.by), it.after.frozen, it.after.overdraft_limit)
+    Ok(read(found.into_iter().map(|update| {
+        format!(
+            "{} {} {} {}",
+            cell(update.transaction),
+            cell(update.by),
+            update.after.frozen,
+            update.after.overdraft_limit
+        )
     })))
 }
 
@@ -203,7 +211,9 @@ async fn list(books: &Books, query: &Value) -> Result<Value, Error> {
     let filter = &TransactionFilter {
         ledger: parsed(&query["ledger"]),
         account: parsed(&query["account"]),
-        outcome: query["outcome"].as_str().map(|it| if it == "any" { Outcomes::Any } else { Outcomes::Rejected }),
+        outcome: query["outcome"]
+            .as_str()
+            .map(|outcome| if outcome == "any" { Outcomes::Any } else { Outcomes::Rejected }),
         text: parsed(&query["text"]),
         reference: parsed(&query["reference"]),
         metadata: serde_json::from_value(query["metadata"].clone()).unwrap_or_default(),
@@ -213,24 +223,25 @@ async fn list(books: &Books, query: &Value) -> Result<Value, Error> {
         min_amount: parsed(query.get("amount").unwrap_or(&query["min_amount"])),
         max_amount: parsed(query.get("amount").unwrap_or(&query["max_amount"])),
     };
-    let found = all(|paging| async move { books.transactions(filter, &paging, None).await.map(|it| it.page) }).await?;
-    Ok(read(found.iter().map(|it| {
-        let (outcome, code) = outcome(it);
-        format!("{} {}{}", it.name, code.as_deref().unwrap_or(outcome), amounts(&it.transfers))
+    let found =
+        all(|paging| async move { books.transactions(filter, &paging, None).await.map(|found| found.page) }).await?;
+    Ok(read(found.iter().map(|receipt| {
+        let (outcome, code) = outcome(receipt);
+        format!("{} {}{}", receipt.name, code.as_deref().unwrap_or(outcome), amounts(&receipt.transfers))
     })))
 }
 
 async fn accounts(books: &Books, ledger: &LedgerRef, Selector { pattern, code }: Selector) -> Result<Value, Error> {
     let pattern = pattern.as_ref();
     let found = all(|paging| async move { books.accounts_by_name(ledger, pattern, code, &paging, None).await }).await?;
-    Ok(read(found.iter().map(|it| format!("{} {}", it.name, it.balance))))
+    Ok(read(found.iter().map(|account| format!("{} {}", account.name, account.balance))))
 }
 
 async fn events(books: &Books, line: &Value) -> Result<Value, Error> {
     let account = parsed(&line["query"]["account"]);
     let pattern = parsed(&line["query"]["balances"]);
     let filter = books.change_filter(&ledger(line), account.as_ref(), None).await?;
-    let kinds: Vec<_> = items(&line["query"]["types"]).filter_map(parsed).into_iter().collect();
+    let kinds: Vec<_> = items(&line["query"]["types"]).filter_map(parsed).collect();
     let mut stream = books.events(parsed(&line["from"]).unwrap(), filter, None).await.unwrap().only(&kinds);
     let mut events = Vec::new();
     while (events.len() as u64) < line["count"].as_u64().unwrap() {
@@ -240,25 +251,28 @@ async fn events(books: &Books, line: &Value) -> Result<Value, Error> {
         Some(pattern) => books.balances(&events, &pattern, None).await?,
         None => Vec::new(),
     };
-    let balances: BTreeSet<_> = accounts.iter().map(|it| format!("{} {}", it.name, it.balance)).collect();
+    let balances: BTreeSet<_> =
+        accounts.iter().map(|account| format!("{} {}", account.name, account.balance)).collect();
     let content = |what: &Happened| match what {
-        Happened::Named(it) => format!("{} {}{}", it.name, cell(it.reference.as_ref()), amounts(&it.transfers)),
-        Happened::Expired { transfer, title: Some(it), .. } => {
-            format!("{} {} {}", it.name, cell(it.reference.as_ref()), transfer.amount)
+        Happened::Named(receipt) => {
+            format!("{} {}{}", receipt.name, cell(receipt.reference.as_ref()), amounts(&receipt.transfers))
+        }
+        Happened::Expired { transfer, title: Some(title), .. } => {
+            format!("{} {} {}", title.name, cell(title.reference.as_ref()), transfer.amount)
         }
         Happened::Created { name, .. } => format!("{name} -"),
         Happened::Updated { change, .. } => format!("{} -", cell(change.transaction.as_ref())),
         Happened::PeriodClosed { .. } => "- -".to_owned(),
         other => format!("{other:?}"),
     };
-    let rows: Vec<_> = events.iter().map(|it| format!("{} {}", it.kind().name(), content(&it.what))).collect();
+    let rows: Vec<_> = events.iter().map(|event| format!("{} {}", event.kind().name(), content(&event.what))).collect();
     Ok(json!({"outcome": "read", "rows": rows, "balances": balances, "cursor": stream.cursor().to_string()}))
 }
 
 async fn chart(books: &Books, ledger: &LedgerRef, lines: &Value) -> Result<Value, Error> {
-    let line = |it: &Value| {
-        let kind = AccountType::ALL.iter().find(|(kind, _)| it["type"] == kind.name()).unwrap().0;
-        ChartLine { label: text(&it["label"]).to_owned(), kind, selector: selector(it) }
+    let line = |value: &Value| {
+        let kind = AccountType::ALL.iter().find(|(kind, _)| value["type"] == kind.name()).unwrap().0;
+        ChartLine { label: text(&value["label"]).to_owned(), kind, selector: selector(value) }
     };
     if lines.is_array() {
         let Ok(chart) = Chart::new(items(lines).map(line).collect()) else { return Ok(json!({"outcome": "refused"})) };
@@ -295,12 +309,12 @@ async fn report(books: &Books, ledger: &LedgerRef, query: &Value) -> Result<Valu
             format!("{} {} {debits} {credits} {change} {}", line.label, cell(opening), cell(closing))
         })
         .collect();
-    let earnings = report.earnings.map(|it| it.change.to_string());
+    let earnings = report.earnings.map(|figures| figures.change.to_string());
     Ok(json!({"outcome": "read", "rows": rows, "earnings": earnings, "complete": report.complete}))
 }
 
 fn cell(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "-".to_owned(), |it| it.to_string())
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
 /// Each with a blank before it.
@@ -318,8 +332,10 @@ fn outcome(receipt: &Receipt) -> (&'static str, Option<String>) {
 fn shown(receipt: &Receipt) -> Value {
     let (outcome, code) = outcome(receipt);
     let (amounts, forced): (Vec<_>, Vec<_>) =
-        receipt.transfers.iter().map(|it| (it.amount.to_string(), it.forced)).unzip();
+        receipt.transfers.iter().map(|line| (line.amount.to_string(), line.forced)).unzip();
     let replayed = receipt.replayed;
     let account = receipt.culprit.account.as_ref().map(ToString::to_string);
-    json!({"outcome": outcome, "code": code, "replayed": replayed, "amounts": amounts, "forced": forced, "account": account})
+    json!({
+        "outcome": outcome, "code": code, "replayed": replayed, "amounts": amounts, "forced": forced, "account": account
+    })
 }

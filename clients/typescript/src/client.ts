@@ -430,7 +430,7 @@ function outcomeOf(id: string, result: api.BatchResult | undefined, inDoubt: boo
   return { id, error: new NotFinalError(`The response has no result for ${id}`, "no_response") };
 }
 
-/** Builds a path in which no name can address anything else, as `a?b` or `..` would (hazard H25). */
+/** Builds a path in which no name can address anything else, as `a?b` or `..` would. */
 function path(parts: TemplateStringsArray, ...names: string[]): string {
   const escape = (name: string) => {
     if (typeof name === "string" && /^[\w+/~{(-][ -~]*$/.test(name)) return encodeURIComponent(name);

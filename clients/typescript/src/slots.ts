@@ -1,4 +1,4 @@
-// Bounds a client's attempts, however many calls wait. docs/guides/generate-a-client.md explains the rules.
+// Bounds a client's attempts, however many calls wait. docs/guides/http.md#generate-a-client explains the rules.
 
 const FIRST_PAUSE_MS = 50;
 const LONGEST_PAUSE_MS = 2_000;

@@ -1,4 +1,4 @@
-// Sends requests, and repeats them over the endpoints. docs/guides/generate-a-client.md explains the rules.
+// Sends requests, and repeats them over the endpoints. docs/guides/http.md#generate-a-client explains the rules.
 
 import { unchanged } from "./check.js";
 import { NotFinalError, errorOf } from "./errors.js";
@@ -108,7 +108,7 @@ export class Transport {
 
 /** One call of the client, with all its attempts. */
 export class Call {
-  /** Whether an attempt without an answer may have taken effect. A refusal then proves nothing (hazard H26). */
+  /** Whether an attempt without an answer may have taken effect. A refusal then proves nothing. */
   inDoubt = false;
   /** Whether a node has waited in vain for its group. Its retries then stay out of the way of other calls. */
   waitsForGroup = false;
@@ -223,7 +223,7 @@ export class Call {
   }
 
   async #attempt<Body>(request: Request, body: string | undefined): Promise<Answer<Body>> {
-    // If the response to the first write were lost, its retry could reach another cluster, and pay there too (hazard H27).
+    // If the response to the first write were lost, its retry could reach another cluster, and pay there too.
     // And a node that hangs must not get all the time of a long request.
     if (request.isLong || (request.writes && this.#transport.cluster === undefined)) {
       const health = await this.#exchange<Body>({ method: "GET", path: "/health" }, undefined);

@@ -151,7 +151,7 @@ test("a read or a late cancel is answered even after a lost response", async (t)
   await assert.rejects(drachma.cancel("k"), AlreadyCommittedError);
 });
 
-test("H25: no name addresses anything else", async (t) => {
+test("no name addresses anything else", async (t) => {
   const { drachma, seen } = await fake(t, [{ body: {} }]);
   for (const key of ["", " k", '"k"', "k\n", "k".repeat(256), undefined as never]) {
     await assert.rejects(drachma.pay(key, payment), RefusedError);

@@ -22,7 +22,7 @@ use crate::{Admin, Error};
 /// How long a change waits for nodes that do not respond at all.
 const SILENCE: Duration = Duration::from_secs(2);
 
-/// What the nodes say about their access lists.
+/// The access lists that the nodes report.
 #[derive(Clone, Debug)]
 pub struct Survey {
     /// Every node, with its response if there was one.
@@ -57,7 +57,7 @@ impl Survey {
     /// If no majority of the voters has responded: the others may have a newer one.
     pub fn current(&self) -> Result<Option<AccessList>, Error> {
         let (group, voters) = self.placement.as_ref().ok_or(Error::NoPlacementGroup)?;
-        let pages: Vec<_> = self.pages().filter(|(node, _)| voters.contains(node)).into_iter().collect();
+        let pages: Vec<_> = self.pages().filter(|(node, _)| voters.contains(node)).collect();
         if 2 * pages.len() <= voters.len() {
             return Err(Error::PlacementDown(*group));
         }
@@ -78,19 +78,19 @@ impl Survey {
         list_of(self.nodes.get(&node)?.as_ref()?)
     }
 
-    /// The list of a cluster whose placement group is lost. A higher number proves nothing then, because any node can claim one
-    /// (hazard D21). So a majority of all nodes must have the list, and no node that responds another one.
+    /// The list of a cluster whose placement group is lost. A higher number proves nothing then, because any node can
+    /// claim one. So a majority of all nodes must have the list, and no node that responds may have a different one.
     ///
     /// # Errors
     /// If that is not so.
     pub fn agreed(&self) -> Result<AccessList, Error> {
-        let lists: Vec<_> = self.pages().filter_map(|(node, page)| Some((node, list_of(page)?))).into_iter().collect();
+        let lists: Vec<_> = self.pages().filter_map(|(node, page)| Some((node, list_of(page)?))).collect();
         match lists.first() {
-            Some((_, first)) if 2 * lists.len() > self.nodes.len() && lists.iter().all(|(_, it)| it == first) => {
+            Some((_, first)) if 2 * lists.len() > self.nodes.len() && lists.iter().all(|(_, list)| list == first) => {
                 Ok(first.clone())
             }
             _ => Err(Error::AccessListsDiffer(
-                lists.iter().map(|(node, it)| format!("{node}: {}", it.version)).collect(),
+                lists.iter().map(|(node, list)| format!("{node}: {}", list.version)).collect(),
             )),
         }
     }
@@ -115,7 +115,8 @@ pub(crate) async fn without_stale(admin: &Admin, nodes: Vec<NodeId>) -> Vec<Node
     up_to_date(&ask(admin, nodes, false).await)
 }
 
-/// Not only the nodes with the newest list: a node that claims one would become the only voter (hazard D21).
+/// The nodes whose list is at least as new as the median. Taking only those with the newest list would let a node that
+/// forges a high version become the only voter.
 fn up_to_date(pages: &BTreeMap<NodeId, Option<AccessPage>>) -> Vec<NodeId> {
     let rank = |page: &Option<AccessPage>| page.as_ref().and_then(|page| page.version).map(AccessVersion::rank);
     let mut ranks: Vec<_> = pages.values().map(rank).collect();
@@ -124,8 +125,8 @@ fn up_to_date(pages: &BTreeMap<NodeId, Option<AccessPage>>) -> Vec<NodeId> {
     pages.iter().filter(|(_, page)| rank(page) >= floor).map(|(node, _)| *node).collect()
 }
 
-/// Replaces the list with the number `after`, which is 0 if the placement group has none. Returns the new version, or `None` if the
-/// leader has another list: take a new survey then, which may show this very text.
+/// Replaces the list with the number `after`, which is 0 if the placement group has none. Returns the new version, or
+/// `None` if the leader has another list: take a new survey then, which may show this very text.
 ///
 /// # Errors
 /// If the list is refused, or the placement group does not confirm it.
@@ -133,7 +134,7 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
     let call = Call::Operator(OperatorCall::SetAccess(SetAccessCall { after, text: text.to_owned() }));
     let end = Instant::now() + 2 * admin.timeout;
     let mut leader = None;
-    let mut is_open = false;
+    let mut may_be_proposed = false;
     // An admin need not be an operator, who could ask for the leader.
     let mut turn = 0;
     loop {
@@ -142,7 +143,7 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
         let group = voters.group;
         let next = voters.nodes.get(turn % voters.nodes.len().max(1)).copied();
         let Some(node) = leader.take().or(next).filter(|_| Instant::now() < end) else {
-            return Err(if is_open { Error::PlacementUnconfirmed(group) } else { Error::PlacementDown(group) });
+            return Err(if may_be_proposed { Error::PlacementUnconfirmed(group) } else { Error::PlacementDown(group) });
         };
         let request = Request { group, call: call.clone() };
         match admin.client.request(node, &request, admin.timeout.min(SILENCE)).await {
@@ -150,12 +151,14 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
                 let CatalogResult::Submitted(number) = done.result else { return Ok(None) };
                 return Ok(Some(AccessVersion { group, number }));
             }
-            Ok(Response::Operator(OperatorAnswer::AccessRefused(it))) => return Err(Error::AccessRefused(it.why)),
+            Ok(Response::Operator(OperatorAnswer::AccessRefused(refusal))) => {
+                return Err(Error::AccessRefused(refusal.why));
+            }
             Ok(Response::Refused(refused)) if refused.why == Why::Denied => return Err(Error::NotAdmin),
             // A leader that steps down refuses what it has proposed, too.
             Ok(Response::Refused(refused)) => {
-                leader = refused.leader.filter(|it| *it != node);
-                is_open = true;
+                leader = refused.leader.filter(|hint| *hint != node);
+                may_be_proposed = true;
             }
             _ => {}
         }
@@ -177,31 +180,36 @@ const NO_RESPONSE: &str = "no response";
 impl Coverage {
     /// The nodes that respond, but lack the change.
     pub fn stale(&self) -> Vec<NodeId> {
-        self.lacking.iter().filter(|(_, why)| *why != NO_RESPONSE).map(|(node, _)| *node).collect()
+        self.lacking.iter().filter(|(_, reason)| *reason != NO_RESPONSE).map(|(node, _)| *node).collect()
     }
 }
 
-/// Whether revoking the certificates of the nodes `revoked` leaves a group unable to serve, if only `working` count now.
+/// Whether revoking the certificates of the nodes `revoked` leaves a group unable to serve, if only `working` count
+/// now.
 pub fn costs_majority(group: &GroupNodes, working: &[NodeId], revoked: &[NodeId]) -> bool {
     let left: Vec<_> = group.nodes.iter().filter(|node| working.contains(node) && !revoked.contains(node)).collect();
     let can_serve = 2 * left.len() > group.nodes.len() && left.iter().any(|node| !group.witnesses.contains(node));
     group.nodes.iter().any(|node| revoked.contains(node)) && !can_serve
 }
 
-/// Waits until every node has a list in force and on its disk, or a later one. Waits two seconds for nodes that do not respond, and
-/// for the others as long as the timeout.
+/// Waits until every node has a list in force and on its disk, or a later one. Waits two seconds for nodes that do not
+/// respond, and for the others as long as the timeout.
 pub async fn wait_in_force(admin: &Admin, version: AccessVersion) -> Coverage {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut nodes = admin.nodes();
     let count = nodes.len();
-    let hasty = Admin { timeout: admin.timeout.min(SILENCE), ..admin.clone() };
+    let quick = Admin { timeout: admin.timeout.min(SILENCE), ..admin.clone() };
     loop {
-        let mut pages = ask(&hasty, nodes, false).await;
-        pages.retain(|_, page| !page.as_ref().and_then(|it| it.version).is_some_and(|it| it.includes(version)));
-        let patience = if pages.values().any(Option::is_some) { admin.timeout } else { hasty.timeout };
-        if pages.is_empty() || begun.elapsed() >= patience {
-            let why = |page: AccessPage| page.version.map_or("has no list".to_owned(), |it| format!("has list {it}"));
-            let lacking = pages.into_iter().map(|(node, page)| (node, page.map_or(NO_RESPONSE.to_owned(), why)));
+        let mut pages = ask(&quick, nodes, false).await;
+        pages.retain(|_, page| {
+            !page.as_ref().and_then(|page| page.version).is_some_and(|current| current.includes(version))
+        });
+        let wait_limit = if pages.values().any(Option::is_some) { admin.timeout } else { quick.timeout };
+        if pages.is_empty() || started_at.elapsed() >= wait_limit {
+            let reason = |page: AccessPage| {
+                page.version.map_or("has no list".to_owned(), |current| format!("has list {current}"))
+            };
+            let lacking = pages.into_iter().map(|(node, page)| (node, page.map_or(NO_RESPONSE.to_owned(), reason)));
             return Coverage { nodes: count, lacking: lacking.collect() };
         }
         nodes = pages.into_keys().collect();
@@ -216,7 +224,7 @@ pub async fn wait_in_force(admin: &Admin, version: AccessVersion) -> Coverage {
 pub async fn deny(admin: &Admin, nodes: &[NodeId], denial: String) -> Result<Coverage, Error> {
     let call = Call::Operator(OperatorCall::Deny(DenyCall { denial }));
     // Each node gets the whole timeout, because it writes to its disk.
-    let asked = nodes.iter().map(|node| {
+    let requests = nodes.iter().map(|node| {
         let admin = admin.clone();
         let node = *node;
         let request = Request { group: GroupId::NONE, call: call.clone() };
@@ -224,10 +232,10 @@ pub async fn deny(admin: &Admin, nodes: &[NodeId], denial: String) -> Result<Cov
     });
     let mut lacking = BTreeMap::new();
     let mut refusal = None;
-    for (node, response) in asked.into_iter().collect::<tokio::task::JoinSet<_>>().join_all().await {
+    for (node, response) in requests.collect::<tokio::task::JoinSet<_>>().join_all().await {
         let error = match response {
             Ok(Response::Operator(OperatorAnswer::Access(_))) => continue,
-            Ok(Response::Operator(OperatorAnswer::AccessRefused(it))) => Some(Error::AccessRefused(it.why)),
+            Ok(Response::Operator(OperatorAnswer::AccessRefused(answer))) => Some(Error::AccessRefused(answer.why)),
             Ok(Response::Refused(refused)) if refused.why == Why::Denied => Some(Error::NotAdmin),
             _ => None,
         };

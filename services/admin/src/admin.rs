@@ -55,7 +55,7 @@ impl Admin {
         self.client.leader(group, self.timeout).await
     }
 
-    /// The cluster's nodes and groups, with their format levels.
+    /// The cluster's nodes and groups, with their format versions.
     ///
     /// # Errors
     /// If no node responds.
@@ -78,14 +78,14 @@ impl Admin {
         replicas: &[(NodeId, GroupId)],
         call: OperatorCall,
     ) -> Vec<Result<OperatorAnswer, ClientError>> {
-        let asked = replicas.iter().map(|(node, group)| (*node, *group, call.clone())).collect();
-        self.client.operators(asked, self.timeout).await
+        let calls = replicas.iter().map(|(node, group)| (*node, *group, call.clone())).collect();
+        self.client.operators(calls, self.timeout).await
     }
 
     /// Sends the same request to several nodes in parallel; returns the responses that arrive.
     pub(crate) async fn ask_nodes(&self, nodes: Vec<NodeId>, call: OperatorCall) -> Vec<(NodeId, OperatorAnswer)> {
-        let asked: Vec<_> = nodes.iter().map(|node| (*node, GroupId::NONE)).collect();
-        let answers = self.ask_replicas(&asked, call).await;
+        let targets: Vec<_> = nodes.iter().map(|node| (*node, GroupId::NONE)).collect();
+        let answers = self.ask_replicas(&targets, call).await;
         nodes.into_iter().zip(answers).filter_map(|(node, answer)| Some((node, answer.ok()?))).collect()
     }
 

@@ -46,22 +46,22 @@ pub(crate) fn hosted(map: &ClusterMap, node: NodeId) -> impl Iterator<Item = Gro
 
 /// Those of these nodes that respond.
 pub(crate) async fn responding(admin: &Admin, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    node::statuses_of(admin, nodes.clone().into_iter().collect::<Vec<_>>()).await.into_keys().collect()
+    node::statuses_of(admin, nodes.iter().copied().collect()).await.into_keys().collect()
 }
 
-/// The highest format level of an open group. A node that knows it can take any replica.
+/// The highest format version of an open group. A node that supports it can take any replica.
 pub(crate) fn highest_level(map: &ClusterMap) -> u8 {
     map.open_groups().map(|fact| fact.level).max().unwrap_or_default()
 }
 
 /// Those of these nodes that respond, and are not too old for any group.
 pub(crate) async fn eligible(admin: &Admin, map: &ClusterMap, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    let statuses = node::statuses_of(admin, nodes.clone().into_iter().collect::<Vec<_>>()).await;
-    let level = highest_level(map);
-    statuses.into_iter().filter(|(_, status)| status.known_level >= level).map(|(node, _)| node).collect()
+    let statuses = node::statuses_of(admin, nodes.iter().copied().collect()).await;
+    let version = highest_level(map);
+    statuses.into_iter().filter(|(_, status)| status.known_level >= version).map(|(node, _)| node).collect()
 }
 
-/// Those of these nodes that respond must know the format level.
+/// Checks that those of these nodes that respond support the format version.
 pub(crate) async fn upgraded(admin: &Admin, nodes: &[NodeId], level: u8) -> Result<(), Error> {
     let statuses = node::statuses_of(admin, nodes.to_vec()).await.into_iter();
     let nodes: Vec<NodeId> = statuses.filter(|(_, status)| status.known_level < level).map(|(node, _)| node).collect();
@@ -79,15 +79,15 @@ pub(crate) async fn majority(admin: &Admin, map: &ClusterMap, group: GroupId) ->
     }
 }
 
-/// Nodes that get a new replica, each of a group with this format level, must have room for it. They must also respond and know
-/// the level, or the group would wait for them.
+/// Checks the nodes that get new replicas, each given with its group's format version. They must have capacity,
+/// respond, and support that version, or the group would wait for them.
 pub(crate) async fn can_host(admin: &Admin, map: &ClusterMap, new: &[(NodeId, u8)]) -> Result<(), Error> {
     let nodes: BTreeSet<NodeId> = new.iter().map(|(node, _)| *node).collect();
     let count = |node: NodeId| hosted(map, node).count() + new.iter().filter(|(other, _)| *other == node).count();
     if let Some(node) = nodes.iter().find(|node| count(**node) > GROUPS_PER_NODE_LIMIT) {
         return Err(Error::NodeFull(*node));
     }
-    let statuses = node::statuses_of(admin, nodes.clone().into_iter().collect::<Vec<_>>()).await;
+    let statuses = node::statuses_of(admin, nodes.iter().copied().collect()).await;
     if let Some(node) = nodes.iter().find(|node| !statuses.contains_key(node)) {
         return Err(Error::NewMemberSilent(*node));
     }

@@ -64,7 +64,7 @@ pub enum Error {
     #[error("no group is left for the shards")]
     NoGroupLeft,
     /// The shard is moving to another target, which may be unknown.
-    #[error("{shard} is already moving to {}", .target.map_or_else(|| "another group".to_owned(), |it| it.to_string()))]
+    #[error("{shard} is already moving to {}", .target.map_or_else(|| "another group".to_owned(), |to| to.to_string()))]
     AlreadyMoving { shard: ShardId, target: Option<GroupId> },
     /// These shards have no move to pause or cancel.
     #[error("there is no move of {} in progress", ranges(.0))]
@@ -85,7 +85,7 @@ pub enum Error {
     /// A member cannot change from its role to the wanted one.
     #[error("{node} already has the role {role} in {group}")]
     OtherRole { node: NodeId, group: GroupId, role: Role, wanted: Role },
-    /// The node has no room for another replica.
+    /// The node has no capacity for another replica.
     #[error("{0} would have more than {GROUPS_PER_NODE_LIMIT} replicas")]
     NodeFull(NodeId),
     /// A node that should get a replica is down.
@@ -154,7 +154,7 @@ pub enum Error {
     /// The placement group has lost its leader during an order.
     #[error("the placement group {0} has not confirmed the order")]
     PlacementUnconfirmed(GroupId),
-    /// A reset has closed the placement group, but has not founded its successor.
+    /// A reset has closed the placement group, but has not bootstrapped its successor.
     #[error("the cluster has no placement group")]
     NoPlacementGroup,
     /// A reset has closed the placement group meanwhile.
@@ -201,7 +201,10 @@ pub enum Error {
     #[error("{node} has no replica of {group}; its nodes are {}", list(.voters))]
     NoReplica { node: NodeId, group: GroupId, voters: Vec<NodeId> },
     /// The node is a witness or a read-only member.
-    #[error("{node} is a {} of {group}, which never leads", if *.role == Role::Witness { "witness" } else { "read-only member" })]
+    #[error(
+        "{node} is a {} of {group}, which never leads",
+        if *.role == Role::Witness { "witness" } else { "read-only member" }
+    )]
     NeverLeads { node: NodeId, group: GroupId, role: Role },
     /// `leader` leads the group instead of `node`.
     #[error("{}", transfer_refusal(*.node, *.group, *.leader, *.end))]
@@ -229,7 +232,7 @@ pub enum Error {
     /// A replica's log cannot be replayed beyond the entry that panics.
     #[error("{group} is quarantined on {node}: the entry at slot {slot} panics, so it and later ones are not shown")]
     Quarantined { node: NodeId, group: GroupId, slot: Slot },
-    /// A log entry has a format level that this program does not know.
+    /// A log entry has a format version that this program does not know.
     #[error("slot {slot} was written by a newer version, at format level {level}")]
     NewerEntry { slot: Slot, level: u8 },
     /// These nodes are too old to finish an upgrade, or to get a replica after one.
@@ -238,10 +241,10 @@ pub enum Error {
     /// An upgrade cannot be finished without this node.
     #[error("{0} does not respond, so it may still run the old version")]
     UpgradeNeedsNode(NodeId),
-    /// A group's level cannot be raised now.
+    /// A group's upgrade cannot be finalized now.
     #[error("{0} is changing its members, so its format level cannot be raised")]
     RaiseBusy(GroupId),
-    /// A replica still has data of an earlier format level.
+    /// A replica still has data of an earlier format version.
     #[error("{node} has not reported a snapshot of {group} since its format level was raised")]
     NoSnapshotSinceRaise { node: NodeId, group: GroupId },
 }

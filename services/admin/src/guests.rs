@@ -11,7 +11,7 @@ use drachma_protocol::placement::map::ShardMap;
 
 use crate::Error;
 
-/// The guest lists of a replica's shards.
+/// For each of a replica's shards, the list of the accounts that have moved into it.
 pub(crate) async fn lists(
     client: &Client,
     (node, group): (NodeId, GroupId),
@@ -31,7 +31,8 @@ pub(crate) async fn lists(
     Ok(lists)
 }
 
-/// The host of each guest in some lists. If two name an account, the one with the greater term is the later one.
+/// The host shard of each account in these lists. If two lists name an account, the one with the higher generation
+/// counts.
 pub(crate) fn hosts(map: &ShardMap, mut lists: Vec<GuestList>) -> BTreeMap<AccountId, ShardId> {
     lists.retain(|list| map.ownership(list.of.shard).is_some());
     lists.sort_by_key(|list| list.of.term);

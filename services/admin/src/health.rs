@@ -49,9 +49,9 @@ impl Health {
 
     /// The number of further voters that a group survives losing, whichever they are.
     pub fn tolerance(&self, group: &Group) -> usize {
-        let dependable = self.reports.dependable(group);
-        let full = group.nodes(Role::Voter).filter(|node| dependable.contains(node)).count();
-        dependable.len().saturating_sub(voters(group).count() / 2 + 1).min(full.saturating_sub(1))
+        let in_sync = self.reports.dependable(group);
+        let full = group.nodes(Role::Voter).filter(|node| in_sync.contains(node)).count();
+        in_sync.len().saturating_sub(voters(group).count() / 2 + 1).min(full.saturating_sub(1))
     }
 
     /// The finding that the placement service is down, which is no [outage](Finding::is_outage), or has lost a voter.
@@ -157,12 +157,14 @@ impl Reports {
             return None;
         }
         // A voter that only lacks a leader is a survivor, and not one of the missing.
-        let is_symptom = |it: &Problem| it.impact == Impact::Warning || LEADERLESS.contains(&it.kind.as_str());
+        let is_symptom =
+            |problem: &Problem| problem.impact == Impact::Warning || LEADERLESS.contains(&problem.kind.as_str());
         let is_ready = |node: &NodeId| self.0.contains_key(node) && self.of(*node, group.id).all(is_symptom);
         // Without a leader, a new directory does not know that it lacks an admission.
         let is_blank = |node: &NodeId| {
             let mut replicas = group.replicas.iter().filter(|replica| replica.node == *node);
-            group.members.is_some() && replicas.any(|it| it.status.as_ref().is_some_and(|status| status.length.0 == 0))
+            group.members.is_some()
+                && replicas.any(|replica| replica.status.as_ref().is_some_and(|status| status.length.0 == 0))
         };
         let ready: Vec<NodeId> = voters(group).filter(|node| is_ready(node) && !is_blank(node)).collect();
         Some(if suffice(group, &ready) {
@@ -175,7 +177,11 @@ impl Reports {
     /// The voters that work, and that the leader could use for its next entry.
     pub(crate) fn dependable(&self, group: &Group) -> Vec<NodeId> {
         let followers = group.leader().map_or(&[][..], |(_, leader)| &leader.followers);
-        let follows = |node| followers.iter().any(|it| it.node == node && it.is_heard && it.votes && it.lag <= LAG);
+        let follows = |node| {
+            followers
+                .iter()
+                .any(|follower| follower.node == node && follower.is_heard && follower.votes && follower.lag <= LAG)
+        };
         voters(group).filter(|node| self.works(*node, group.id) && follows(*node)).collect()
     }
 }
@@ -237,16 +243,16 @@ const PLACEMENT_DOWN: &str = "placement_down";
 /// The problems that a healthy replica has while its group is down.
 const LEADERLESS: [&str; 2] = ["no_quorum", "no_leader"];
 
-/// A group that does not serve, or has fewer dependable voters than it should.
+/// The finding for a group that does not serve, or has a voter that is not in sync.
 fn redundancy(group: &Group, reports: &Reports) -> Option<Finding> {
     let no_leader = || group.leader().is_none().then(|| "no leader".to_owned());
-    if let Some(why) = reports.outage(group).or_else(no_leader) {
-        return Some(Finding::of_group(UNAVAILABLE, group, why, "`drachma status` shows every replica"));
+    if let Some(reason) = reports.outage(group).or_else(no_leader) {
+        return Some(Finding::of_group(UNAVAILABLE, group, reason, "`drachma status` shows every replica"));
     }
-    let dependable = reports.dependable(group);
-    (dependable.len() < voters(group).count()).then(|| {
+    let in_sync = reports.dependable(group);
+    (in_sync.len() < voters(group).count()).then(|| {
         let advice = "check with `drachma cluster health --may-stop NODE` before you stop another node";
-        Finding::of_group("redundancy_lost", group, count(group, &dependable), advice)
+        Finding::of_group("redundancy_lost", group, count(group, &in_sync), advice)
     })
 }
 

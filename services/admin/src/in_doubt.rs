@@ -43,18 +43,18 @@ impl Survey {
     /// Asks the most advanced replica of each group, so it needs no quorum.
     pub async fn take(admin: &Admin, health: &Health) -> Survey {
         let source = |group: &Group| {
-            let statuses = group.replicas.iter().filter_map(|it| Some((it.node, it.status.as_ref()?)));
-            let (node, _) = statuses.filter(|(_, it)| !it.witness).max_by_key(|(_, it)| it.applied)?;
+            let statuses = group.replicas.iter().filter_map(|replica| Some((replica.node, replica.status.as_ref()?)));
+            let (node, _) = statuses.filter(|(_, status)| !status.witness).max_by_key(|(_, status)| status.applied)?;
             Some((node, group.id))
         };
-        let asked: Vec<_> = health.groups.iter().filter_map(source).collect();
-        let answers = admin.ask_replicas(&asked, OperatorCall::InDoubt(NoArguments {})).await;
+        let sources: Vec<_> = health.groups.iter().filter_map(source).collect();
+        let answers = admin.ask_replicas(&sources, OperatorCall::InDoubt(NoArguments {})).await;
         let page = |((_, group), answer)| match answer {
             Ok(OperatorAnswer::InDoubt(page)) => Some((group, page)),
             _ => None,
         };
-        let pages: BTreeMap<_, _> = asked.into_iter().zip(answers).filter_map(page).collect();
-        let silent = health.groups.iter().map(|it| it.id).filter(|id| !pages.contains_key(id)).collect();
+        let pages: BTreeMap<_, _> = sources.into_iter().zip(answers).filter_map(page).collect();
+        let silent = health.groups.iter().map(|group| group.id).filter(|id| !pages.contains_key(id)).collect();
         let serves = |id| health.groups.iter().any(|group| group.id == id && health.outage(group).is_none());
         Survey { silent, ..Survey::of(pages, serves) }
     }
@@ -68,7 +68,7 @@ impl Survey {
             }
         }
         let mut transactions: Vec<_> = parts.into_values().filter_map(|rows| merge(&rows, &serves)).collect();
-        transactions.sort_by_key(|it| it.since);
+        transactions.sort_by_key(|in_doubt| in_doubt.since);
         Survey { transactions, omitted, silent: Vec::new() }
     }
 }

@@ -48,7 +48,10 @@ pub async fn transfer(admin: &Admin, group: GroupId, node: NodeId) -> Result<Tra
 fn check(admin: &Admin, group: GroupId, node: NodeId) -> Result<(), Error> {
     let map = admin.client.map();
     let Some(known) = map.all_groups().find(|known| known.group == group) else {
-        return Err(Error::NoSuchGroup { group, groups: FullReplicas::of(&map).iter().map(|it| it.id).collect() });
+        return Err(Error::NoSuchGroup {
+            group,
+            groups: FullReplicas::of(&map).iter().map(|replicas| replicas.id).collect(),
+        });
     };
     Err(match node {
         _ if known.witnesses.contains(&node) => Error::NeverLeads { node, group, role: Role::Witness },

@@ -3,7 +3,7 @@
 //! ```no_run
 //! use std::time::Duration;
 //!
-//! use drachma_admin::event::{Following, Until};
+//! use drachma_admin::event::{EventWatcher, FollowUntil};
 //! use drachma_admin::health::Health;
 //! use drachma_admin::{Admin, member, shard};
 //! use drachma_client::Client;
@@ -18,14 +18,14 @@
 //! }
 //!
 //! // Replace n3 with n10 in all its groups.
-//! if let Some(request) = member::Plan::replace(&admin, NodeId(3), NodeId(10)).await?.event() {
-//!     let mut following = Following::submit(&admin, request).await?;
-//!     following.follow(&admin, Until::Ended, |now| println!("{} groups have changed", now.event().done())).await?;
+//! if let Some(request) = member::MembershipPlan::replace(&admin, NodeId(3), NodeId(10)).await?.event() {
+//!     let mut watcher = EventWatcher::submit(&admin, request).await?;
+//!     watcher.follow(&admin, FollowUntil::Ended, |now| println!("{} groups have changed", now.event().done())).await?;
 //! }
 //!
 //! // Give all groups the same number of shards, and do not wait for that.
-//! if let Some(request) = shard::Plan::balance(&admin, &[]).await?.event() {
-//!     println!("event {}", Following::submit(&admin, request).await?.event().number);
+//! if let Some(request) = shard::ShardMovePlan::balance(&admin, &[]).await?.event() {
+//!     println!("event {}", EventWatcher::submit(&admin, request).await?.event().number);
 //! }
 //! # Ok(())
 //! # }
@@ -44,30 +44,33 @@
 //! | list or remove nodes; see their rates and latencies | [`node`] |
 //! | read or change the access list | [`access`] |
 //! | transfer a leadership | [`leader`] |
-//! | see versions and format levels; finish an upgrade | [`upgrade`] |
+//! | see software and format versions; finalize an upgrade | [`upgrade`] |
 //! | restart nodes one at a time | [`restart`] |
 //! | check that replicas agree and money is conserved | [`audit`] |
 //! | read a log as transaction records | [`replay`] |
 //!
 //! # Plan, then submit
 //!
-//! Planning only reads, so a plan that is not submitted is a dry run. It refuses what cannot work before anything has changed.
-//! A plan yields an [event], which the cluster's placement group executes. Following it has no deadline, because copying can take
-//! hours; a callback reports the progress several times a second.
+//! Planning only reads, so a plan that is not submitted is a dry run. It refuses what cannot work before anything has
+//! changed. A plan yields an [event], which the cluster's placement group executes. Following it has no deadline,
+//! because copying can take hours; a callback reports the progress several times a second.
 //!
 //! # Cancellation
 //!
-//! Any future may be dropped at any time. A submitted event continues. To follow it again, also in another process, use its number,
-//! or plan again with the same arguments: the submission then finds the open event, or begins one for the remaining work.
+//! Any future may be dropped at any time. A submitted event continues. To follow it again, also in another process, use
+//! its number, or plan again with the same arguments: the submission then finds the open event, or begins one for the
+//! remaining work.
 //!
 //! # Errors
 //!
-//! [`Error`] has a variant for each cause. [`Error::kind`] tells whether the request was invalid or refused, or the cluster
-//! unavailable. Surveys such as [`Health::take`](health::Health::take) do not fail: they report what the nodes that respond know.
+//! [`Error`] has a variant for each cause. [`Error::kind`] tells whether the request was invalid or refused, or the
+//! cluster unavailable. Surveys such as [`Health::take`](health::Health::take) do not fail: they report what the nodes
+//! that respond know.
 //!
 //! # Runtime
 //!
-//! Call everything in the client's tokio runtime. All futures are [`Send`] if their callbacks are, so they can be spawned.
+//! Call everything in the client's tokio runtime. All futures are [`Send`] if their callbacks are, so they can be
+//! spawned.
 
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 

@@ -58,10 +58,12 @@ pub async fn list(admin: &Admin) -> Result<Vec<Node>, Error> {
         id: fact.node,
         address: fact.address.to_string(),
         zone: fact.zone.clone(),
-        state: match fact.is_removed {
-            true => State::Removed,
-            false if up.contains(&fact.node) => State::Up,
-            false => State::Absent(replicas::absence(&groups, fact.node)),
+        state: if fact.is_removed {
+            State::Removed
+        } else if up.contains(&fact.node) {
+            State::Up
+        } else {
+            State::Absent(replicas::absence(&groups, fact.node))
         },
         groups: map.groups_on(&[fact.node]).map(|fact| fact.group).collect(),
     });
@@ -76,7 +78,9 @@ pub async fn statuses(admin: &Admin) -> BTreeMap<NodeId, NodeStatus> {
 /// The status of each of these nodes that responds.
 pub(crate) async fn statuses_of(admin: &Admin, nodes: Vec<NodeId>) -> BTreeMap<NodeId, NodeStatus> {
     let answers = admin.ask_nodes(nodes, OperatorCall::NodeStatus(NoArguments {})).await;
-    let status = |(node, answer)| if let OperatorAnswer::NodeStatus(it) = answer { Some((node, it)) } else { None };
+    let status = |(node, answer)| {
+        if let OperatorAnswer::NodeStatus(node_status) = answer { Some((node, node_status)) } else { None }
+    };
     answers.into_iter().filter_map(status).collect()
 }
 
@@ -88,24 +92,25 @@ pub async fn activity(admin: &Admin, now: Date, periods: u32) -> Vec<Period> {
     Period::sum(admin.ask_nodes(admin.nodes(), call).await.into_iter().filter_map(page), now, periods)
 }
 
-/// Removes nodes from the cluster; their ids are never used again. Skips those that are removed already. Their replicas of the
-/// placement group, which no operator has put there, move to other nodes first.
+/// Removes nodes from the cluster; their ids are never used again. Skips those that are removed already. Their replicas
+/// of the placement group, which no operator has put there, move to other nodes first.
 ///
 /// # Errors
-/// If a node does not exist or still has a replica of a data group, the placement group cannot move, or no other node confirms the removal.
+/// If a node does not exist or still has a replica of a data group, the placement group cannot move, or no other node
+/// confirms the removal.
 pub async fn remove(admin: &Admin, nodes: &[NodeId]) -> Result<(), Error> {
     let map = admin.cluster_map().await?;
     let mut left = nodes.to_vec();
     left.retain(|node| !map.node(*node).is_some_and(|fact| fact.is_removed));
     checks::nodes(&map, &left)?;
-    for led in replicas::groups_of(admin, &map, &left).await? {
-        if map.is_placement(led.group) {
+    for view in replicas::groups_of(admin, &map, &left).await? {
+        if map.is_placement(view.group) {
             // It comes last, so the nodes have nothing else.
             if let Some(request) = Plan::drain(admin, &left, &[]).await?.event() {
                 Following::submit(admin, request).await?.follow(admin, Until::Ended, |_| {}).await?;
             }
-        } else if let Some(node) = led.members.nodes().find(|node| left.contains(node)) {
-            return Err(Error::NodeInUse { node, group: led.group });
+        } else if let Some(node) = view.members.nodes().find(|node| left.contains(node)) {
+            return Err(Error::NodeInUse { node, group: view.group });
         }
     }
     let mut others = checks::present(&map);
@@ -126,8 +131,8 @@ pub async fn remove(admin: &Admin, nodes: &[NodeId]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Gives `node` the cluster map of `from`, which it believes without proof. For a node that has missed changes that it cannot
-/// verify.
+/// Gives `node` the cluster map of `from`, which it believes without proof. For a node that has missed changes that it
+/// cannot verify.
 ///
 /// # Errors
 /// If one of the two does not respond, or the map is invalid.
@@ -148,9 +153,8 @@ pub async fn sync(admin: &Admin, node: NodeId, from: NodeId) -> Result<(), Error
 
 /// Sends an order to the cluster maps of several nodes; returns the results of those that respond.
 pub(crate) async fn order_all(admin: &Admin, nodes: &BTreeSet<NodeId>, order: ClusterOrder) -> Vec<ClusterResult> {
-    let answers = admin
-        .ask_nodes(nodes.clone().into_iter().collect::<Vec<_>>(), OperatorCall::ChangeCluster(ClusterCall { order }))
-        .await;
+    let answers =
+        admin.ask_nodes(nodes.iter().copied().collect(), OperatorCall::ChangeCluster(ClusterCall { order })).await;
     let result = |(_, answer)| if let OperatorAnswer::ChangeCluster(done) = answer { Some(done.result) } else { None };
     answers.into_iter().filter_map(result).collect()
 }

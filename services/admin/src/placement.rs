@@ -60,8 +60,8 @@ impl Overview {
         let calls =
             (OperatorCall::Placement(PlacementCall { number: Some(0) }), OperatorCall::Events(EventsCall { ended: 0 }));
         match tokio::join!(ask(calls.0), ask(calls.1)) {
-            (Ok(OperatorAnswer::Placement(page)), Ok(OperatorAnswer::Events(it))) => {
-                Some(Overview { page: *page, events: it.events })
+            (Ok(OperatorAnswer::Placement(page)), Ok(OperatorAnswer::Events(open))) => {
+                Some(Overview { page: *page, events: open.events })
             }
             _ => None,
         }
@@ -73,8 +73,8 @@ impl Overview {
 /// # Errors
 /// If the placement group has no leader, for which it waits at most a second.
 pub async fn keep_leader(admin: &Admin, group: GroupId) -> Result<(), Error> {
-    let hasty = Admin::new(admin.client.clone(), admin.timeout.min(KEEP_LEADER_TIMEOUT));
-    change(&hasty, CatalogOrder::KeepLeader(group)).await
+    let quick = Admin::new(admin.client.clone(), admin.timeout.min(KEEP_LEADER_TIMEOUT));
+    change(&quick, CatalogOrder::KeepLeader(group)).await
 }
 
 /// Changes settings: all of them, or none. Each value is in its setting's [unit](Setting::unit).
@@ -112,7 +112,7 @@ async fn change(admin: &Admin, order: CatalogOrder) -> Result<(), Error> {
 pub struct Reset {
     /// The groups to close. After an interrupted reset, some nodes may still take an earlier one for open.
     pub lost: Vec<GroupId>,
-    /// The new group. It has a new id, because the old one's replicas may return (hazard G43).
+    /// The new group. It has a new id, because the old one's replicas may return.
     pub successor: GroupFact,
     /// The nodes that are down.
     pub silent: Vec<NodeId>,
@@ -150,7 +150,7 @@ impl Reset {
         })
     }
 
-    /// Closes the lost group, founds the successor, and waits for its first leader.
+    /// Closes the lost group, bootstraps the successor, and waits for its first leader.
     ///
     /// # Errors
     /// If no majority of all nodes agrees.
@@ -163,7 +163,8 @@ impl Reset {
         Following::direct(admin, request).await?.follow(admin, Until::Ended, progress).await
     }
 
-    /// Repeats the order, because a node that has missed a reset learns of that successor only after it has closed the old group.
+    /// Repeats the order, because a node that has missed a reset learns of that successor only after it has closed the
+    /// old group.
     async fn close(&self, admin: &Admin, lost: GroupId) -> Result<(), Error> {
         let nodes = self.up.len() + self.silent.len();
         let end = Instant::now() + admin.timeout.max(GOSSIP_TIMEOUT);

@@ -74,11 +74,11 @@ impl Group {
         let Some(members) = &self.members else { return Vec::new() };
         let mut old = std::mem::take(&mut self.replicas);
         let mut added = Vec::new();
-        for (node, standing) in members.nodes().filter_map(|node| Some((node, Standing::of(members, node)?))) {
+        for (node, state) in members.nodes().filter_map(|node| Some((node, Standing::of(members, node)?))) {
             let known = old.extract_if(.., |replica| replica.node == node).next();
             added.extend(known.is_none().then_some(node));
             let (status, leader) = known.map_or((None, None), |replica| (replica.status, replica.leader));
-            self.replicas.push(Replica { node, standing, status, leader });
+            self.replicas.push(Replica { node, standing: state, status, leader });
         }
         added
     }
@@ -118,7 +118,8 @@ impl Group {
 
 /// Whether a node that does not respond is down, or only unreachable.
 pub fn absence(groups: &[Group], node: NodeId) -> Absence {
-    let responds = groups.iter().flat_map(|group| &group.replicas).any(|it| it.node == node && it.status.is_some());
+    let responds =
+        groups.iter().flat_map(|group| &group.replicas).any(|replica| replica.node == node && replica.status.is_some());
     if !responds && groups.iter().any(|group| group.is_in_touch_with(node)) {
         Absence::Unreachable
     } else {
@@ -168,11 +169,11 @@ async fn survey(admin: &Admin, has_placement: bool) -> Vec<Group> {
     groups
 }
 
-async fn ask(admin: &Admin, groups: &mut [Group], asked: Vec<(NodeId, GroupId)>) {
-    let all = |call| admin.ask_replicas(&asked, call);
+async fn ask(admin: &Admin, groups: &mut [Group], targets: Vec<(NodeId, GroupId)>) {
+    let all = |call| admin.ask_replicas(&targets, call);
     let (statuses, leaders) =
         tokio::join!(all(OperatorCall::ReplicaStatus(NoArguments {})), all(OperatorCall::LeaderStatus(NoArguments {})));
-    for ((node, id), (status, leader)) in asked.iter().zip(statuses.into_iter().zip(leaders)) {
+    for ((node, id), (status, leader)) in targets.iter().zip(statuses.into_iter().zip(leaders)) {
         let mut replicas = groups.iter_mut().filter(|group| group.id == *id).flat_map(|group| &mut group.replicas);
         let Some(replica) = replicas.find(|replica| replica.node == *node) else { continue };
         if let Ok(OperatorAnswer::ReplicaStatus(status)) = status {
@@ -204,11 +205,11 @@ pub(crate) async fn led(admin: &Admin, group: GroupId) -> Result<LeaderView, Err
 
 /// The groups that have a replica on one of these nodes, the placement group last.
 pub(crate) async fn groups_of(admin: &Admin, map: &ClusterMap, nodes: &[NodeId]) -> Result<Vec<LeaderView>, Error> {
-    let hosted: Vec<_> = map.groups_on(nodes).map(|fact| fact.group).into_iter().collect();
+    let hosted: Vec<_> = map.groups_on(nodes).map(|fact| fact.group).collect();
     let mut groups = Vec::new();
     for group in hosted {
         groups.push(led(admin, group).await?);
     }
-    groups.retain(|led| led.members.nodes().any(|node| nodes.contains(&node)));
+    groups.retain(|view| view.members.nodes().any(|node| nodes.contains(&node)));
     Ok(groups)
 }

@@ -1,4 +1,4 @@
-//! Surveys versions and format levels, and finishes an upgrade by raising the levels of all groups.
+//! Surveys software and format versions, and finalizes an upgrade by moving all groups to the newest format version.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The least time to wait for the next step: a snapshot of a large group takes a while.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The versions of all nodes, and the levels of all open groups.
+/// The versions of all nodes, and the format versions of all open groups.
 #[derive(Clone, Debug)]
 pub struct Survey {
     /// The status of each node; `None` if it does not respond.
@@ -24,12 +24,12 @@ pub struct Survey {
     pub groups: BTreeMap<GroupId, GroupLevel>,
 }
 
-/// The format level of a group.
+/// The format version of a group.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GroupLevel {
-    /// The highest level that a replica has applied.
+    /// The highest format version that a replica has applied.
     pub level: u8,
-    /// The replicas that have no snapshot of that level yet, or do not respond.
+    /// The replicas that have no snapshot in that version yet, or do not respond.
     pub behind: Vec<NodeId>,
 }
 
@@ -58,15 +58,15 @@ impl Survey {
             }
         }
         for ((node, group), answer) in replicas.iter().zip(stored) {
-            let (Some(group), answer) = (groups.get_mut(group), answer.ok()) else { continue };
-            if !has_snapshot(answer.as_ref(), group.level) {
+            let Some(group) = groups.get_mut(group) else { continue };
+            if !has_snapshot(answer.as_ref().ok(), group.level) {
                 group.behind.push(*node);
             }
         }
         Ok(Survey { nodes, groups })
     }
 
-    /// The level that [`finish`] aims at: the highest that a responding node knows, or a group has.
+    /// The format version that [`finish`] aims at: the highest that a responding node supports, or a group has.
     pub fn target(&self) -> u8 {
         let known = self.nodes.values().flatten().map(|status| status.known_level);
         known.chain(self.groups.values().map(|group| group.level)).max().unwrap_or_default()
@@ -88,22 +88,24 @@ impl Survey {
     }
 }
 
-/// Whether a replica's answer shows a snapshot of this level. Its node may respond while the replica hangs, so silence does not.
-fn has_snapshot(answer: Option<&OperatorAnswer>, level: u8) -> bool {
-    matches!(answer, Some(OperatorAnswer::ReplicaStatus(status)) if status.stored_level >= level)
+/// Whether a replica's answer shows a snapshot in this format version. A missing answer does not, because the replica
+/// may hang while its node responds.
+fn has_snapshot(answer: Option<&OperatorAnswer>, version: u8) -> bool {
+    matches!(answer, Some(OperatorAnswer::ReplicaStatus(status)) if status.stored_level >= version)
 }
 
-/// Raises all groups to the highest level that the nodes know, and returns it once every replica has a snapshot of that level.
-/// Calls `raised` with each group and its new level. From the first raise on, no node can go back to its old version.
+/// Moves all groups to the highest format version that the nodes support, and returns it once every replica has a
+/// snapshot in that version. Calls `finalized` with each group and its new version. Once the first group has moved, no
+/// node can be downgraded.
 ///
 /// # Errors
-/// At once if a node is down or has an older version; otherwise if a group makes no progress for a minute, or for the timeout if
-/// that is longer. Call it again to continue.
-pub async fn finish(admin: &Admin, mut raised: impl FnMut(GroupId, u8)) -> Result<u8, Error> {
+/// At once if a node is down or has an older version; otherwise if a group makes no progress for a minute, or for the
+/// timeout if that is longer. Call it again to continue.
+pub async fn finish(admin: &Admin, mut finalized: impl FnMut(GroupId, u8)) -> Result<u8, Error> {
     let limit = admin.timeout.max(STEP_TIMEOUT);
     let mut deadline = Instant::now() + limit;
     loop {
-        // Again each time, because a group may be founded at the old level meanwhile.
+        // Survey again in each round, because a group may be bootstrapped with the old format version meanwhile.
         let survey = Survey::take(admin).await?;
         survey.check_nodes()?;
         let target = survey.target();
@@ -113,8 +115,8 @@ pub async fn finish(admin: &Admin, mut raised: impl FnMut(GroupId, u8)) -> Resul
             if known.level < target {
                 is_done = false;
                 match raise(admin, group, target).await {
-                    Ok(level) => {
-                        raised(group, level);
+                    Ok(version) => {
+                        finalized(group, version);
                         deadline = Instant::now() + limit;
                     }
                     Err(error) => obstacle = Some(error),
@@ -132,7 +134,7 @@ pub async fn finish(admin: &Admin, mut raised: impl FnMut(GroupId, u8)) -> Resul
     }
 }
 
-/// Orders one raise; returns the group's level after it.
+/// Orders one group to finalize its upgrade; returns its format version afterwards.
 async fn raise(admin: &Admin, group: GroupId, level: u8) -> Result<u8, Error> {
     let (leader, _) = admin.elected(group).await.ok_or(Error::NoLeader(group))?;
     match admin.ask(leader, group, OperatorCall::Raise(RaiseCall { level })).await? {

@@ -40,13 +40,15 @@ fn configure(variables: Settings) -> Result<AmazonS3Builder, String> {
         builder = builder.with_client_options(trusting(file)?);
     }
     // A bucket with Object Lock refuses objects without a checksum. Some other stores refuse the header.
-    if !setting("request_checksum_calculation").is_some_and(|it| it.eq_ignore_ascii_case("when_required")) {
+    if !setting("request_checksum_calculation").is_some_and(|mode| mode.eq_ignore_ascii_case("when_required")) {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
     let region = variables.get("AWS_DEFAULT_REGION").or(profile.get("region"));
     let endpoint = profile.get("s3.endpoint_url").or(profile.get("endpoint_url"));
     for (key, value) in [(Key::Region, region), (Key::Endpoint, endpoint)] {
-        builder = value.into_iter().fold(builder, |builder, value| builder.with_config(key, value));
+        if let Some(value) = value {
+            builder = builder.with_config(key, value);
+        }
     }
     for (name, value) in variables.iter().filter(|(name, _)| name.starts_with("AWS_")) {
         if let Ok(key) = name.to_ascii_lowercase().parse() {
@@ -89,7 +91,7 @@ fn profile(variables: &Settings) -> Result<Settings, String> {
             "there is no AWS profile `{name}`; check AWS_PROFILE, ~/.aws/config and ~/.aws/credentials"
         ));
     }
-    let mut profile = Settings::from_iter(found.into_iter().flatten().flatten());
+    let mut profile: Settings = found.into_iter().flatten().flatten().collect();
     let services = profile.get("services").and_then(|name| section(&config, &["services", name]));
     profile.extend(services.into_iter().flatten());
     Ok(profile)
@@ -102,9 +104,9 @@ fn section(text: &str, heading: &[&str]) -> Option<Settings> {
     let mut parent = None;
     for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
         let indent = line.len() - line.trim_start().len();
-        if let Some((title, _)) = line.trim_start().strip_prefix('[').and_then(|it| it.split_once(']')) {
+        if let Some((title, _)) = line.trim_start().strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             let words = title.split_whitespace().map(|word| word.trim_matches('"'));
-            is_inside = words.eq(heading.iter().flat_map(|it| it.split_whitespace()));
+            is_inside = words.eq(heading.iter().flat_map(|part| part.split_whitespace()));
             parent = None;
             found = found.or(is_inside.then(Settings::new));
         } else if let (true, Some(found), Some((name, value))) = (is_inside, &mut found, line.split_once('=')) {
@@ -130,7 +132,8 @@ enum Source<'a> {
 }
 
 impl Source<'_> {
-    /// `None` leaves the choice to the machine's role. A profile that names another identity must never end up with that one.
+    /// `None` leaves the choice to the machine's role. A profile that names another identity must never end up with
+    /// that one.
     fn of(profile: &Settings) -> Result<Option<Source<'_>>, String> {
         let get = |name: &str| profile.get(name).cloned();
         let unsupported = ["role_arn", "sso_session", "sso_start_url", "login_session"];
@@ -165,7 +168,7 @@ async fn ask_process(line: &str) -> Result<(AwsCredential, Option<u64>), String>
     let keys = get("AccessKeyId").zip(get("SecretAccessKey"));
     let (key_id, secret_key) =
         keys.ok_or_else(|| failed(&"it must print JSON with AccessKeyId and SecretAccessKey"))?;
-    let expiry = get("Expiration").and_then(|it| date::parse(&it).ok());
+    let expiry = get("Expiration").and_then(|text| date::parse(&text).ok());
     Ok((AwsCredential { key_id, secret_key, token: get("SessionToken") }, expiry))
 }
 

@@ -53,7 +53,7 @@ pub enum Error {
     /// The cluster was set back since it was backed up.
     #[error(
         "the history in {0} differs from the cluster's, as after a return to old disks; keep this backup, and see \
-         `writes_lost` in docs/guides/runbook.md"
+         `writes_lost` in docs/operations/runbook.md"
     )]
     Diverged(String),
     /// The cut is beyond the end.
@@ -64,13 +64,13 @@ pub enum Error {
         /// The end of the backup.
         end: Timestamp,
     },
-    /// The cut is in a gap of the keys (hazard B24).
+    /// The cut is in a period for which the backup lacks changes of keys.
     #[error(
         "the backup has no valid keys at {}; pass --without-keys, or choose a period that `drachma backup verify` lists",
         moment(*.0)
     )]
     NoKeys(Timestamp),
-    /// The cut is in a gap of only these keys.
+    /// The cut is in a period for which the backup lacks the changes of some keys.
     #[error(
         "at {}, the backup lacks the keys of {parts}; pass --without-lost-keys to restore all others, or choose a period that `drachma \
          backup verify` lists",
@@ -104,8 +104,8 @@ pub fn moment(timestamp: Timestamp) -> String {
     if timestamp <= FIRST { "the founding".to_owned() } else { date::show(timestamp.0 / 1000) }
 }
 
-fn advice(flaw: &Flaw) -> &'static str {
-    match flaw {
+fn advice(corruption: &Flaw) -> &'static str {
+    match corruption {
         Flaw::Level(_) => "use a newer release",
         Flaw::Large(_) => "use such a machine, or put it back from a copy if it was replaced",
         _ => "put it back from a copy, or start a new backup in another location",

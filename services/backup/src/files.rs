@@ -13,16 +13,16 @@ fn private_directories() -> DirBuilder {
     builder
 }
 
-/// Creates a private directory and its missing parents durably (hazard B14).
+/// Creates a private directory and its missing parents, and syncs their directory entries.
 pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
     let directory = std::path::absolute(directory)?;
-    let missing = directory.ancestors().take_while(|it| !it.exists()).count();
+    let missing = directory.ancestors().take_while(|ancestor| !ancestor.exists()).count();
     private_directories().recursive(true).create(&directory)?;
-    directory.ancestors().skip(1).take(missing).try_for_each(|it| File::open(it)?.sync_all())
+    directory.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
-/// Creates a file that only its owner can read, unless it exists, and returns whether it did. The file appears complete or not at
-/// all, and is on disk when this returns. Of several concurrent callers, at most one gets `true`.
+/// Creates a file that only its owner can read, unless it exists, and returns whether it did. The file appears complete
+/// or not at all, and is on disk when this returns. Of several concurrent callers, at most one gets `true`.
 ///
 /// # Errors
 /// Those of the file system. The directory must exist.
@@ -48,7 +48,7 @@ fn create_with(path: &Path, bytes: &[u8], link: fn(&Path, &Path) -> io::Result<(
     });
     let _ = fs::remove_file(&staged);
     let created = created?;
-    // Also after another writer's file, on which the caller may build.
+    // Sync the directory even if another writer created the file, because the caller may build on that file.
     File::open(path.parent().unwrap_or(&path))?.sync_all()?;
     Ok(created)
 }
@@ -64,11 +64,12 @@ fn unique() -> io::Result<u64> {
     Ok(u64::from_le_bytes(random().map_err(io::Error::other)?).max(1))
 }
 
-/// Renames a file unless the target exists (hazard B13). `RENAME_NOREPLACE` is missing in FUSE, and only a local check in SMB.
+/// Renames a file unless the target exists, so that two writers never replace each other's file. `RENAME_NOREPLACE`
+/// would not do: it is missing in FUSE, and only a local check in SMB.
 ///
-/// Renaming a directory fails if the target has an entry. So a writer puts its file into a directory, and renames that to the
-/// *claim*, which therefore has one file at a time. Only the claim's file is renamed to the target. Any writer may do that, so a
-/// killed writer blocks no other, and nothing needs a timeout.
+/// Renaming a directory fails if the target has an entry. So a writer puts its file into a directory, and renames that
+/// to the *claim*, which therefore has one file at a time. Only the claim's file is renamed to the target. Any writer
+/// may do that, so a killed writer blocks no other, and nothing needs a timeout.
 fn rename_once(staged: &Path, path: &Path) -> io::Result<bool> {
     let number = unique()?;
     let own = beside(path, number);
@@ -79,10 +80,13 @@ fn rename_once(staged: &Path, path: &Path) -> io::Result<bool> {
     if claimed.is_err() {
         let _ = fs::remove_dir_all(&own);
     }
+
+    // Complete the claim, whichever writer made it.
     let mut is_own = false;
     let mut failure = claimed.err();
     for entry in fs::read_dir(&claim).into_iter().flatten().flatten() {
-        // Names are unique. If the rename finds this one, it was the claim's file during the check, so the target is still absent.
+        // Names are unique. If the rename finds this one, it was the claim's file during the check, so the target is
+        // still absent.
         if path.try_exists()? {
             let _ = fs::remove_file(entry.path());
         } else {
@@ -119,8 +123,9 @@ mod tests {
                 })
                 .collect::<Vec<_>>()
         };
-        let seen =
-            std::thread::scope(|scope| [0, 1, 2, 3].map(|it| scope.spawn(move || write(it))).map(|it| it.join()));
+        let seen = std::thread::scope(|scope| {
+            [0, 1, 2, 3].map(|writer| scope.spawn(move || write(writer))).map(|thread| thread.join())
+        });
         for (writer, rounds) in (0..).zip(seen) {
             for (round, (created, found)) in rounds.unwrap().into_iter().enumerate() {
                 let last = fs::read(path(round)).unwrap();

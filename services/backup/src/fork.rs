@@ -1,4 +1,5 @@
-//! Notices a cluster that was set back to copies of its disks. It keeps its id, but its history has forked from the backup's.
+//! Detects a cluster that was rolled back to older copies of its disks. It keeps its id, but its history has forked
+//! from the backup's.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
@@ -22,8 +23,8 @@ struct Trace {
 impl Trace {
     fn add(&mut self, rows: &[Change]) {
         for row in rows.iter().filter(|row| is_kept(row)) {
-            let place = (row.at.timestamp, row.txn);
-            if self.last.replace(place) != Some(place) {
+            let position = (row.at.timestamp, row.txn);
+            if self.last.replace(position) != Some(position) {
                 (row.at.timestamp.0, row.txn.id.0, row.txn.first.0).hash(&mut self.hasher);
             }
         }
@@ -36,8 +37,8 @@ fn is_kept(row: &Change) -> bool {
 }
 
 impl Backup {
-    /// Compares the backup, from its last object with rows to its end, with the cluster. Returns the timestamp of its last
-    /// transaction.
+    /// Compares the backup, from its last object with rows to its end, with the cluster. Returns the timestamp of its
+    /// last transaction.
     pub(crate) async fn compare_end(&self, client: &Client) -> Result<Option<Timestamp>, Error> {
         let before = self.before(self.last.tip.newest).await?;
         let mut own = Trace::default();
@@ -45,8 +46,8 @@ impl Backup {
             let number = before.number + 1;
             let (link, ..) = self.link(number).await?.ok_or_else(|| Error::Missing(self.store.place(number)))?;
             for packed in &link.parts {
-                if let Part::Changes(stretch) = self.store.unpack(number, packed)? {
-                    own.add(&stretch.rows);
+                if let Part::Changes(batch) = self.store.unpack(number, packed)? {
+                    own.add(&batch.rows);
                 }
             }
         }
@@ -64,7 +65,8 @@ impl Backup {
         }
     }
 
-    /// Whether it has the transaction before a cursor. It lacks it if one of the two is from disks that were later set back.
+    /// Whether it has the transaction before a cursor. It lacks it if one of the two is from disks that were later set
+    /// back.
     ///
     /// # Errors
     /// If an object is missing or damaged, or the store fails.
@@ -75,21 +77,21 @@ impl Backup {
         Ok(self.windows(cursor.timestamp).next().await?.is_some_and(|window| cursor.is_proved_by(&window)))
     }
 
-    /// Reads a part of the cluster's stream. Waits while a group is down.
-    async fn trace(&self, client: &Client, part: Range<Timestamp>) -> Result<Trace, Error> {
-        let from = ChangeCursor::before(client.cluster(), part.start);
+    /// Hashes a range of the cluster's stream. Waits while a group is down.
+    async fn trace(&self, client: &Client, range: Range<Timestamp>) -> Result<Trace, Error> {
+        let from = ChangeCursor::before(client.cluster(), range.start);
         let mut changes = loop {
             if let Some(changes) = self.streamed(client.changes(from, ChangeFilter::LEDGER, TIMEOUT).await)? {
                 break changes.window_bytes(WINDOW_BYTES).with_all_rights();
             }
         };
-        changes.stop_at(Some(part.end));
-        let mut trace = Trace::default();
+        changes.stop_at(Some(range.end));
+        let mut digest = Trace::default();
         let mut timeouts = 0;
         loop {
             match self.next_window(&mut changes, &mut timeouts).await? {
-                Some(Some(window)) => trace.add(&window.rows),
-                Some(None) => return Ok(trace),
+                Some(Some(window)) => digest.add(&window.rows),
+                Some(None) => return Ok(digest),
                 None => {}
             }
         }

@@ -1,4 +1,4 @@
-//! Backups: the change stream of a cluster from its founding on, in a directory or an S3 bucket.
+//! Backups: the change stream of a cluster since its bootstrap, in a directory or an S3 bucket.
 //!
 //! [`Backup`] writes, reads and verifies one. The format is in [`drachma_types::stream::chain`].
 //! [`export`] computes the books of any moment from a backup, or from the change stream of a cluster.

@@ -13,7 +13,9 @@ impl Location<'_> {
     pub(crate) fn parse(url: &str) -> Result<Location<'_>, String> {
         if let Some(rest) = url.strip_prefix("s3://") {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-            if bucket.is_empty() || !bucket.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it)) {
+            if bucket.is_empty()
+                || !bucket.chars().all(|character| character.is_ascii_alphanumeric() || "._-".contains(character))
+            {
                 return Err("expected s3://BUCKET/PREFIX; the server's address belongs in AWS_ENDPOINT_URL".to_owned());
             }
             return Ok(Location::Bucket { bucket, prefix });
@@ -37,15 +39,15 @@ pub fn check_location(url: &str) -> Result<(), String> {
     Location::parse(url).map(drop)
 }
 
-/// Checks that a path is meant for this machine. `s3:/vault` and `user@host:x` are valid names of local directories, but the user
-/// would believe that the data is elsewhere.
+/// Checks that a path is meant for this machine. `s3:/vault` and `user@host:x` are valid names of local directories,
+/// but the user would believe that the data is elsewhere.
 ///
 /// # Errors
 /// What is wrong, and what to write instead.
 pub fn check_local(path: &str) -> Result<(), String> {
     let (first, rest) = path.split_once('/').unwrap_or((path, ""));
     // Scripts also produce two slashes, as in `$HOME/backup` when HOME is `/`.
-    let is_share = path.strip_prefix("//").is_some_and(|it| !Path::new("/").join(first_of(it)).exists());
+    let is_share = path.strip_prefix("//").is_some_and(|rest| !Path::new("/").join(first_of(rest)).exists());
     let is_bucket = first.eq_ignore_ascii_case("s3") && rest.starts_with('/');
     if first == "~" {
         Err("the shell has not expanded `~`; write the full path".to_owned())
@@ -64,9 +66,11 @@ fn first_of(path: &str) -> &str {
 
 /// Whether the first colon belongs to a time, as in `books-2026-11-01T10:00:00`.
 fn has_time_of_day(name: &str) -> bool {
-    let shape = name.replace(|it: char| it.is_ascii_digit(), "0");
+    let shape = name.replace(|character: char| character.is_ascii_digit(), "0");
     shape.split_once(':').is_some_and(|(before, after)| {
-        let is_hour = before.strip_suffix("00").is_some_and(|it| it.ends_with(['T', '_', ' ']) || it.ends_with("00-"));
+        let is_hour = before
+            .strip_suffix("00")
+            .is_some_and(|prefix| prefix.ends_with(['T', '_', ' ']) || prefix.ends_with("00-"));
         is_hour && !before.contains('@') && after.starts_with("00") && !after.starts_with("000")
     })
 }

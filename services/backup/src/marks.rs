@@ -1,7 +1,8 @@
-//! Remembers how far the log of each group has come, and tells a group that has gone back since, which then stops.
+//! Detects groups that have lost acknowledged writes. The backup stores a mark of each group's log position. If a
+//! group's log no longer includes that mark, the writer notifies the group, which then stops.
 //!
-//! A mark is only replaced by that of a log which includes it, or after an operator has dismissed it.
-//! So a cluster on old disks cannot make its backup forget.
+//! A mark is only replaced by that of a log which includes it, or after an operator has dismissed it. So a cluster that
+//! runs on old disks cannot erase the evidence in its backup.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,8 +45,9 @@ impl Marks {
         }
     }
 
-    /// Compares the marks with the voters' logs, and advances or claims each. Returns whether a group has confirmed that it
-    /// lacks one. The client's user must be an operator.
+    /// Compares the marks with the voters' logs. A mark that some log includes is advanced, and any other is reported
+    /// to its group as a claim. Returns whether a group has confirmed that it lacks one. The client's user must be an
+    /// operator.
     pub(crate) async fn compare(&self, client: &Client) -> bool {
         let mut calls = Vec::new();
         for group in client.map().groups {
@@ -53,13 +55,15 @@ impl Marks {
             calls.extend(full.map(|node| (*node, group.group, OperatorCall::ReplicaStatus(NoArguments {}))));
         }
         let answers = client.operators(calls.clone(), PERIOD).await;
+
         let mut unmet = self.lock().clone();
         let mut reached = Vec::new();
         let mut is_lost = false;
         for ((node, group, _), answer) in calls.into_iter().zip(answers) {
             let Ok(OperatorAnswer::ReplicaStatus(status)) = answer else { continue };
             reached.push((node, group));
-            // A dismissed mark may come from a voter that has lied. The stream then decides whether the backup continues.
+            // A dismissed mark may come from a voter that has lied. The stream then decides whether the backup
+            // continues.
             let dismissed = status.claims.dismissed_marks();
             let known =
                 self.lock().get(&group).copied().filter(|known| !dismissed.iter().any(|mark| mark.includes(*known)));
@@ -70,6 +74,7 @@ impl Marks {
                 unmet.remove(&group);
             }
         }
+
         let claims = reached.into_iter().filter_map(|(node, group)| {
             let call = ClaimsCall { of_backup: Some(*unmet.get(&group)?), ..ClaimsCall::default() };
             Some((node, group, OperatorCall::Claims(call)))

@@ -1,4 +1,5 @@
-//! Notices objects that vanish while a writer runs, as under a bucket's expiry rule (hazard B12).
+//! Detects objects that vanish while a writer runs, for example under a bucket's expiry rule. A backup with a hole
+//! cannot be restored.
 
 use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
@@ -18,7 +19,7 @@ const UNCHECKED: &str = "cannot check that the objects exist";
 /// Looks for the objects of a backup in rounds, whose cost does not depend on its size.
 pub(crate) struct Patrol {
     store: Store,
-    /// The hash of the founding.
+    /// The hash of the bootstrap object.
     founding: Bytes,
     /// Where the next page begins.
     next: u64,
@@ -44,15 +45,16 @@ impl Patrol {
                 Ok(()) => None,
                 Err(error @ Error::Missing(_)) => Some(format!("the backup cannot be restored: {error}")),
                 Err(Error::Store { cause, .. }) => {
-                    // The cause has durations, so only the first one is reported.
-                    let earlier = self.store.activity.borrow().alarm.clone().filter(|it| it.starts_with(UNCHECKED));
+                    // The cause contains durations, so it differs each time. Only the first one is reported.
+                    let earlier =
+                        self.store.activity.borrow().alarm.clone().filter(|alarm| alarm.starts_with(UNCHECKED));
                     earlier.or(Some(format!("{UNCHECKED}: {cause}")))
                 }
                 Err(error) => return Err(error),
             };
-            self.store.activity.send_modify(|it| {
-                it.intact_at = if alarm.is_none() { Some(began) } else { it.intact_at };
-                it.alarm = alarm;
+            self.store.activity.send_modify(|activity| {
+                activity.intact_at = if alarm.is_none() { Some(began) } else { activity.intact_at };
+                activity.alarm = alarm;
             });
             tokio::time::sleep(PERIOD).await;
         }
@@ -67,12 +69,13 @@ impl Patrol {
         Ok(())
     }
 
-    /// Looks at the next page, and at both ends: expiry begins with the oldest objects, and a store that was set back lacks the newest.
+    /// Looks at the next page, and at both ends: expiry begins with the oldest objects, and a store that was set back
+    /// lacks the newest.
     pub(crate) async fn round(&mut self, last: u64) -> Result<(), Error> {
         let missing = |number| Error::Missing(self.store.place(number));
-        // A founding that is being copied back is incomplete for a moment.
-        let founding = self.store.get(0).await?.filter(|it| Envelope::open(it) != Err(Flaw::Checksum));
-        if hash_of(&founding.ok_or_else(|| missing(0))?) != self.founding {
+        // A bootstrap object that is being copied back is incomplete for a moment.
+        let bootstrap = self.store.get(0).await?.filter(|bytes| Envelope::open(bytes) != Err(Flaw::Checksum));
+        if hash_of(&bootstrap.ok_or_else(|| missing(0))?) != self.founding {
             return Err(self.store.flawed(0, Flaw::Foreign));
         }
         let page = self.next..(self.next + PAGE).min(last + 1);
@@ -81,7 +84,7 @@ impl Patrol {
             self.next = number;
             return Err(missing(number));
         }
-        for number in [1, last].into_iter().filter(|it| last > 0 && !page.contains(it)) {
+        for number in [1, last].into_iter().filter(|number| last > 0 && !page.contains(number)) {
             if !self.store.has(number).await? {
                 return Err(missing(number));
             }

@@ -19,7 +19,7 @@ use crate::store::{Activity, Store, machine_memory};
 /// An estimate of the memory for an account in the books.
 const ACCOUNT_BYTES: u64 = 256;
 
-/// A place in the chain, after an object.
+/// A position in the chain, just after an object.
 #[derive(Clone)]
 pub(crate) struct After {
     pub(crate) number: u64,
@@ -43,27 +43,29 @@ impl Backup {
     /// Opens the backup in a directory, or at a `file://` or `s3://` URL. An encrypted one needs its key file.
     ///
     /// # Errors
-    /// If there is none, the key is wrong, or its first or last object is damaged or of a higher format level.
+    /// If there is none, the key is wrong, or its first or last object is damaged or has a newer format version.
     pub async fn open(url: &str, key: Option<&Path>) -> Result<Backup, Error> {
         let (backup, newer) = Backup::open_readable(url, key).await?;
         newer.map_or(Ok(backup), Err)
     }
 
-    /// Opens a backup that a newer version may have continued. It then ends before the first object of a higher format level, whose
-    /// error is returned with it. The caller must not pass that end off as the backup's (hazard B27).
+    /// Opens a backup that a newer release may have continued. The result then ends before the first object with a
+    /// newer format version, whose error is returned with it. The caller must not present that end as the end of the
+    /// backup.
     ///
     /// # Errors
     /// Otherwise those of [`Backup::open`].
     pub async fn open_readable(url: &str, key: Option<&Path>) -> Result<(Backup, Option<Error>), Error> {
         let store = Store::open(url, key, false)?;
-        let founding = store.get(0).await?;
+        let bootstrap = store.get(0).await?;
         let numbers = store.numbers().await?;
-        let mut backup = match founding {
-            Some(founding) => Backup::found(store, &founding)?,
+        let mut backup = match bootstrap {
+            Some(bootstrap) => Backup::found(store, &bootstrap)?,
             None if numbers.is_empty() => return Err(Error::Usage(format!("there is no backup in {url}"))),
             None => return Err(Error::Missing(store.place(0))),
         };
-        // A binary search that begins with the last object. Levels never fall, since no writer continues what it cannot read.
+        // Binary search for the last readable object, beginning at the end. Format versions never decrease, because no
+        // writer continues a backup that it cannot read.
         let mut number = numbers.last().copied().unwrap_or(0);
         let mut beyond = number;
         let mut newer = None;
@@ -81,15 +83,15 @@ impl Backup {
         Ok((backup, newer))
     }
 
-    /// The backup with these bytes of its founding, and nothing after it.
+    /// A backup that consists of only this bootstrap object.
     pub(crate) fn found(mut store: Store, bytes: &Bytes) -> Result<Backup, Error> {
-        let founding: BackupFounding = store.unseal(0, bytes)?;
-        if !founding.origin.is_possible() {
+        let bootstrap: BackupFounding = store.unseal(0, bytes)?;
+        if !bootstrap.origin.is_possible() {
             return Err(store.flawed(0, Flaw::Invalid("its shards or opening accounts are impossible")));
         }
         let first = After { number: 0, hash: hash_of(bytes), tip: Tip::EMPTY, users_at: None, marks: Vec::new() };
         store.be_patient();
-        Ok(Backup { store, founding, last: first.clone(), first, next_marks: Marks::default() })
+        Ok(Backup { store, founding: bootstrap, last: first.clone(), first, next_marks: Marks::default() })
     }
 
     pub(crate) async fn up_to(mut self, last: Option<&u64>) -> Result<Backup, Error> {
@@ -119,7 +121,7 @@ impl Backup {
         self.last.tip.complete
     }
 
-    /// How far the log of each group had come. Empty unless an operator has written the backup.
+    /// The position that each group's log had reached. Empty unless an operator has written the backup.
     pub fn marks(&self) -> Vec<(GroupId, LogMark)> {
         self.last.marks.clone()
     }
@@ -152,7 +154,7 @@ impl Backup {
         Ok(After { number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks })
     }
 
-    /// The place before the object that covers a timestamp, by binary search.
+    /// The position before the object that covers a timestamp, by binary search.
     pub(crate) async fn before(&self, timestamp: Timestamp) -> Result<After, Error> {
         let mut before = self.first.clone();
         let mut beyond = self.last.number;
@@ -177,8 +179,8 @@ impl Backup {
         Windows { parts: self.parts(self.first.clone()), since: since.max(FIRST), has_begun: since <= FIRST }
     }
 
-    /// Replays all changes below `cut`, and returns the books at the cut. `each` sees every transaction with the books after it.
-    /// With `without_keys`, the books have no keys.
+    /// Replays all changes below `cut`, and returns the books at the cut. `each` sees every transaction with the books
+    /// after it. With `without_keys`, the books have no keys.
     ///
     /// # Errors
     /// Those of `each`; if the cut is beyond the end, or keys are wanted and not known there; if the backup is damaged.
@@ -198,7 +200,8 @@ impl Backup {
         Ok(books)
     }
 
-    /// The same, but if the cut is in a gap of the keys, the books have those that the gap does not concern. The others are returned.
+    /// Like [`Backup::replay`], but tolerates a cut for which some keys are unknown. The books then lack those keys,
+    /// and the second value says which they are.
     ///
     /// # Errors
     /// Those of `each`; if the cut is beyond the end, or the backup is damaged.
@@ -231,14 +234,15 @@ impl Backup {
             has_keys = parts.tip.has_keys_at(cut);
         }
         let lost = (!has_keys).then(|| books.lost.clone());
-        for lost in lost.iter() {
+        if let Some(lost) = &lost {
             books.keys.retain(|key, _| !lost.has(key));
         }
         Ok((books, lost))
     }
 }
 
-/// Checks that the opening accounts fit into this machine's memory. A founding of a few bytes can name a billion.
+/// Checks that the opening accounts fit into this machine's memory. A bootstrap object of a few bytes can declare a
+/// billion.
 ///
 /// # Errors
 /// If they do not.
@@ -261,19 +265,23 @@ pub(crate) struct Parts<'a> {
 
 impl Parts<'_> {
     pub(crate) async fn next(&mut self) -> Result<Option<Part>, Error> {
-        let Backup { store, founding, last, .. } = self.backup;
+        let Backup { store, founding: bootstrap, last, .. } = self.backup;
         loop {
             let number = self.object.number;
             if let Some(packed) = self.packed.next() {
                 let part = store.unpack(number, &packed)?;
-                self.tip.pass(&part, founding.origin.layout.shards()).map_err(|flaw| store.flawed(number, flaw))?;
-                let rows = if let Part::Changes(stretch) = &part { stretch.rows.len() } else { 0 };
-                store.activity.send_modify(|it| {
-                    it.changes = it.changes + rows as u64;
-                    it.position = self.tip.end;
+                self.tip
+                    .pass(&part, bootstrap.origin.layout.shards())
+                    .map_err(|corruption| store.flawed(number, corruption))?;
+                let rows = if let Part::Changes(batch) = &part { batch.rows.len() } else { 0 };
+                store.activity.send_modify(|activity| {
+                    activity.changes += rows as u64;
+                    activity.position = self.tip.end;
                 });
                 return Ok(Some(part));
             }
+
+            // The current object is exhausted. Check it against its summary.
             if self.tip != self.object.tip {
                 return Err(store.flawed(number, Flaw::Invalid("its summary differs from its parts")));
             }
@@ -284,20 +292,22 @@ impl Parts<'_> {
                     Err(store.flawed(number, Flaw::Unlinked))
                 };
             }
+
+            // Load the next object, which must name the current one by its hash.
             let found = self.backup.link(number + 1).await?;
             let (link, hash, size) = found.ok_or_else(|| Error::Missing(store.place(number + 1)))?;
             if link.previous != self.object.hash {
                 return Err(store.flawed(link.number, Flaw::Unlinked));
             }
-            let earlier = self.object.users_at.map(|place| place.object);
+            let earlier = self.object.users_at.map(|users_at| users_at.object);
             let newest = if link.users.is_some() { Some(link.number) } else { earlier };
-            if link.users_at.map(|place| place.object) != newest {
+            if link.users_at.map(|users_at| users_at.object) != newest {
                 return Err(store.flawed(link.number, Flaw::Invalid("it does not point to the newest users")));
             }
             let done = number as f64 / last.number as f64;
-            store.activity.send_modify(|it| {
-                it.bytes = it.bytes + size as u64;
-                it.done = done;
+            store.activity.send_modify(|activity| {
+                activity.bytes += size as u64;
+                activity.done = done;
             });
             self.object =
                 After { number: link.number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks };
@@ -335,7 +345,7 @@ impl Windows<'_> {
             {
                 let since = std::mem::replace(&mut self.since, until);
                 rows.retain(|row| row.at.timestamp >= since);
-                let trimmed = trimmed.filter(|it| *it >= since);
+                let trimmed = trimmed.filter(|trimmed| *trimmed >= since);
                 let is_current = until == backup.end();
                 let complete = if is_current { backup.complete() } else { self.parts.tip.complete };
                 let newest = rows.last().map(|row| row.at.timestamp).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A recovery's use of backups: it reads one as a further source, and its result is one.
+//! Support for recovery, which reads a backup as one of its sources, and writes its result as a new backup.
 
 use bytes::Bytes;
 use drachma_types::ids::ClusterId;
@@ -35,7 +35,7 @@ pub struct Assembly {
 }
 
 impl Assembly {
-    /// Founds a backup in an empty location. Its cluster id is random, so that no cluster can extend it.
+    /// Creates a backup in an empty location. Its cluster id is random, so that no cluster can extend it.
     ///
     /// # Errors
     /// If the location is not empty, or cannot be written.
@@ -48,11 +48,11 @@ impl Assembly {
     /// Appends a part.
     ///
     /// # Errors
-    /// If it cannot come here, or cannot be stored.
+    /// If it does not continue the earlier parts, or cannot be stored.
     pub async fn add(&mut self, part: &Part) -> Result<(), Error> {
-        let flawed = |flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw);
-        self.tip.pass(part, self.backup.origin().layout.shards()).map_err(flawed)?;
-        let packed = part.pack().map_err(flawed)?;
+        let corrupt = |corruption| self.backup.store.flawed(self.backup.last.number + 1, corruption);
+        self.tip.pass(part, self.backup.origin().layout.shards()).map_err(corrupt)?;
+        let packed = part.pack().map_err(corrupt)?;
         self.bytes += packed.len();
         self.packed.push(packed);
         if self.bytes >= OBJECT_BYTES { self.flush().await } else { Ok(()) }

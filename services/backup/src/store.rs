@@ -23,13 +23,14 @@ use tokio::sync::watch;
 use crate::location::Location;
 use crate::{Error, bucket, files};
 
-/// How long a bucket that has responded before may be away.
+/// How long requests are retried once the bucket has responded before.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The pause before a failed request is repeated.
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);
-/// The memory that a machine must have for each byte of a large part. Decoding a forged one can take an estimated half of that.
+/// The memory that a machine must have for each byte of a large part. Decoding a forged one can take an estimated half
+/// of that.
 const MEMORY_PER_BYTE: u64 = 128;
-/// The memory of a machine whose system does not tell it.
+/// The memory size that is assumed if the operating system does not report it.
 const ASSUMED_MEMORY: u64 = 16 << 30;
 /// The bytes by which an object may exceed its largest part: it has smaller ones, too.
 const BESIDE_PART: u64 = OBJECT_LIMIT as u64 - PART_LIMIT as u64;
@@ -45,7 +46,8 @@ pub struct Activity {
     pub position: Timestamp,
     /// The part of the work that is done, from 0 to 1.
     pub done: f64,
-    /// The store has every change that was acknowledged before this time. `None` until a writer has stored or found any.
+    /// The store has every change that was acknowledged before this time. `None` until a writer has stored or found
+    /// any.
     pub current_at: Option<SystemTime>,
     /// What it is waiting for.
     pub waiting: Option<String>,
@@ -53,10 +55,11 @@ pub struct Activity {
     pub last: u64,
     /// When a continuous writer last looked for its objects, and found none missing.
     pub intact_at: Option<SystemTime>,
-    /// Why `intact_at` stands still.
+    /// Why `intact_at` no longer advances.
     pub alarm: Option<String>,
 }
 
+/// Reads and writes the numbered objects of a backup. Object 0 is the bootstrap object.
 #[derive(Clone)]
 pub(crate) struct Store {
     pub(crate) url: String,
@@ -66,12 +69,13 @@ pub(crate) struct Store {
     /// The size of the machine's memory, in bytes.
     pub(crate) memory: u64,
     objects: Arc<dyn ObjectStore>,
-    /// `None` for a bucket. `object_store` only reads a directory: its files would be open to other users, and need hard links.
+    /// `None` for a bucket. `object_store` only reads a directory: its files would be open to other users, and need
+    /// hard links.
     directory: Option<PathBuf>,
     key: Option<Arc<LessSafeKey>>,
 }
 
-/// The size of the machine's memory, if the system tells it.
+/// The size of the machine's memory, if the operating system reports it.
 pub(crate) fn machine_memory() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     text.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
@@ -86,7 +90,7 @@ pub(crate) fn random<const N: usize>() -> Result<[u8; N], Error> {
 
 fn read_key(file: &Path) -> Result<LessSafeKey, Error> {
     let mut text = Vec::new();
-    let read = std::fs::File::open(file).and_then(|it| it.take(1024).read_to_end(&mut text));
+    let read = std::fs::File::open(file).and_then(|opened| opened.take(1024).read_to_end(&mut text));
     read.map_err(|error| Error::Usage(format!("cannot read the key file {}: {error}", file.display())))?;
     let bytes = str::from_utf8(&text).ok().and_then(|text| from_hex(text.trim()));
     bytes.and_then(|bytes| UnboundKey::new(&AES_256_GCM, &bytes).ok()).map(LessSafeKey::new).ok_or_else(|| {
@@ -96,7 +100,7 @@ fn read_key(file: &Path) -> Result<LessSafeKey, Error> {
 
 /// An error with its root cause, such as an untrusted certificate, which the store's own text leaves out.
 fn explain(error: &object_store::Error) -> String {
-    let root = std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source()).last();
+    let root = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source()).last();
     let text = error.to_string();
     let root = root.map(ToString::to_string).unwrap_or_default();
     let hint = if root.contains("UnknownIssuer") { "; name the server's CA in AWS_CA_BUNDLE" } else { "" };
@@ -142,7 +146,7 @@ impl Store {
         })
     }
 
-    /// From now on, rides out an outage of a bucket. The errors of a directory do not pass by themselves.
+    /// From now on, retries requests during an outage of a bucket. The errors of a directory are not transient.
     pub(crate) fn be_patient(&mut self) {
         if self.directory.is_none() {
             self.patience = PATIENCE;
@@ -158,8 +162,9 @@ impl Store {
         Error::Object { object: self.place(number), flaw: flaw.into() }
     }
 
-    /// Checks that this machine can decode a part of this size. The rows of one timestamp cannot be divided, and grow with the number of
-    /// groups. So a fixed limit would end a large cluster's backup, and none would let a forged object take any amount of memory.
+    /// Checks that this machine can decode a part of this size. The rows of one timestamp cannot be divided, and grow
+    /// with the number of groups. So a fixed limit would end a large cluster's backup, and none would let a forged
+    /// object take any amount of memory.
     fn admit(&self, bytes: u64) -> Result<(), Flaw> {
         if bytes > LARGEST_PART.into() {
             return Err(Flaw::Invalid("it is too large"));
@@ -172,12 +177,13 @@ impl Store {
     /// A packed part of an object.
     pub(crate) fn unpack(&self, number: u64, packed: &[u8]) -> Result<Part, Error> {
         let part = self.admit(chain::unpacked_len(packed).into()).and_then(|()| chain::unpack(packed, LARGEST_PART));
-        part.map_err(|flaw| self.flawed(number, flaw))
+        part.map_err(|corruption| self.flawed(number, corruption))
     }
 
     /// Reports what the command is waiting for.
     pub(crate) fn wait_for(&self, waiting: Option<String>) {
-        self.activity.send_if_modified(|it| std::mem::replace(&mut it.waiting, waiting) != it.waiting);
+        self.activity
+            .send_if_modified(|activity| std::mem::replace(&mut activity.waiting, waiting) != activity.waiting);
     }
 
     async fn retry<T, F>(&self, place: String, request: impl Fn() -> F) -> Result<T, Error>
@@ -189,7 +195,7 @@ impl Store {
         loop {
             let error = match request().await {
                 Ok(answer) => {
-                    // Otherwise the patrol's requests would end the writer's wait.
+                    // Only clear a wait of this request. The scan for missing objects must not clear the writer's.
                     if has_waited {
                         self.wait_for(None);
                     }
@@ -200,8 +206,8 @@ impl Store {
             if began.elapsed() >= self.patience {
                 return Err(Error::Store { place, cause: error });
             }
-            // The text has durations, so each attempt would be reported.
-            if !self.activity.borrow().waiting.as_ref().is_some_and(|it| it.starts_with("waiting for the store")) {
+            // The text contains durations, so updating it would report every attempt as a new event.
+            if !self.activity.borrow().waiting.as_ref().is_some_and(|text| text.starts_with("waiting for the store")) {
                 self.wait_for(Some(format!("waiting for the store: {error}")));
             }
             has_waited = true;
@@ -209,14 +215,14 @@ impl Store {
         }
     }
 
-    /// The numbers of the objects after the founding, in ascending order.
+    /// The numbers of the objects after the bootstrap object, in ascending order.
     pub(crate) async fn numbers(&self) -> Result<Vec<u64>, Error> {
         self.retry(self.url.clone(), || async {
             let mut numbers = Vec::new();
             let mut listed = self.objects.list(Some(&Name::from("changes")));
             while let Some(object) = listed.next().await {
                 let location = object?.location;
-                let number = location.filename().and_then(|it| it.parse().ok());
+                let number = location.filename().and_then(|filename| filename.parse().ok());
                 numbers.extend(number.filter(|number| name(*number) == location));
             }
             numbers.sort_unstable();
@@ -236,7 +242,7 @@ impl Store {
         .await
     }
 
-    /// The first of these objects that does not exist. The range begins after the founding.
+    /// The first of these objects that does not exist. The range must not include the bootstrap object.
     pub(crate) async fn first_missing(&self, numbers: Range<u64>) -> Result<Option<u64>, Error> {
         let mut listed = Vec::new();
         // A directory can only be listed as a whole.
@@ -244,7 +250,7 @@ impl Store {
             let prefix = Name::from("changes");
             let before = Name::from(format!("changes/{:012}", numbers.start - 1));
             let page = || self.objects.list_with_offset(Some(&prefix), &before).take(numbers.clone().count());
-            listed = self.retry(self.url.clone(), || page().map_ok(|it| it.location).try_collect()).await?;
+            listed = self.retry(self.url.clone(), || page().map_ok(|object| object.location).try_collect()).await?;
         }
         for number in numbers {
             // A listing may lag, so each gap is confirmed.
@@ -261,19 +267,20 @@ impl Store {
             match self.objects.get(&name(number)).await {
                 Ok(object) => match self.admit(object.meta.size.saturating_sub(BESIDE_PART)) {
                     Ok(()) => Ok(Ok(Some(object.bytes().await?))),
-                    Err(flaw) => Ok(Err(flaw)),
+                    Err(corruption) => Ok(Err(corruption)),
                 },
                 Err(object_store::Error::NotFound { .. }) => Ok(Ok(None)),
                 Err(error) => Err(error),
             }
         });
-        found.await?.map_err(|flaw| self.flawed(number, flaw))
+        found.await?.map_err(|corruption| self.flawed(number, corruption))
     }
 
     /// Writes an object unless it exists, and returns whether it did. After a lost response, it may find its own.
     pub(crate) async fn create(&self, number: u64, bytes: &Bytes) -> Result<bool, Error> {
         self.retry(self.place(number), || async {
-            // A directory that was deleted or unmounted would be created again, with a hole (hazard B12).
+            // Check that the previous object exists. Otherwise a deleted or unmounted directory would be created again,
+            // with a hole.
             if let Some(previous) = number.checked_sub(1) {
                 self.objects.head(&name(previous)).await?;
             }
@@ -284,7 +291,9 @@ impl Store {
                     path.parent().filter(|_| number == 1).map_or(Ok(()), files::create_directory)?;
                     files::create_file(&path, &bytes)
                 });
-                return created.await?.map_err(|it| object_store::Error::Generic { store: "file", source: it.into() });
+                return created
+                    .await?
+                    .map_err(|error| object_store::Error::Generic { store: "file", source: error.into() });
             }
             match self.objects.put_opts(&name(number), bytes.clone().into(), PutMode::Create.into()).await {
                 Ok(_) => Ok(true),
@@ -307,9 +316,11 @@ impl Store {
         Ok(Envelope { level: STREAM, is_encrypted: self.key.is_some(), content: content.into() }.seal())
     }
 
-    /// The content of an object. The founding decides whether the key is right.
+    /// Decrypts and decodes an object. A wrong key is a usage error for the bootstrap object, and a corruption for any
+    /// other.
     pub(crate) fn unseal<T: Decode>(&self, number: u64, bytes: &Bytes) -> Result<T, Error> {
-        let Envelope { level, is_encrypted, content } = Envelope::open(bytes).map_err(|it| self.flawed(number, it))?;
+        let Envelope { level, is_encrypted, content } =
+            Envelope::open(bytes).map_err(|corruption| self.flawed(number, corruption))?;
         let refused = |text: &str| match number {
             0 => Error::Usage(format!("the backup in {} {text}", self.url)),
             _ => self.flawed(number, Flaw::Foreign),

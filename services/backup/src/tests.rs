@@ -296,7 +296,7 @@ async fn ledger_rows_of_one_timestamp_may_exceed_a_part_on_a_machine_with_the_me
     for (gib, needed) in [(4, 7), (8, 9)] {
         backup.store.memory = gib << 30;
         let refused = backup.windows(FIRST).next().await.err();
-        assert!(matches!(refused, Some(Error::Object { flaw: Flaw::Large(it), .. }) if it == needed), "{refused:?}");
+        assert!(matches!(refused, Some(Error::Object { flaw: Flaw::Large(gib), .. }) if gib == needed), "{refused:?}");
     }
     backup.store.memory = 9 << 30;
     assert!(backup.windows(FIRST).next().await.unwrap().unwrap().rows == rows);

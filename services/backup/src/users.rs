@@ -55,11 +55,12 @@ impl Backup {
     /// # Errors
     /// If their object is missing or damaged.
     pub async fn users(&self) -> Result<KnownUsers, Error> {
-        let Some(place) = self.last.users_at else { return Ok(KnownUsers::default()) };
+        let Some(users_at) = self.last.users_at else { return Ok(KnownUsers::default()) };
         let (link, ..) =
-            self.link(place.object).await?.ok_or_else(|| Error::Missing(self.store.place(place.object)))?;
-        let saved = link.users.ok_or_else(|| self.store.flawed(place.object, Flaw::Invalid("it lacks the users")))?;
+            self.link(users_at.object).await?.ok_or_else(|| Error::Missing(self.store.place(users_at.object)))?;
+        let saved =
+            link.users.ok_or_else(|| self.store.flawed(users_at.object, Flaw::Invalid("it lacks the users")))?;
         let denials = saved.denials.lines().take(DENIALS_LIMIT).map(str::to_owned).collect();
-        Ok(KnownUsers { list: Some(saved.list), confirmed: place.confirmed, denials })
+        Ok(KnownUsers { list: Some(saved.list), confirmed: users_at.confirmed, denials })
     }
 }

@@ -1,4 +1,4 @@
-//! Proves without a cluster that a backup is whole, and that its books are right.
+//! Verifies, without a cluster, that a backup is complete and that its books are correct.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -24,7 +24,7 @@ const ID: usize = 32;
 /// What a correct backup contains.
 #[derive(Clone, Debug)]
 pub struct Verified {
-    /// The number of its objects, with the founding.
+    /// The number of its objects, including the bootstrap object.
     pub objects: u64,
     /// The number of its transactions.
     pub transactions: u64,
@@ -91,7 +91,7 @@ impl Backup {
     }
 }
 
-/// Finds an id that comes twice, with an external merge sort.
+/// Finds a duplicate id with an external merge sort.
 #[derive(Default)]
 struct Ids {
     unsorted: Vec<TxnId>,

@@ -1,6 +1,8 @@
 //! Writes the change stream of a running cluster to a backup.
 //!
-//! The writer keeps nothing but the chain. It may be killed at any moment, and any writer continues after the last object.
+//! The chain of objects is the writer's only durable state. It may be killed at any moment, and any writer continues
+//! after the last object. The next object has only one possible name, and is never overwritten, so concurrent writers
+//! cannot fork the chain.
 
 use std::path::Path;
 use std::pin::pin;
@@ -35,7 +37,7 @@ const CHECK_PERIOD: Duration = Duration::from_secs(3600);
 const CHECK_TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
 /// The timeout of other requests. They are repeated after it.
 pub(crate) const TIMEOUT: Option<Duration> = Some(Duration::from_secs(3));
-/// How often the leaders are asked how far they are.
+/// How often the leaders are asked for their current cut.
 const SIGHTING_PERIOD: Duration = Duration::from_secs(1);
 /// The time between two small windows. A scan uses it; otherwise it spares the cluster many small requests.
 const BREAK: Duration = Duration::from_millis(200);
@@ -52,11 +54,11 @@ const SCANS: u32 = 10;
 const PROBE: KeysQuestion = KeysQuestion { shard: ShardId(0), from: None, mark: Timestamp(0) };
 
 impl Backup {
-    /// Opens the backup of a cluster for writing, and founds it if the location is empty.
+    /// Opens the backup of a cluster for writing, and creates it if the location is empty.
     ///
     /// # Errors
-    /// If the user may not read everything; if the location has another cluster's backup, or one with a missing or damaged object; if the store
-    /// overwrites objects; those of [`Backup::open`].
+    /// If the user may not read everything; if the location has another cluster's backup, or one with a missing or
+    /// damaged object; if the store overwrites objects; those of [`Backup::open`].
     pub async fn create(client: &Client, url: &str, key: Option<&Path>) -> Result<Backup, Error> {
         client.shard_keys(PROBE, None).await?;
         let origin = client.origin(None).await?;
@@ -66,8 +68,8 @@ impl Backup {
     pub(crate) async fn create_in(store: Store, cluster: ClusterId, origin: StreamOrigin) -> Result<Backup, Error> {
         let numbers = store.numbers().await?;
         if numbers.is_empty() && store.get(0).await?.is_none() {
-            let founding = BackupFounding { id: u128::from_le_bytes(random()?), cluster, origin };
-            store.create(0, &store.seal(&founding)?).await?;
+            let bootstrap = BackupFounding { id: u128::from_le_bytes(random()?), cluster, origin };
+            store.create(0, &store.seal(&bootstrap)?).await?;
         }
         let bytes = store.get(0).await?.ok_or_else(|| Error::Missing(store.place(0)))?;
         let backup = Backup::found(store, &bytes)?;
@@ -75,7 +77,8 @@ impl Backup {
         if backup.cluster() != cluster {
             return Err(Error::OtherCluster { url, found: backup.cluster(), expected: cluster });
         }
-        // The same bytes again, so that a store that fails this proof loses nothing (hazard B13).
+        // Test that the store refuses to overwrite an object. The bytes are the same, so a store that fails the test
+        // loses nothing.
         if backup.store.create(0, &bytes).await? {
             let why = "so two writers could destroy a backup; use a store that supports `If-None-Match: *`";
             return Err(Error::Usage(format!("{url} ignores conditional writes, {why}")));
@@ -103,14 +106,15 @@ impl Backup {
         Ok(())
     }
 
-    /// Appends all that the cluster has acknowledged so far, and a check. With `follows`, it then continues indefinitely, and
-    /// reports missing objects in its activity. It waits while a group is down. It also stores the `users`, and each change of them.
+    /// Appends all that the cluster has acknowledged so far, and a check. With `follows`, it then continues
+    /// indefinitely, and reports missing objects in its activity. It waits while a group is down. It also stores the
+    /// `users`, and each change of them.
     ///
     /// When `stop` resolves, it stores what it has read, and returns `false` within 8 s.
     ///
     /// # Errors
-    /// If the store stays away, or the cluster's stream does not continue the backup; without `follows`, if an object has vanished. All
-    /// stored objects remain valid.
+    /// If the store stays unreachable, or the cluster's stream does not continue the backup; without `follows`, if an
+    /// object has vanished. All stored objects remain valid.
     pub async fn extend(
         &mut self,
         client: &Client,
@@ -118,15 +122,15 @@ impl Backup {
         follows: bool,
         stop: impl Future<Output = ()>,
     ) -> Result<bool, Error> {
-        let patrol = Patrol::new(self);
+        let scan = Patrol::new(self);
         let mut stop = pin!(stop);
         self.report(0, 0, None);
         if follows {
             self.store.patience = Duration::MAX;
             // `create` has just found all objects.
-            self.store.activity.send_modify(|it| it.intact_at = Some(SystemTime::now()));
+            self.store.activity.send_modify(|activity| activity.intact_at = Some(SystemTime::now()));
             return tokio::select! {
-                Err(error) = patrol.run() => Err(error),
+                Err(error) = scan.run() => Err(error),
                 ended = self.write(client, users, follows, stop) => ended,
             };
         }
@@ -134,7 +138,7 @@ impl Backup {
             return Ok(false);
         }
         tokio::select! {
-            found = patrol.all(self.last.number) => found.map(|()| true),
+            found = scan.all(self.last.number) => found.map(|()| true),
             () = stop => Ok(false),
         }
     }
@@ -210,7 +214,7 @@ impl Backup {
         Ok(())
     }
 
-    /// Stores the next object, unless another writer has (hazard B13). Returns its size.
+    /// Stores the next object, and returns its size; `None` if another writer was first.
     pub(crate) async fn append(&mut self, parts: Vec<Bytes>, tip: &Tip) -> Result<Option<usize>, Error> {
         self.append_link(parts, tip, None, None).await
     }
@@ -233,7 +237,7 @@ impl Backup {
         let previous = self.last.hash.clone();
         let users_at = match users {
             Some(_) => Some(UsersAt { object: number, confirmed }),
-            None => self.last.users_at.map(|place| UsersAt { confirmed: place.confirmed.max(confirmed), ..place }),
+            None => self.last.users_at.map(|last| UsersAt { confirmed: last.confirmed.max(confirmed), ..last }),
         };
         let marks = self.next_marks.to_vec();
         let bytes = self.store.seal(&Link {
@@ -257,11 +261,11 @@ impl Backup {
     fn report(&self, changes: u64, bytes: usize, current_at: Option<SystemTime>) {
         let end =
             (self.last.number > 0).then(|| (UNIX_EPOCH + Duration::from_nanos(self.end().0)).min(SystemTime::now()));
-        self.store.activity.send_modify(|it| {
-            it.changes = it.changes + changes;
-            it.bytes = it.bytes + bytes as u64;
-            it.current_at = it.current_at.max(end).max(current_at);
-            it.last = self.last.number;
+        self.store.activity.send_modify(|activity| {
+            activity.changes += changes;
+            activity.bytes += bytes as u64;
+            activity.current_at = activity.current_at.max(end).max(current_at);
+            activity.last = self.last.number;
         });
     }
 }
@@ -321,12 +325,13 @@ impl<'a> Run<'a> {
                 break cut;
             }
         };
+        // The cluster is behind its own backup, so it has lost transactions.
         if goal <= tip.newest && tip.newest > Timestamp(0) {
             return Err(Error::Diverged(backup.store.url.clone()));
         }
         let changes = backup.stream(client, tip.end, backup.compare_end(client).await?).await?;
         let draft = Draft::default();
-        let sighting = (began, goal);
+        let recent_cut = (began, goal);
         let stored_users = backup.users().await?;
         Ok(Run {
             backup,
@@ -339,17 +344,20 @@ impl<'a> Run<'a> {
             draft,
             goal,
             first: None,
-            sighting,
+            sighting: recent_cut,
             timeouts: 0,
             scans: 0,
         })
     }
 
+    /// Reads the stream and stores objects. After reaching the goal, it scans any missing keys and then takes a check,
+    /// which ends the run unless it follows the cluster.
     async fn run(&mut self) -> Result<Ending, Error> {
         let mut check = None::<Check>;
         let mut next_check = Instant::now();
         let mut stored = Instant::now();
         loop {
+            // Read on, but not past the cut of a pending check, which belongs exactly there in the chain.
             let has_time = match &check {
                 Some(check) if check.cut <= self.tip.end => false,
                 _ => self.read().await?,
@@ -360,12 +368,14 @@ impl<'a> Run<'a> {
                 self.add(Part::Check(check))?;
                 self.changes.stop_at(None);
             }
+
             if is_checked || self.draft.parts.bytes >= OBJECT_BYTES || stored.elapsed() >= OBJECT_PERIOD {
                 stored = Instant::now();
                 if !self.store().await? {
                     return Ok(Ending::Overtaken);
                 }
             }
+
             if is_checked && self.follows {
                 next_check = Instant::now() + CHECK_PERIOD;
             } else if is_checked && self.tip.has_keys_at(self.tip.end) {
@@ -376,6 +386,8 @@ impl<'a> Run<'a> {
             if check.is_some() || self.tip.end < self.goal {
                 continue;
             }
+
+            // The writer has caught up, so there is time for a check or for a scan of the keys.
             let has_keys = matches!(self.tip.keys, KeyState::Valid(_));
             if (has_keys || self.scans >= SCANS) && Instant::now() >= next_check {
                 check = self.check().await?;
@@ -387,7 +399,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Stores the draft after [`Run::run`] was interrupted, and then what the cluster has acknowledged since, if that is quick.
+    /// Stores the draft after [`Run::run`] was interrupted, and then what the cluster has acknowledged since, if that
+    /// is quick.
     async fn stop(&mut self) -> Result<(), Error> {
         let mut is_stored = self.store().await?;
         if is_stored {
@@ -400,7 +413,7 @@ impl<'a> Run<'a> {
     async fn catch_up(&mut self) -> Result<(), Error> {
         let Ok(cut) = self.client.cut(None, TIMEOUT).await else { return Ok(()) };
         // The interruption may have dropped a window that the old stream has passed.
-        let newest = Some(self.tip.newest).filter(|it| *it > Timestamp(0));
+        let newest = Some(self.tip.newest).filter(|newest| *newest > Timestamp(0));
         self.changes = self.backup.stream(self.client, self.tip.end, newest).await?;
         while self.tip.end < cut && self.draft.parts.bytes < OBJECT_BYTES {
             self.read().await?;
@@ -408,7 +421,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Adds the next window. Returns whether the stream can spare a break.
+    /// Adds the next window. Returns whether the stream is quiet enough for a pause.
     async fn read(&mut self) -> Result<bool, Error> {
         let Some(window) = self.backup.next_window(&mut self.changes, &mut self.timeouts).await?.flatten() else {
             return Ok(false);
@@ -430,16 +443,17 @@ impl<'a> Run<'a> {
         if self.draft.parts.is_empty() {
             self.backup.report(0, 0, self.draft.current_at);
         }
-        let since_first = |it: Timestamp| self.first.map_or(0, |first| it.0.saturating_sub(first.0));
+        let since_first = |timestamp: Timestamp| self.first.map_or(0, |first| timestamp.0.saturating_sub(first.0));
         let done = (since_first(self.tip.end) as f64 / since_first(self.goal).max(1) as f64).min(1.0);
-        self.backup.store.activity.send_modify(|it| {
-            it.position = self.tip.end;
-            it.done = done;
+        self.backup.store.activity.send_modify(|activity| {
+            activity.position = self.tip.end;
+            activity.done = done;
         });
         Ok(has_time)
     }
 
-    /// Adds pages of keys for the length of a break. The stream must go on meanwhile, or it gets another gap (hazard B24).
+    /// Adds pages of keys for the length of one pause. The stream must be read in between, or the cluster drops more
+    /// changes of keys, which leaves another gap.
     async fn scan(&mut self) -> Result<(), Error> {
         let began = Instant::now();
         while let Some(question) = self.tip.next_scan()
@@ -466,7 +480,7 @@ impl<'a> Run<'a> {
 
     fn add(&mut self, part: Part) -> Result<(), Error> {
         let added = self.draft.parts.add(part, &mut self.tip, self.backup.origin().layout.shards());
-        added.map_err(|flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw))
+        added.map_err(|corruption| self.backup.store.flawed(self.backup.last.number + 1, corruption))
     }
 
     /// Stores the draft if it has anything, and the users if they have changed. False if another writer was first.
@@ -474,7 +488,7 @@ impl<'a> Run<'a> {
         if !self.draft.parts.is_empty() {
             let finished = std::mem::take(&mut self.draft.parts).finish();
             self.draft.finished =
-                finished.map_err(|flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw))?;
+                finished.map_err(|corruption| self.backup.store.flawed(self.backup.last.number + 1, corruption))?;
         }
         let mut users = self.stored_users.clone();
         users.merge(self.users.borrow().clone());
@@ -501,8 +515,8 @@ impl Backup {
     /// Opens the cluster's whole stream at a timestamp, after the transaction at `newest`. Waits while a group is down.
     async fn stream(&self, client: &Client, from: Timestamp, newest: Option<Timestamp>) -> Result<Changes, Error> {
         loop {
-            let asked = client.changes(ChangeCursor::before(client.cluster(), from), ChangeFilter::ALL, TIMEOUT);
-            if let Some(changes) = self.streamed(asked.await)? {
+            let request = client.changes(ChangeCursor::before(client.cluster(), from), ChangeFilter::ALL, TIMEOUT);
+            if let Some(changes) = self.streamed(request.await)? {
                 return Ok(changes
                     .window_bytes(WINDOW_BYTES)
                     .read_ahead()
@@ -513,14 +527,14 @@ impl Backup {
         }
     }
 
-    /// The stream's next window, or its end; `None` if the request must be repeated. `timeouts` counts those repetitions: each drops the
-    /// unfinished window, so a slow one needs more time at each attempt.
+    /// The stream's next window, or its end; `None` if the request must be repeated. `timeouts` counts those
+    /// repetitions: each drops the unfinished window, so a slow one needs more time at each attempt.
     pub(crate) async fn next_window(
         &self,
         changes: &mut Changes,
         timeouts: &mut u32,
     ) -> Result<Option<Option<Window>>, Error> {
-        let timeout = TIMEOUT.map(|it| it * (1 << (*timeouts).min(8)));
+        let timeout = TIMEOUT.map(|base| base * (1 << (*timeouts).min(8)));
         let answer = self.streamed(changes.next(timeout).await)?;
         *timeouts = if answer.is_some() { 0 } else { timeouts.saturating_add(1) };
         Ok(answer)
@@ -536,7 +550,7 @@ impl Backup {
         }
     }
 
-    /// The same for the answer of the leaders.
+    /// The answer of the leaders; `None`, after a pause, if the request must be repeated.
     async fn answered<T>(&self, answer: Result<T, Status>) -> Result<Option<T>, Error> {
         match answer {
             Ok(answer) => Ok(Some(answer)),

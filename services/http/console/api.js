@@ -36,7 +36,7 @@ function either(...signals) {
 export async function request(target, { body, wait, signal } = {}) {
   const { token } = session;
   const headers = body ? { 'Content-Type': 'application/json' } : { Authorization: `Bearer ${token}` };
-  // So that another cluster at this address is noticed (hazard H27).
+  // So that another cluster at this address is noticed.
   if (session.user) headers['Drachma-Cluster'] = session.user.cluster;
   if (wait) headers.Prefer = `wait=${wait}`;
   const timeout = AbortSignal.timeout((wait ?? 5) * 1000 + TIMEOUT);

@@ -1,4 +1,4 @@
-// Follows `GET /cluster`, and judges the cluster's state.
+// Follows `GET /cluster`, and summarises the cluster's state.
 
 import { get, session } from './api.js';
 import { h, redraw } from './dom.js';

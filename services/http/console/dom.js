@@ -1,4 +1,4 @@
-// Builds and updates elements. Data only ever becomes text nodes, so it cannot become markup (hazard H15).
+// Builds and updates elements. Data only ever becomes text nodes, so it cannot become markup.
 
 /** Control and format characters, such as a right-to-left override, could disguise a value. The joiners of emoji and scripts stay. */
 const INVISIBLE = /(?![\n\u200c\u200d])[\p{Cc}\p{Cf}]/gu;

@@ -1,4 +1,5 @@
-//! Shares a front among users: the memory of requests in progress and of unread responses, and the turns for reports.
+//! Divides the HTTP server's resources among users: the memory of requests in progress and of unread responses, and the
+//! permits for reports.
 //!
 //! A share belongs to a user, so more tokens do not earn a larger one.
 
@@ -11,13 +12,13 @@ use drachma_types::model::{Grant, UserName};
 use drachma_types::share::Pool;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The most bytes that all requests of a front may be charged together.
+/// The most bytes that all requests of a server may be charged together.
 pub(crate) const BUDGET: usize = 256 << 20;
 
 /// An estimate of a report with 10,000 lines, before it is rendered.
 const REPORT_MEMORY: usize = 12 << 20;
 
-/// The memory of a front, and the shares that are in use.
+/// The memory of a server, and the shares that are in use.
 pub(crate) struct Budget {
     limit: usize,
     used: AtomicUsize,
@@ -26,7 +27,7 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// The budget of a front that should use `memory` bytes. The largest batch always fits.
+    /// The budget of a server that should use `memory` bytes. The largest batch always fits.
     pub(crate) fn new(memory: usize) -> Arc<Budget> {
         let limit = memory.clamp(BUDGET / 2 + BUDGET / 32, BUDGET);
         Arc::new(Budget {
@@ -55,7 +56,7 @@ impl Budget {
     }
 }
 
-/// One user's part of a front.
+/// One user's share of a server.
 pub(crate) struct Share {
     budget: Arc<Budget>,
     own: AtomicUsize,
@@ -73,12 +74,12 @@ pub(crate) struct Charge {
 }
 
 impl Charge {
-    pub(crate) fn new(share: Arc<Share>, by: Grant) -> Charge {
-        Charge { share, by, bytes: 0 }
+    pub(crate) fn new(share: Arc<Share>, grant: Grant) -> Charge {
+        Charge { share, by: grant, bytes: 0 }
     }
 
     /// Adds the memory of a report. A few greedy users shrink every share below that, so a report that does not fit
-    /// waits for the one spare place beyond the budget instead, and keeps it until the result is dropped.
+    /// waits for the one spare permit beyond the budget instead, and keeps it until the result is dropped.
     pub(crate) async fn add_report(&mut self) -> Option<OwnedSemaphorePermit> {
         if self.resize(self.bytes + REPORT_MEMORY) {
             return None;
@@ -86,7 +87,7 @@ impl Charge {
         Arc::clone(&self.share.budget.spare_report).acquire_owned().await.ok()
     }
 
-    /// Changes the charge; returns whether the user's share had room.
+    /// Changes the charge. Returns false, and changes nothing, if the user's share is too small.
     #[must_use]
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
         let Share { own, budget, .. } = &*self.share;

@@ -92,6 +92,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    /// Authenticates a request, and reads its body within the user's memory budget.
     async fn admit(request: Request, shared: &Arc<Shared>) -> Result<(Call, Vec<(String, String)>), Response> {
         let (mut parts, body) = request.into_parts();
         let (session, grant) = match authorize(&parts, shared) {
@@ -138,7 +139,7 @@ impl Call {
         self.session.books(self.until).await
     }
 
-    /// The caller's rights. They only inform: the cluster checks every request itself.
+    /// The caller's rights. They are only informative: the cluster checks every request itself.
     pub(crate) async fn grant(&self) -> Result<Grant, Problem> {
         if let Some(grant) = &self.grant {
             return Ok(grant.clone());
@@ -236,8 +237,8 @@ pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
     to_json_with_room(value, 0)
 }
 
-fn to_json_with_room(value: &impl Serialize, room: usize) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(room.max(512));
+fn to_json_with_room(value: &impl Serialize, capacity: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(capacity.max(512));
     serde_json::to_writer(&mut bytes, value).expect("responses have only strings as keys");
     bytes.push(b'\n');
     bytes
@@ -246,7 +247,7 @@ fn to_json_with_room(value: &impl Serialize, room: usize) -> Vec<u8> {
 pub(crate) fn response(status: StatusCode, media_type: &'static str, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
-    // Room for the headers of a payment, so that the map does not grow.
+    // Space for the headers of a payment, so that the map does not grow.
     response.headers_mut().reserve(8);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     response
@@ -261,11 +262,11 @@ fn authorize(parts: &Parts, shared: &Shared) -> Result<(Arc<Session>, Option<Gra
     Ok(found)
 }
 
-/// Reads a body. `has_room` is asked as it arrives, so announcing a large one reserves nothing.
+/// Reads a body. `reserve` is called as the bytes arrive, so merely announcing a large body reserves nothing.
 pub(crate) async fn read(
     mut body: Body,
     limit: usize,
-    mut has_room: impl FnMut(usize) -> bool,
+    mut reserve: impl FnMut(usize) -> bool,
 ) -> Result<Vec<u8>, Problem> {
     let too_large = || kinds::TOO_LARGE.because(format!("the body has more than {limit} bytes"));
     if body.size_hint().lower() > limit as u64 {
@@ -282,7 +283,7 @@ pub(crate) async fn read(
             if bytes.len() + data.len() > limit {
                 return Err(too_large());
             }
-            if !has_room(bytes.len() + data.len()) {
+            if !reserve(bytes.len() + data.len()) {
                 return Err(kinds::OVERLOADED.problem());
             }
             bytes.extend_from_slice(data);
@@ -292,7 +293,8 @@ pub(crate) async fn read(
     timeout(BODY_TIMEOUT, reading).await.unwrap_or_else(|_| Err(kinds::REQUEST_TIMEOUT.problem()))
 }
 
-/// Parses a body that is declared as JSON. A page of another origin cannot send that type without asking (hazard H14).
+/// Parses a body that is declared as JSON. Requiring that type prevents cross-site requests, because a page of another
+/// origin cannot send it without a CORS preflight.
 pub(crate) fn parse<T: DeserializeOwned>(headers: &HeaderMap, body: &[u8]) -> Result<T, Problem> {
     if body.is_empty() {
         return Err(kinds::MALFORMED_JSON.because("the request has no body"));
@@ -305,20 +307,21 @@ pub(crate) fn parse<T: DeserializeOwned>(headers: &HeaderMap, body: &[u8]) -> Re
 
 /// Whether the headers declare JSON that is not compressed.
 fn is_json(headers: &HeaderMap) -> bool {
-    let is_any =
-        |word: &[u8], words: [&str; 2]| words.iter().any(|it| word.trim_ascii().eq_ignore_ascii_case(it.as_bytes()));
+    let is_any = |word: &[u8], words: [&str; 2]| {
+        words.iter().any(|known| word.trim_ascii().eq_ignore_ascii_case(known.as_bytes()))
+    };
     let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().split(|byte| *byte == b';').next());
     let mut codings =
-        headers.get_all(CONTENT_ENCODING).into_iter().flat_map(|it| it.as_bytes().split(|byte| *byte == b','));
-    media_type.is_some_and(|it| is_any(it, [JSON, "application/merge-patch+json"]))
-        && codings.all(|it| is_any(it, ["identity", ""]))
+        headers.get_all(CONTENT_ENCODING).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    media_type.is_some_and(|media_type| is_any(media_type, [JSON, "application/merge-patch+json"]))
+        && codings.all(|coding| is_any(coding, ["identity", ""]))
 }
 
 /// The decoded parameters of the path and the query.
 async fn pairs(parts: &mut Parts) -> Result<Vec<(String, String)>, Problem> {
     let mut pairs: Vec<_> = match RawPathParams::from_request_parts(parts, &()).await {
         Ok(path) => path.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
-        // A payment does not pass the router.
+        // Payments bypass the router, so they have no path parameters.
         Err(RawPathParamsRejection::MissingPathParams(_)) => Vec::new(),
         Err(_) => return Err(kinds::INVALID_REQUEST.because("the path is not UTF-8")),
     };
@@ -364,8 +367,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_is_read_up_to_its_limit_while_there_is_room() {
-        let read = async |length: usize, room: usize| {
-            let body = read(Body::from(vec![b' '; length]), 10, |bytes| bytes <= room).await;
+        let read = async |length: usize, capacity: usize| {
+            let body = read(Body::from(vec![b' '; length]), 10, |bytes| bytes <= capacity).await;
             body.map(|bytes| bytes.len()).map_err(|problem| problem.status())
         };
         assert_eq!(read(10, 10).await, Ok(10));

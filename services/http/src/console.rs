@@ -4,8 +4,8 @@ use axum::Router;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY};
 use axum::routing::get;
 
-/// Only the console's own files may load or run. Trusted types make the browser refuse `innerHTML` and its like, so data cannot
-/// become markup even through a bug (hazard H15).
+/// Only the console's own files may load or run. Trusted types make the browser refuse `innerHTML` and its like, so
+/// data cannot become markup even through a bug.
 const POLICY: &str = "default-src 'self'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'; \
                       require-trusted-types-for 'script'; trusted-types 'none'";
 

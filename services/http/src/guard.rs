@@ -38,7 +38,7 @@ impl Guard {
         let headers = request.headers();
         if self.is_loopback {
             let hosts = headers.get_all(HOST).into_iter().map(HeaderValue::as_bytes);
-            let mut hosts = hosts.chain(request.uri().authority().map(|it| it.as_str().as_bytes()));
+            let mut hosts = hosts.chain(request.uri().authority().map(|authority| authority.as_str().as_bytes()));
             if !headers.contains_key(HOST) || !hosts.all(is_loopback) {
                 return Err(kinds::WRONG_HOST.problem().in_parameter("Host"));
             }
@@ -65,8 +65,8 @@ impl Guard {
     }
 }
 
-/// Whether a `Host` can only mean this machine. A hostile page reaches a loopback port through a name of its own, which it
-/// has pointed there (hazard H14).
+/// Whether a `Host` can only mean this machine. This prevents DNS rebinding, in which a hostile page points a name of
+/// its own at a loopback address.
 fn is_loopback(host: &[u8]) -> bool {
     let Some(authority) = Authority::try_from(host).ok().filter(|_| !host.contains(&b'@')) else { return false };
     let name = authority.host();

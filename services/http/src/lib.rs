@@ -1,17 +1,17 @@
-//! The *front*: the HTTP API and the console, as a [`Service`].
+//! The HTTP server: the API and the console, as a [`Service`].
 //!
-//! The front authenticates, bounds, parses and renders. It decides nothing: [`drachma_client::books`] turns requests into
-//! transactions, and the cluster judges them with the rights of the caller's token. So a front keeps no state that matters,
-//! and may stop at any moment.
+//! The server authenticates, limits, parses and renders. It decides nothing: [`drachma_client::books`] turns requests
+//! into transactions, and the cluster checks them against the rights of the caller's token. So the server keeps no
+//! state that matters, and may stop at any moment.
 //!
-//! | a request passes | which |
+//! | module | what it does with a request |
 //! |---|---|
 //! | `guard` | checks `Host` and `Drachma-Cluster`, and sets the headers of every response |
 //! | `call` | checks the token (`users`), reads the body within the memory `budget`, and parses it (`strict`) |
 //! | `api` | calls the token's own client, and renders the types in `json`, or a `problem` |
 //!
-//! This crate opens no socket and starts no thread. The server that drives the service limits connections and the time for
-//! headers. `docs/reference/http.md` describes the API, and `docs/internals/hazards.md` what can go wrong.
+//! This crate opens no socket and starts no thread. The code that drives the service limits connections and the time
+//! for headers. `docs/reference/http.md` describes the API, and `docs/internals/hazards.md` what can go wrong.
 
 mod api;
 mod budget;
@@ -50,29 +50,30 @@ pub use crate::problem::Problem;
 pub use crate::strict::body as parse_body;
 use crate::users::Users;
 
-/// The configuration of a front.
+/// The configuration of the HTTP server.
 pub struct Front {
-    /// How the front reaches the cluster. `cluster` must be set. The first endpoint should be the front's own node.
+    /// How the server reaches the cluster. `cluster` must be set. The first endpoint should be the server's own node.
     pub options: Options,
     /// Who may call.
     pub access: Access,
-    /// Whether it listens on a loopback address. It then refuses every other `Host` (hazard H14).
+    /// Whether it listens on a loopback address. It then refuses every other `Host`, to prevent DNS rebinding.
     pub is_loopback: bool,
     /// Set while its node reaches no group's majority. `GET /v1/health` then fails.
     pub is_cut_off: Arc<AtomicBool>,
     /// Cancelled when its node stops. Long polls then end with their cursors.
     pub stopping: CancellationToken,
-    /// The bytes that requests in progress should take. The front keeps it between 136 and 256 MiB.
+    /// The bytes that requests in progress should take. It is clamped to between 136 and 256 MiB.
     pub memory: usize,
 }
 
 /// Looks up the rights of a token's user.
 pub type Tokens = Arc<dyn Fn(TokenHash) -> Result<Grant, TokenRefusal> + Send + Sync>;
 
-/// Who may call a front, and with which rights.
+/// Who may call the server, and with which rights.
 pub enum Access {
-    /// The users that have tokens. The function is called for every request, so a revocation takes effect at once. Each token
-    /// gets its own client, whose connections present that token: the front has no rights of its own (hazard H13).
+    /// The users that have tokens. The function is called for every request, so a revocation takes effect at once. Each
+    /// token gets its own client, whose connections present that token, so the server never acts with the rights of its
+    /// own certificate.
     Tokens(Tokens),
     /// One person, read-only, with the identity in the options: `drachma console`.
     Console {
@@ -95,10 +96,10 @@ pub type Service = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + 
 /// The API and the console. Call it in a tokio runtime with time and I/O enabled.
 ///
 /// # Panics
-/// If `front.options.cluster` is not set.
-pub fn service(front: Front) -> Service {
-    let Front { options, access, is_loopback, is_cut_off, stopping, memory } = front;
-    let cluster = options.cluster.expect("a front knows its cluster");
+/// If `config.options.cluster` is not set.
+pub fn service(config: Front) -> Service {
+    let Front { options, access, is_loopback, is_cut_off, stopping, memory } = config;
+    let cluster = options.cluster.expect("the options of an HTTP server name its cluster");
     let users = Users::new(options, access, memory);
     let shared = Arc::new(Shared { users, cluster: cluster.to_string(), is_cut_off, stopping });
     let routes: Router = api::routes()

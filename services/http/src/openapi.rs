@@ -57,7 +57,8 @@ fn document() -> Value {
             complete(path, operation);
         }
     }
-    document["components"]["responses"] = PROBLEMS.iter().map(|it| (it.1, problem_response(it.0, it.2))).collect();
+    document["components"]["responses"] =
+        PROBLEMS.iter().map(|&(status, name, description)| (name, problem_response(status, description))).collect();
 
     let schemas = object(&mut document["components"]["schemas"]);
     let is_fixed = |member: &Value| !member.to_string().contains("*Current");
@@ -159,8 +160,9 @@ fn complete(path: &str, operation: &mut Value) {
         parameter["required"] = json!(is_in_path);
     }
     let is_list = parameters.iter().any(|parameter| parameter["name"] == "cursor");
-    let shared =
-        [("IdempotencyKey", is_payment), ("Prefer", has_token), ("Cluster", true)].into_iter().filter(|it| it.1);
+    let shared = [("IdempotencyKey", is_payment), ("Prefer", has_token), ("Cluster", true)]
+        .into_iter()
+        .filter(|(_, applies)| *applies);
     parameters.extend(shared.map(|(name, _)| json!({"$ref": format!("#/components/parameters/{name}")})));
     operation["parameters"] = parameters.into();
 
@@ -193,11 +195,10 @@ fn complete(path: &str, operation: &mut Value) {
 fn simplify(value: &mut Value, scalars: &Map<String, Value>, may_be_null: bool) {
     let members = match value {
         Value::Array(items) => {
-            return {
-                for item in items.iter_mut() {
-                    simplify(item, scalars, false);
-                }
-            };
+            for item in items {
+                simplify(item, scalars, false);
+            }
+            return;
         }
         Value::Object(members) => members,
         _ => return,
@@ -208,7 +209,7 @@ fn simplify(value: &mut Value, scalars: &Map<String, Value>, may_be_null: bool) 
         };
         members.extend(case.as_object().unwrap().clone());
     }
-    let name = members.get("$ref").and_then(|it| it.as_str()?.strip_prefix("#/components/schemas/"));
+    let name = members.get("$ref").and_then(|target| target.as_str()?.strip_prefix("#/components/schemas/"));
     if let Some(scalar) = name.and_then(|name| scalars.get(name)) {
         members.remove("$ref");
         for (name, value) in scalar.as_object().unwrap() {
@@ -216,14 +217,14 @@ fn simplify(value: &mut Value, scalars: &Map<String, Value>, may_be_null: bool) 
         }
     }
     if let Some(Value::Array(types)) = members.get("type").filter(|_| !may_be_null) {
-        members.insert("type".to_owned(), types.iter().find(|it| *it != "null").unwrap().clone());
+        members.insert("type".to_owned(), types.iter().find(|kind| *kind != "null").unwrap().clone());
     }
     let required = members.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
     for (name, member) in members {
         match member {
             Value::Object(properties) if name == "properties" => {
-                for (name, it) in properties.iter_mut() {
-                    simplify(it, scalars, required.contains(&json!(name)));
+                for (name, property) in properties.iter_mut() {
+                    simplify(property, scalars, required.contains(&json!(name)));
                 }
             }
             _ => simplify(member, scalars, false),

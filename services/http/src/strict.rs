@@ -50,7 +50,8 @@ pub(crate) fn unmarked(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 
-/// The `id` of a transaction in a batch that was refused. Other members are skipped unchecked, so it may follow a bad text.
+/// The `id` of a transaction in a batch that was refused. Other members are skipped unchecked, so it may follow a bad
+/// text.
 pub(crate) fn name_in_batch(bytes: &[u8], index: usize) -> Option<TxnName> {
     let mut name = None;
     // The body may be broken after the name.
@@ -179,8 +180,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<D> {
     }
 
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit unit_struct newtype_struct seq
-        tuple tuple_struct map identifier ignored_any
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit unit_struct
+        newtype_struct seq tuple tuple_struct map identifier ignored_any
     }
 }
 

@@ -1,8 +1,9 @@
 //! Lets the long polls of one token share one reader of the change stream.
 //!
-//! A poll that has caught up gives up its own reader and its memory, and waits here. The token's *tail* reads for all of them, with a
-//! filter that includes each one's. It moves their cursors past the windows that have nothing for them, and wakes a poll when one may
-//! have something. The poll then reads for itself again, so a needless wake costs a little time, but cannot change a response.
+//! A poll that has caught up gives up its own reader and its memory, and waits here. The token's *tail* reads for all
+//! of them, with a filter that includes each one's. It moves their cursors past the windows that have nothing for them,
+//! and wakes a poll when one may have something. The poll then reads for itself again, so a needless wake costs a
+//! little time, but cannot change a response.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -21,12 +22,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 const READING: usize = 32 << 20;
 /// The memory of a tail's window, in bytes.
 const WINDOW_BYTES: usize = 1 << 20;
-/// A request that had caught up, or whose node is cut off, fails after this long without a window. Its client then tries another node.
+/// A request that had caught up, or whose node is cut off, fails after this long without a window. Its client then
+/// tries another node.
 pub(crate) const STALL: Duration = Duration::from_secs(4);
 /// How often the polls learn that nothing has happened, and how long a tail pauses after an error.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// How far a poll has come.
+/// A poll's position in the stream.
 #[derive(Clone, Copy)]
 pub(crate) struct Place {
     pub(crate) cursor: ChangeCursor,
@@ -36,7 +38,7 @@ pub(crate) struct Place {
 
 /// Why a poll stops waiting.
 pub(crate) enum Wake {
-    /// It should read from its place: there may be a transaction, or an error.
+    /// It should read from its position: there may be a transaction, or an error.
     Read,
     /// The stream has stalled.
     Stalled(ChangesError),
@@ -56,7 +58,7 @@ struct Polls {
     last: u64,
     /// Whether a task reads for them.
     is_followed: bool,
-    /// Whether one has come since that task last looked.
+    /// Whether a poll was added since that task last checked.
     has_grown: bool,
 }
 
@@ -77,7 +79,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// A place in the order of the stream.
+/// The sort key of a position in the stream.
 type Rank = (Timestamp, Option<TxnId>);
 
 fn rank(cursor: &ChangeCursor) -> Rank {
@@ -98,20 +100,22 @@ impl Tail {
         timeout_at(until, self.reading.acquire_many(bytes.min(READING) as u32)).await.ok()?.ok()
     }
 
-    /// Waits for a change that the filter may select. Nothing that it selects lies between the two places. See
-    /// [`Poll::source`] for the second filter.
+    /// Waits for a change that the filter may select. Nothing that it selects lies between the given position and the
+    /// returned one. See [`Poll::source`] for the second filter.
     pub(crate) async fn wait(
         self: &Arc<Tail>,
         client: &Client,
         (filter, source): (&ChangeFilter, &ChangeFilter),
-        place: Place,
+        position: Place,
         until: Instant,
     ) -> (Place, Wake) {
         let (wake, mut woken) = oneshot::channel();
         let waiting = {
             let mut polls = self.polls();
             let number = polls.last + 1;
-            polls.waiting.insert(number, Poll { filter: filter.clone(), source: source.clone(), place, wake });
+            polls
+                .waiting
+                .insert(number, Poll { filter: filter.clone(), source: source.clone(), place: position, wake });
             polls.last = number;
             polls.has_grown = true;
             if !std::mem::replace(&mut polls.is_followed, true) {
@@ -124,7 +128,7 @@ impl Tail {
         }
         let poll = self.polls().waiting.remove(&waiting.1);
         // A poll that is gone was woken in this very moment.
-        poll.map_or_else(|| woken.try_recv().unwrap_or((place, Wake::Read)), |poll| (poll.place, Wake::Time))
+        poll.map_or_else(|| woken.try_recv().unwrap_or((position, Wake::Read)), |poll| (poll.place, Wake::Time))
     }
 
     /// Reads for the polls as long as there are any.
@@ -137,19 +141,19 @@ impl Tail {
             };
             if let Err(error) = result {
                 // Any other error may be about one poll only, so each finds out for itself.
-                let why =
+                let reason =
                     || if let ChangesError::Waiting(_) = error { Wake::Stalled(error.clone()) } else { Wake::Read };
                 for poll in std::mem::take(&mut self.polls().waiting).into_values() {
-                    poll.end(why());
+                    poll.end(reason());
                 }
                 sleep(PAUSE).await;
             }
         }
     }
 
-    /// Returns when no poll is left, or one needs an earlier place or a wider filter.
+    /// Returns when no poll is left, or one needs an earlier position or a wider filter.
     async fn read(&self, mut changes: Changes, filter: &ChangeFilter) -> Result<(), ChangesError> {
-        let mut told_at = Instant::now();
+        let mut notified_at = Instant::now();
         loop {
             let before = changes.cursor();
             let Some(window) = changes.next(Some(STALL)).await? else { return Ok(()) };
@@ -158,9 +162,9 @@ impl Tail {
             let is_served =
                 |poll: &Poll| rank(&poll.place.cursor) >= rank(&before) && union(filter, &poll.source) == *filter;
             let must_widen = std::mem::take(&mut polls.has_grown) && !polls.waiting.values().all(is_served);
-            if after != before || !window.rows.is_empty() || must_widen || told_at.elapsed() >= PAUSE {
+            if after != before || !window.rows.is_empty() || must_widen || notified_at.elapsed() >= PAUSE {
                 polls.tell(&window, after, is_served);
-                told_at = Instant::now();
+                notified_at = Instant::now();
             }
             if must_widen || polls.waiting.is_empty() {
                 return Ok(());
@@ -170,23 +174,24 @@ impl Tail {
 }
 
 impl Polls {
-    /// The place and the filter that serve all polls. Without any, the task ends.
+    /// The cursor and the filter that serve all polls. Without any, the task ends.
     fn begin(&mut self) -> Option<(ChangeCursor, ChangeFilter)> {
         self.is_followed = !self.waiting.is_empty();
         let from = self.waiting.values().map(|poll| poll.place.cursor).min_by_key(rank)?;
         Some((from, self.waiting.values().map(|poll| poll.source.clone()).reduce(|one, other| union(&one, &other))?))
     }
 
-    /// Wakes the polls that a window may concern, and moves the others to its end. Only those count for which it was read.
+    /// Wakes the polls that a window may concern, and moves the others to its end. Skips the polls whose position or
+    /// filter the window does not cover.
     fn tell(&mut self, window: &Window, end: ChangeCursor, is_served: impl Fn(&Poll) -> bool) {
         let is_filtered = self.waiting.values().any(|poll| !poll.filter.has_whole_ledger());
-        let news = News::of(&window.rows, is_filtered);
+        let index = News::of(&window.rows, is_filtered);
         let now = Instant::now();
         let is_woken = |_: &u64, poll: &mut Poll| {
             if !is_served(poll) {
                 return false;
             }
-            if news.concern(&poll.filter, rank(&poll.place.cursor)) {
+            if index.concern(&poll.filter, rank(&poll.place.cursor)) {
                 return true;
             }
             let Place { cursor, current_at } = &mut poll.place;
@@ -201,9 +206,9 @@ impl Polls {
 }
 
 impl Poll {
-    fn end(self, why: Wake) {
+    fn end(self, reason: Wake) {
         // Its request may be gone.
-        let _ = self.wake.send((self.place, why));
+        let _ = self.wake.send((self.place, reason));
     }
 }
 
@@ -233,7 +238,8 @@ enum Topic {
     Code(u16),
 }
 
-/// The last transaction of a window for each topic and key. Applying a thousand filters to every row would take too long.
+/// The last transaction of a window for each topic and key. Applying a thousand filters to every row would take too
+/// long.
 #[derive(Default)]
 struct News<'a> {
     topics: BTreeMap<Topic, Rank>,
@@ -241,16 +247,16 @@ struct News<'a> {
 }
 
 impl<'a> News<'a> {
-    /// Must find every topic by which [`ChangeFilter::selects`] selects a row, or an [`EventBatch`] a record. Records are only
-    /// decoded if a poll `is_filtered`.
+    /// Must find every topic by which [`ChangeFilter::selects`] selects a row, or an [`EventBatch`] a record. Records
+    /// are only decoded if a poll `is_filtered`.
     fn of(rows: &'a [Change], is_filtered: bool) -> News<'a> {
-        let mut news = News::default();
+        let mut index = News::default();
         for row in rows {
             let at = (row.at.timestamp, Some(row.txn));
-            let mut note = |topic| _ = news.topics.insert(topic, at);
+            let mut note = |topic| _ = index.topics.insert(topic, at);
             match &row.what {
                 Changed::Key((key, _)) => {
-                    news.keys.insert(key.as_bytes(), at);
+                    index.keys.insert(key.as_bytes(), at);
                     continue;
                 }
                 Changed::Transition(transition) if let Transition::Created((new, _)) = &**transition => {
@@ -261,13 +267,18 @@ impl<'a> News<'a> {
                         note(Topic::Account(decided.id.first));
                     }
                     if let Some(record) = decided.decoded() {
-                        let subjects = record.operations.iter().flat_map(|(_, it)| it.subjects()).flatten();
-                        subjects.filter_map(|it| it.account()).map(Topic::Account).for_each(&mut note);
-                        record.ledgers.iter().copied().map(Topic::Ledger).for_each(&mut note);
+                        let subjects =
+                            record.operations.iter().flat_map(|(_, operation)| operation.subjects()).flatten();
+                        for account in subjects.filter_map(|subject| subject.account()) {
+                            note(Topic::Account(account));
+                        }
+                        for ledger in record.ledgers.iter().copied() {
+                            note(Topic::Ledger(ledger));
+                        }
                         for (_, [from, to], code) in EventBatch::subjects(record) {
-                            [Topic::Account(from), Topic::Account(to), Topic::Code(code)]
-                                .into_iter()
-                                .for_each(&mut note);
+                            note(Topic::Account(from));
+                            note(Topic::Account(to));
+                            note(Topic::Code(code));
                         }
                     }
                 }
@@ -275,18 +286,22 @@ impl<'a> News<'a> {
             }
             if let Changed::Transition(transition) = &row.what {
                 note(Topic::Ledger(transition.ledger()));
-                transition.accounts().into_iter().map(Topic::Account).for_each(&mut note);
+                for account in transition.accounts() {
+                    note(Topic::Account(account));
+                }
             }
-            if let Some((it, _)) = row.what.sided() {
-                let accounts = [it.debit, it.credit].map(Topic::Account);
-                accounts.into_iter().chain([Topic::Ledger(it.ledger), Topic::Code(it.code)]).for_each(&mut note);
+            if let Some((transfer, _)) = row.what.sided() {
+                note(Topic::Account(transfer.debit));
+                note(Topic::Account(transfer.credit));
+                note(Topic::Ledger(transfer.ledger));
+                note(Topic::Code(transfer.code));
             }
             note(Topic::Any);
         }
-        news
+        index
     }
 
-    /// Whether a filter may select a row after a place.
+    /// Whether a filter may select a row after a position.
     fn concern(&self, filter: &ChangeFilter, after: Rank) -> bool {
         let has_key = |prefix: &[u8]| {
             let keys = self.keys.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));

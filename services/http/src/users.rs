@@ -41,7 +41,7 @@ impl Session {
         Arc::new(Session { options, books: OnceCell::new(), share, tail: Tail::new(), idle_checks: AtomicU32::new(0) })
     }
 
-    /// Connects at the first call. That needs one node, and no quorum (hazard H17).
+    /// Connects at the first call. That needs one node and no quorum, so the console works during an outage.
     pub(crate) async fn books(&self, until: Instant) -> Result<&Books, Problem> {
         if let Some(books) = self.books.get() {
             return Ok(books);
@@ -63,7 +63,7 @@ fn lock(sessions: &Sessions) -> MutexGuard<'_, Known> {
     sessions.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The callers of a front.
+/// The callers of the HTTP server.
 pub(crate) enum Users {
     Tokens { rights: Tokens, options: Options, sessions: Arc<Sessions>, budget: Arc<Budget> },
     Console { code: [u8; 32], expires: Instant, token: OnceLock<Token>, session: Arc<Session> },
@@ -87,7 +87,7 @@ impl Users {
         matches!(self, Users::Console { .. })
     }
 
-    /// The session of a request's token, and its rights if the front knows them.
+    /// The session of a request's token, and its rights if the server knows them.
     pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Result<(Arc<Session>, Option<Grant>), Problem> {
         let token =
             bearer(headers).ok_or_else(|| kinds::UNAUTHENTICATED.because("the request has no valid bearer token"))?;
@@ -102,13 +102,8 @@ impl Users {
                 })?;
                 let start = |token: &Token| {
                     tokio::spawn(expire(Arc::downgrade(sessions), token.clone(), Arc::clone(rights)));
-                    (
-                        hash,
-                        Session::new(
-                            Options { token: Some(token.clone()), ..options.clone() },
-                            budget.share_of(grant.user()),
-                        ),
-                    )
+                    let options = Options { token: Some(token.clone()), ..options.clone() };
+                    (hash, Session::new(options, budget.share_of(grant.user())))
                 };
                 let session =
                     session.unwrap_or_else(|| Arc::clone(&lock(sessions).entry(token).or_insert_with_key(start).1));
@@ -149,7 +144,9 @@ async fn expire(sessions: Weak<Sessions>, token: Token, rights: Tokens) {
         let Some(sessions) = sessions.upgrade() else { return };
         let is_valid = rights(token.digest()).is_ok();
         let mut known = lock(&sessions);
-        if !is_valid || known.get(&token).is_none_or(|(_, it)| it.idle_checks.fetch_add(1, Relaxed) >= IDLE_CHECKS) {
+        if !is_valid
+            || known.get(&token).is_none_or(|(_, session)| session.idle_checks.fetch_add(1, Relaxed) >= IDLE_CHECKS)
+        {
             known.remove(&token);
             return;
         }

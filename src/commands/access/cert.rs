@@ -76,7 +76,7 @@ struct UserArgs {
     days: u16,
 }
 
-/// Runs a `access cert` command.
+/// Runs an `access cert` command.
 ///
 /// # Errors
 /// Exit status 2 if a file is unusable, or the CA's key is not on this machine.
@@ -189,13 +189,14 @@ async fn renew(
 }
 
 fn all_in(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
-    let wrong =
-        |what: String| FileError::new(directory, format!("{what}; `drachma access cert create` creates certificates"));
-    let entries = std::fs::read_dir(directory).map_err(|error| wrong(error.to_string()))?;
+    let unusable = |reason: String| {
+        FileError::new(directory, format!("{reason}; `drachma access cert create` creates certificates"))
+    };
+    let entries = std::fs::read_dir(directory).map_err(|error| unusable(error.to_string()))?;
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "pem"));
     files.sort();
-    if files.is_empty() { Err(wrong("no .pem files".to_owned())) } else { Ok(files) }
+    if files.is_empty() { Err(unusable("no .pem files".to_owned())) } else { Ok(files) }
 }
 
 fn certificates(file: &Path) -> Result<Vec<Certificate>, FileError> {
@@ -211,7 +212,7 @@ fn show(files: &[PathBuf], format: Format) -> Outcome {
         // A file without an owner, such as ca.pem, uses all its certificates.
         let path = all.first().filter(|own| !own.is_authority).map(|own| own.path(all[1..].iter()));
         for certificate in &all {
-            let is_used = path.as_ref().is_none_or(|path| path.iter().any(|it| std::ptr::eq(*it, certificate)));
+            let is_used = path.as_ref().is_none_or(|path| path.iter().any(|link| std::ptr::eq(*link, certificate)));
             let Certificate { names, title, serial, begins, expires, is_authority, .. } = certificate.clone();
             // Every file contains the CA.
             if is_authority && !seen.insert((title.clone(), serial.clone(), is_used)) {

@@ -105,8 +105,8 @@ async fn with_ledger_numbers(context: &Context, path: &Path, present: &str) -> R
         if written.is_some() && known.get(&name) == Some(&written) {
             continue;
         }
-        let invalid = |why: &str| FileError::new(path, format!("the ledger {name}: {why}"));
-        let ledger = ledger_name(&name).map_err(|why| invalid(&why))?.into();
+        let invalid = |reason: &str| FileError::new(path, format!("the ledger {name}: {reason}"));
+        let ledger = ledger_name(&name).map_err(|reason| invalid(&reason))?.into();
         let number = context.books.ledger(&ledger, Some(context.timeout)).await?.number;
         match written {
             None => text += &ledger_entry(&name, number),
@@ -125,7 +125,7 @@ async fn apply(context: &Context, directory: &Directory, path: &Path, format: Fo
     let (exported, text) = split_header(file.text());
     let edited = AccessText::parse(text.to_owned(), Path::new(LIST), directory.domain())?;
     edited.check_as_list().map_err(Failure::failed)?;
-    // Any other file would undo the revocations since.
+    // Accept only an export of the current list. An older file would undo the revocations made since.
     let check_exported = |present: Option<AccessVersion>| match present {
         Some(version) if exported != Some(&version.to_string()) => Err(FileError::new(
             path,
@@ -142,7 +142,8 @@ async fn apply(context: &Context, directory: &Directory, path: &Path, format: Fo
     let users = Users::of(directory, admin, format);
     let changed = users.change(|present, version| {
         check_exported(version)?;
-        // Or a user who is added again would bring its stolen certificates back.
+        // Keep the revocations of removed users. Otherwise adding such a user again would revive its stolen
+        // certificates.
         let kept = present.access().revoked_of_removed(edited.access()).map(Denial::Certificate).collect();
         present.clone_from(&edited);
         present.revoke_denied(&kept)

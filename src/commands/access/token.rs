@@ -44,7 +44,7 @@ enum TokenCommand {
     },
 }
 
-/// Runs a `access token` command.
+/// Runs an `access token` command.
 ///
 /// # Errors
 /// Exit status 2 if `access.toml` is unusable, or there is no such user or token. 1 if the change is refused, and 3 if
@@ -89,7 +89,7 @@ async fn create(
     });
     let changed = changed.await?;
     match globals.output {
-        // Alone, for `TOKEN=$(drachma access token create shop)`.
+        // Print only the token, for `TOKEN=$(drachma access token create shop)`.
         Format::Table => output::line(token.as_str())?,
         Format::Json => {
             let row = [row((user.clone(), token.digest())), vec![Cell::text(token.as_str())]].concat();
@@ -106,7 +106,7 @@ async fn create(
 async fn revoke(directory: &Directory, id: &str, globals: &Globals) -> Outcome {
     let admin = users::connect_for_list(directory, globals).await?;
     let survey = users::survey(&admin).await?;
-    // The newest list may lack it already.
+    // Search every node's list, because the token may be gone from the newest one and still valid on a stale node.
     let (user, hash) = users::lists(&survey, directory).find_map(|list| list.find_token(id)).ok_or_else(|| {
         Failure::usage("no such token on any node that responds").hint("`drachma access token list` shows the ids")
     })?;

@@ -40,7 +40,8 @@ pub(crate) async fn whoami(context: &Context) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// The rights are also shown in an outage, so the ledgers keep their numbers from the first failed lookup on.
+/// Looks up the ledgers' names. After a failed lookup the rest keep their numbers, so that the command also works in an
+/// outage.
 async fn ledger_names(context: &Context, numbers: &[u32]) -> Vec<LedgerRef> {
     let mut ledgers: Vec<LedgerRef> = numbers.iter().copied().map(LedgerRef::Number).collect();
     for ledger in &mut ledgers {

@@ -21,7 +21,8 @@ pub(crate) struct MoveArgs {
     pub(crate) accounts: Vec<String>,
     /// The target group
     pub(crate) group: GroupId,
-    /// The shard of that group that takes them [default: their original shard if it is there, or the one with the fewest moved accounts]
+    /// The shard of that group that takes them [default: their original shard if it is there, or the one with the
+    /// fewest moved accounts]
     #[arg(long, value_name = "SHARD")]
     pub(crate) host: Option<ShardId>,
     /// Their ledger

@@ -100,10 +100,12 @@ pub(crate) fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
     }
 }
 
+/// Creates or extends a backup, together with the cluster's access list.
 async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
     let user_watch = UserWatch::new(context.client.clone());
     let mut was_confirmed = user_watch.begin(context.timeout).await?;
     let mut backup = Backup::create(&context.client, url, args.key.as_deref()).await?;
+    // If the backup has a newer list than the cluster, the first confirmation was of another list.
     if user_watch.resume(backup.users().await?) && was_confirmed {
         was_confirmed = user_watch.begin(context.timeout).await?;
     }
@@ -114,6 +116,7 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
         let is_confirmed = is_confirmed.subscribe();
         serve_metrics(address, move || metrics(&activity.borrow(), *is_confirmed.borrow(), began)).await?;
     }
+
     let activity = backup.activity();
     let mut stop = StopSignals::new()?;
     let known = user_watch.known.subscribe();
@@ -128,6 +131,7 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
         }
     };
     let is_done = progress(activity.clone(), "stored", work).await?;
+
     let Activity { changes, bytes, alarm, .. } = activity.borrow().clone();
     if !is_done && !args.follow {
         output::remark(format!(
@@ -157,8 +161,12 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
 /// The page for Prometheus. A backup without changes is as old as the command.
 fn metrics(activity: &Activity, has_users: bool, began: SystemTime) -> String {
     let current_at = activity.current_at.unwrap_or(began);
-    let age =
-        activity.intact_at.map_or(current_at, |it| it.min(current_at)).elapsed().unwrap_or_default().as_secs_f64();
+    let age = activity
+        .intact_at
+        .map_or(current_at, |intact_at| intact_at.min(current_at))
+        .elapsed()
+        .unwrap_or_default()
+        .as_secs_f64();
     let rows = [
         ("age_seconds", "gauge", "The backup has every change that was acknowledged this long ago", age),
         ("users_confirmed", "gauge", "Whether the nodes confirm the access list", f64::from(has_users)),
@@ -193,13 +201,21 @@ fn print(backup: &Backup, verified: &Verified, saved: &KnownUsers, format: Forma
     }
     if format == Format::Json {
         let ledgers: Vec<_> = rows.iter().map(|row| output::Object(headers.iter().zip(row).collect())).collect();
-        let periods: Vec<_> = periods.iter().map(|it| json!({ "from": cursor(it.0), "to": cursor(it.1) })).collect();
+        let periods: Vec<_> =
+            periods.iter().map(|(from, to)| json!({ "from": cursor(*from), "to": cursor(*to) })).collect();
         output::json_line(&json!({
-            "cluster": backup.cluster().to_string(), "objects": objects, "transactions": transactions, "checks": checks,
-            "checked": checked.map(cursor), "cursor": cursor(end), "hash": hash, "ledgers": ledgers, "periods": periods,
+            "cluster": backup.cluster().to_string(),
+            "objects": objects,
+            "transactions": transactions,
+            "checks": checks,
+            "checked": checked.map(cursor),
+            "cursor": cursor(end),
+            "hash": hash,
+            "ledgers": ledgers,
+            "periods": periods,
             "access_list": saved.list.as_ref().map(|list| list.version.to_string()),
             "access_list_confirmed": saved.confirmed.map(|date| drachma_formats::date::show(date.0)),
-            "late_transactions": late.map_or(0, |it| it.transactions),
+            "late_transactions": late.map_or(0, |late| late.transactions),
         }))?;
         return Ok(Exit::Done);
     }

@@ -31,11 +31,11 @@ use crate::cli::progress::Progress;
 use crate::cli::{Context, block_on, configured, data_dir, settings};
 use crate::local::tls;
 
-/// Messages that are sent at once. Two waves of pieces may be under way.
+/// The number of messages that are sent at once. Up to two batches are in flight.
 const WAVE: usize = 64;
-/// The least timeout of a message. A wave has 2 MiB, which every replica writes and applies.
+/// The minimum timeout of a message. A batch has 2 MiB, which every replica writes and applies.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the cluster may take nothing before the command gives up.
+/// How long the restore may make no progress before the command gives up.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// A replay that is shorter than this shows no progress.
 const QUIET: Duration = Duration::from_secs(1);
@@ -86,8 +86,8 @@ impl From<drachma_backup::Error> for Stopped {
 /// Restores a backup into the configured cluster, or writes the configuration for that.
 ///
 /// # Errors
-/// Exit status 1 if the backup is damaged or the cluster cannot take it, 2 if the cluster or the cut does not fit the backup, 3 if
-/// the cluster does not respond.
+/// Exit status 1 if the backup is damaged or the cluster cannot take it, 2 if the cluster or the cut does not fit the
+/// backup, 3 if the cluster does not respond.
 pub(crate) fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
     block_on(async {
         let (backup, is_whole) = open(args).await?;
@@ -99,7 +99,7 @@ pub(crate) fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
                 prepare(args, &backup, &saved, chosen.unwrap_or(backup.end()), file, globals).await
             }
             None => {
-                let context = Context::connect(globals).await.map_err(|it| hinted(it, &args.url, globals))?;
+                let context = Context::connect(globals).await.map_err(|failure| hinted(failure, &args.url, globals))?;
                 let cut = founded_cut(&args.url, &backup, chosen, &context).await?;
                 load(args, &backup, cut, &configured(globals)?, &context).await
             }
@@ -107,8 +107,8 @@ pub(crate) fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
     })
 }
 
-/// The backup, and whether that is all of it. The part that a newer version has added is left out: this is the way back
-/// after an upgrade.
+/// Opens the backup, and returns whether all of it is readable. Any part in a newer format is left out, which allows a
+/// downgrade by restoring.
 async fn open(args: &RestoreArgs) -> Result<(Backup, bool), Failure> {
     let (backup, newer) = Backup::open_readable(&args.url, args.key.as_deref()).await?;
     let Some(newer) = newer else { return Ok((backup, true)) };
@@ -133,15 +133,15 @@ fn how_to_prepare(url: &str) -> String {
 
 /// A cluster that does not respond has probably not been prepared, if its configuration lacks `[restore]`.
 fn hinted(failure: Failure, url: &str, globals: &Globals) -> Failure {
-    let is_plain = globals.endpoints.is_empty() && settings(globals).is_ok_and(|it| !it.is_restored());
+    let is_plain = globals.endpoints.is_empty() && settings(globals).is_ok_and(|loaded| !loaded.is_restored());
     if is_plain { failure.hint(how_to_prepare(url)) } else { failure }
 }
 
 /// The cut that the options name, if they name one.
 async fn chosen_cut(args: &RestoreArgs, backup: &Backup) -> Result<Option<Timestamp>, Failure> {
-    let beyond = |what: &str| {
+    let beyond = |noun: &str| {
         let complete = date::show(backup.complete().0);
-        Failure::usage(format!("the backup ends before this {what}; it is complete up to {complete}"))
+        Failure::usage(format!("the backup ends before this {noun}; it is complete up to {complete}"))
             .hint(format!("`drachma backup verify {}` shows what it has", args.url))
     };
     if let Some(cursor) = args.cursor {
@@ -162,26 +162,28 @@ async fn chosen_cut(args: &RestoreArgs, backup: &Backup) -> Result<Option<Timest
     }
     let Some(text) = &args.before else { return Ok(None) };
     let (id, account) = match text.split_once('@') {
-        Some((id, account)) => account.parse::<AccountId>().map_or((None, None), |it| (id.parse().ok(), Some(it))),
+        Some((id, account)) => {
+            account.parse::<AccountId>().map_or((None, None), |account| (id.parse().ok(), Some(account)))
+        }
         None => (text.parse::<TransferId>().ok(), None),
     };
     let name = text.parse::<TxnName>().ok().map(|name| name.id());
-    let is_it = |row: &Change| {
-        (Some(row.txn.id) == id && account.is_none_or(|it| it == row.txn.first)) || Some(row.txn.id) == name
+    let is_wanted = |row: &Change| {
+        (Some(row.txn.id) == id && account.is_none_or(|account| account == row.txn.first)) || Some(row.txn.id) == name
     };
     let missing = || {
         Failure::usage(format!("the backup has no transaction `{}`", output::visible(text)))
             .hint(format!("`drachma changes --backup {}` lists its transactions", args.url))
     };
-    Ok(Some(first(backup, is_it).await?.ok_or_else(missing)?.0))
+    Ok(Some(first(backup, is_wanted).await?.ok_or_else(missing)?.0))
 }
 
-/// The timestamp of the first row that satisfies `is`, and whether it is the very first of the backup.
-async fn first(backup: &Backup, is: impl Fn(&Change) -> bool) -> Result<Option<(Timestamp, bool)>, Failure> {
+/// The timestamp of the first row that satisfies `predicate`, and whether it is the very first of the backup.
+async fn first(backup: &Backup, predicate: impl Fn(&Change) -> bool) -> Result<Option<(Timestamp, bool)>, Failure> {
     let mut windows = backup.windows(Timestamp(1));
     let mut is_first = true;
     while let Some(window) = windows.next().await? {
-        if let Some(index) = window.rows.iter().position(&is) {
+        if let Some(index) = window.rows.iter().position(&predicate) {
             return Ok(Some((window.rows[index].at.timestamp, is_first && index == 0)));
         }
         is_first &= window.rows.is_empty();
@@ -196,7 +198,8 @@ async fn replay(
     cut: Timestamp,
     mut each: impl AsyncFnMut(&[Change], &Replay) -> Result<(), Failure>,
 ) -> Result<(Replay, u64), Failure> {
-    // The number of transactions is not known beforehand, so the bar shows the share of the time that the backup covers.
+    // The number of transactions is not known beforehand, so the bar shows the share of the time that the backup
+    // covers.
     let mut progress = None;
     let began = Instant::now();
     let mut count = 0_u64;
@@ -210,7 +213,7 @@ async fn replay(
             if began.elapsed() >= QUIET {
                 bar.draw_share(began.elapsed(), share, || format!("{verb} {count} transactions"));
             }
-            // Replaying never waits, and a wave that is under way needs this thread to be sent.
+            // Replaying never waits, and the batch in flight needs this thread in order to be sent.
             tokio::task::yield_now().await;
         }
         each(transaction, books).await.map_err(Stopped)
@@ -220,7 +223,7 @@ async fn replay(
     } else {
         backup.replay(cut, args.without_keys, each).await.map(|books| (books, None))
     };
-    for (bar, _) in progress.iter() {
+    if let Some((bar, _)) = &progress {
         bar.end();
     }
     let (mut books, lost) = replayed.map_err(|Stopped(failure)| failure)?;
@@ -264,8 +267,8 @@ async fn prepare(
         }
         text = users.add_to(&text);
     }
-    // The cut cannot be changed after the founding, so it must be known to be restorable now.
-    // A replay only meets the checks up to the cut. The later ones prove that nothing before it is missing.
+    // The cut cannot be changed once the cluster is bootstrapped, so check now that it is restorable. Verify the whole
+    // backup: a replay only meets the checks up to the cut, and the later ones prove that nothing before it is missing.
     backup.verify().await?;
     let replayed = replay(args, backup, cut, async |_, _| Ok(())).await?;
     // It may contain the access list, which only some users may read.
@@ -285,13 +288,13 @@ async fn prepare(
     if shape.tls_mode() != TlsMode::Off {
         output::remark(
             "That needs a user with the roles admin, operator and manager, such as owner. If the list has none, first add a \
-             rescue user to the nodes' access.toml; see docs/guides/restore.md",
+             rescue user to the nodes' access.toml; see docs/operations/backup.md#restore-a-backup",
         );
     }
     report(globals.output, ChangeCursor::before(backup.cluster(), cut), &replayed)
 }
 
-/// The cut for which the cluster was founded.
+/// The cut for which the cluster was bootstrapped. Fails unless the cluster fits the backup and the options.
 async fn founded_cut(
     url: &str,
     backup: &Backup,
@@ -300,20 +303,20 @@ async fn founded_cut(
 ) -> Result<Timestamp, Failure> {
     let origin = context.client.origin(Some(context.timeout.max(TIMEOUT))).await.map_err(Failure::unavailable)?;
     let own = backup.origin();
-    let wrong = |why: String| Err(Failure::usage(why).hint(how_to_prepare(url)));
+    let mismatch = |reason: String| Err(Failure::usage(reason).hint(how_to_prepare(url)));
     let Some(&(cluster, cut)) = origin.ancestors.last() else {
-        return wrong("this cluster was not created for a restore, and a restore never replaces data".to_owned());
+        return mismatch("this cluster was not created for a restore, and a restore never replaces data".to_owned());
     };
     if cluster != backup.cluster() {
-        return wrong(format!("this cluster restores cluster {cluster}, but the backup is of {}", backup.cluster()));
+        return mismatch(format!("this cluster restores cluster {cluster}, but the backup is of {}", backup.cluster()));
     }
     if (&origin.layout, origin.accounts, origin.initial_balance) != (&own.layout, own.accounts, own.initial_balance) {
-        return wrong("this cluster has another [placement] or [data_set] than the backup".to_owned());
+        return mismatch("this cluster has another [placement] or [data_set] than the backup".to_owned());
     }
     let cursor = ChangeCursor::before(cluster, cut);
     match chosen {
-        Some(chosen) if chosen != cut => wrong(format!("this cluster was created for another cut, {cursor}")),
-        _ if cut > backup.end() => wrong(format!("the backup ends before this cluster's cut, {cursor}")),
+        Some(chosen) if chosen != cut => mismatch(format!("this cluster was created for another cut, {cursor}")),
+        _ if cut > backup.end() => mismatch(format!("the backup ends before this cluster's cut, {cursor}")),
         _ => Ok(cut),
     }
 }
@@ -331,7 +334,7 @@ async fn load(args: &RestoreArgs, backup: &Backup, cut: Timestamp, prepared: &Se
     report(context.format, ChangeCursor::before(backup.cluster(), cut), &replayed)
 }
 
-/// Restores a whole backup into a cluster that was founded for that.
+/// Restores a whole backup into a cluster that was bootstrapped for it.
 pub(super) async fn fill(url: &str, backup: &Backup, context: &Context) -> Result<(), Failure> {
     let args = RestoreArgs { url: url.to_owned(), ..RestoreArgs::default() };
     copy(&args, backup, backup.end(), Sender::open(url, context).await?).await.map(drop)
@@ -366,11 +369,11 @@ struct Sender {
     leaders: BTreeMap<GroupId, NodeId>,
     copies: Copies,
     queue: Vec<ShardMessage>,
-    /// The last wave of pieces, whose responses are not awaited yet.
+    /// The last batch that was sent, whose responses have not been awaited yet.
     under_way: Option<Attempt>,
 }
 
-/// Messages that were sent once. Calls and failures have the positions of their messages.
+/// Messages that were sent once. Calls and failures are identified by their index in `messages`.
 struct Attempt {
     messages: Vec<ShardMessage>,
     calls: JoinSet<(usize, NodeId, Result<Response, ClientError>)>,
@@ -383,8 +386,15 @@ impl Sender {
         let timeout = context.timeout.max(TIMEOUT);
         let owners = context.client.map().map.owners;
         let offers = Copies::offers(owners.len());
-        let (leaders, copies, queue, under_way) = Default::default();
-        let mut sender = Sender { admin: context.admin(), timeout, owners, leaders, copies, queue, under_way };
+        let mut sender = Sender {
+            admin: context.admin(),
+            timeout,
+            owners,
+            leaders: BTreeMap::new(),
+            copies: Copies::default(),
+            queue: Vec::new(),
+            under_way: None,
+        };
         sender.send(offers).await?;
         if sender.copies.is_empty() {
             return Err(Failure::usage("this cluster is already restored, and a restore never replaces data")
@@ -393,18 +403,19 @@ impl Sender {
         Ok(sender)
     }
 
-    /// Queues the pieces that the cluster lacks, and sends them once they fill a wave.
+    /// Queues the pieces that the cluster lacks, and sends them once they fill a batch.
     async fn push(&mut self, restore: &mut Restore) -> Result<(), Failure> {
         self.queue.extend(self.copies.lacking(restore).map_err(hindered)?);
         while self.queue.len() >= WAVE {
-            let wave: Vec<_> = self.queue.drain(..WAVE).collect();
-            let next = self.attempt(wave).await;
+            let batch: Vec<_> = self.queue.drain(..WAVE).collect();
+            let next = self.attempt(batch).await;
             self.complete_before(Some(next)).await?;
         }
         Ok(())
     }
 
-    /// Waits until the wave before `next` has taken effect. The cluster then works on `next` while the command makes another.
+    /// Waits until the batch before `next` has taken effect. The cluster then works on `next` while the command
+    /// prepares another.
     async fn complete_before(&mut self, next: Option<Attempt>) -> Result<(), Failure> {
         let Some(earlier) = std::mem::replace(&mut self.under_way, next) else { return Ok(()) };
         let mut again: Vec<_> = self.failures(earlier).await?.into_iter().map(|(message, _)| message).collect();
@@ -429,25 +440,25 @@ impl Sender {
 
     /// Repeats the messages until each has taken effect. Those of a shard are in order.
     async fn send(&mut self, messages: Vec<ShardMessage>) -> Result<(), Failure> {
-        for wave in messages.chunks(WAVE) {
-            let mut left = wave.to_vec();
-            let mut since = Instant::now();
-            while !left.is_empty() {
-                let count = left.len();
-                let attempt = self.attempt(left).await;
+        for batch in messages.chunks(WAVE) {
+            let mut pending = batch.to_vec();
+            let mut last_progress = Instant::now();
+            while !pending.is_empty() {
+                let count = pending.len();
+                let attempt = self.attempt(pending).await;
                 let failed = self.failures(attempt).await?;
                 if failed.len() < count {
-                    since = Instant::now();
+                    last_progress = Instant::now();
                 }
-                if let Some((_, why)) = failed.first() {
-                    if since.elapsed() > PATIENCE {
+                if let Some((_, reason)) = failed.first() {
+                    if last_progress.elapsed() > PATIENCE {
                         let hint = "`drachma status` shows why. Run the command again to continue the restore";
-                        return Err(Failure::unavailable(why).hint(hint));
+                        return Err(Failure::unavailable(reason).hint(hint));
                     }
                     self.leaders.clear();
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
-                left = failed.into_iter().map(|(message, _)| message).collect();
+                pending = failed.into_iter().map(|(message, _)| message).collect();
             }
         }
         Ok(())
@@ -457,11 +468,11 @@ impl Sender {
     async fn attempt(&mut self, messages: Vec<ShardMessage>) -> Attempt {
         let mut calls = JoinSet::new();
         let mut failed = BTreeMap::new();
-        let mut asked = Vec::new();
+        let mut looked_up = Vec::new();
         for (index, (shard, message)) in messages.iter().enumerate() {
             let group = self.owners[usize::from(shard.0)];
-            if !self.leaders.contains_key(&group) && !asked.contains(&group) {
-                asked.push(group);
+            if !self.leaders.contains_key(&group) && !looked_up.contains(&group) {
+                looked_up.push(group);
                 self.leaders.extend(self.admin.elected(group).await.map(|(node, _)| (group, node)));
             }
             let Some(&node) = self.leaders.get(&group) else {
@@ -498,7 +509,7 @@ impl Sender {
                 Err(error) => drop(failed.insert(index, error.to_string())),
             }
         }
-        Ok(failed.into_iter().map(|(index, why)| (messages[index].clone(), why)).collect())
+        Ok(failed.into_iter().map(|(index, reason)| (messages[index].clone(), reason)).collect())
     }
 }
 
@@ -512,7 +523,7 @@ fn hindered(obstacle: Obstacle) -> Failure {
     };
     let shard = copy.stream.id.shard;
     let group = copy.target;
-    let (why, hint) = match copy.state {
+    let (reason, hint) = match copy.state {
         CopyState::DiskFull => ("one of its disks is too full", "free some space, and run the command again"),
         CopyState::NoRoom => (
             "it would have too many accounts, keys or ledgers",
@@ -527,5 +538,5 @@ fn hindered(obstacle: Obstacle) -> Failure {
         ),
         _ => ("its copy differs from the backup", ANEW),
     };
-    Failure::failed(format!("{group} cannot take shard {shard}: {why}")).hint(hint)
+    Failure::failed(format!("{group} cannot take shard {shard}: {reason}")).hint(hint)
 }

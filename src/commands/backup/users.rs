@@ -36,7 +36,8 @@ fn now() -> Date {
     Date(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64)
 }
 
-/// Follows the users of a running cluster. It runs beside the backup, so that a silent node delays no payment's copy.
+/// Tracks the access list of a running cluster. It runs concurrently with the backup, so that an unresponsive node does
+/// not delay the copying of payments.
 pub(super) struct UserWatch {
     admin: Admin,
     pub(super) known: watch::Sender<KnownUsers>,
@@ -74,7 +75,7 @@ impl UserWatch {
     /// If the user may not read the list.
     async fn survey(&self) -> Result<bool, Failure> {
         let Ok(grant) = self.admin.client().grant(self.admin.timeout()).await else {
-            return self.admin.client().refusal().map_or(Ok(false), |why| Err(refused_identity(&why)));
+            return self.admin.client().refusal().map_or(Ok(false), |reason| Err(refused_identity(&reason)));
         };
         if !grant.reads_access_list() {
             return Err(Failure::failed("denied: a backup contains the access list, so it needs the role backup")
@@ -146,7 +147,8 @@ pub(super) fn from_file(file: &Path, settings: &Settings) -> Result<RestoredUser
     Ok(RestoredUsers { text: without_header(&text), is_override: true })
 }
 
-/// Chooses the users of a new cluster, and says which they are. A cluster without TLS needs none, but keeps the backup's.
+/// Chooses the users of a new cluster, and says which they are. A cluster without TLS needs none, but keeps the
+/// backup's.
 ///
 /// # Errors
 /// Exit status 2 if the file is unusable, or one is needed.
@@ -214,8 +216,8 @@ pub(super) async fn check_unchanged(backup: &Backup, settings: &Settings) -> Res
         return Ok(());
     };
     if effective(&saved, settings)?.is_some_and(|(text, _)| text.lines().ne(prepared.text.lines())) {
-        let why = format!("the backup's users have changed since --prepare: it now has {}", describe(&saved));
-        return Err(Failure::usage(why).hint(
+        let reason = format!("the backup's users have changed since --prepare: it now has {}", describe(&saved));
+        return Err(Failure::usage(reason).hint(
             "this cluster may admit revoked users. Delete its data directories, and begin again with --prepare",
         ));
     }

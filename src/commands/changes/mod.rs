@@ -141,11 +141,12 @@ impl Selection {
     }
 }
 
-/// Prints one line of JSON for each transaction, or each event. Without `--follow`, it ends after all that was acknowledged before it began.
-/// While a group is down it waits.
+/// Prints one line of JSON for each transaction, or each event. Without `--follow`, it ends after all that was
+/// acknowledged before it began. While a group is down it waits.
 ///
 /// # Errors
-/// Exit status 2 for a cursor of another cluster or of lost changes; 1 if changes of keys are missing, a row is unreadable, or the user may not read.
+/// Exit status 2 for a cursor of another cluster or of lost changes; 1 if changes of keys are missing, a row is
+/// unreadable, or the user may not read.
 pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
     if let Some(url) = &args.backup {
         return of_backup(url, args, context.format).await;
@@ -156,28 +157,29 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
     let from = waits.cursor(context, args.from).await?;
     let mut stream = loop {
         let opened = if args.named {
-            context.books.events(from, filter.clone(), deadline).await.map(|it| Stream::Events(Box::new(it)))
+            context.books.events(from, filter.clone(), deadline).await.map(|events| Stream::Events(Box::new(events)))
         } else {
             let changes = context.client.changes(from, filter.clone(), deadline).await;
-            changes.map(|it| Stream::Rows(Box::new(it.read_ahead())))
+            changes.map(|changes| Stream::Rows(Box::new(changes.read_ahead())))
         };
         match opened {
             Ok(stream) => break stream,
             Err(error) => waits.bear(context, error)?,
         }
     };
-    let mut lacks_end = !args.follow;
-    let mut is_time = true;
+    let mut needs_end = !args.follow;
+    let mut should_find_end = true;
     while !output::is_closed() {
-        // Without a leader there is no cut. Reading on prints what the followers have, and finds out which group is down.
-        if lacks_end && is_time {
+        // The end is a cut, which needs a leader in every group. Until there is one, keep reading: that prints what the
+        // followers have, and shows which group is down. Try again whenever the stream has caught up.
+        if needs_end && should_find_end {
             let end = waits.cut(context).await?;
             stream.stop_at(end);
-            lacks_end = end.is_none();
+            needs_end = end.is_none();
         }
-        is_time = match stream.print_next(deadline).await {
+        should_find_end = match stream.print_next(deadline).await {
             Ok(Some(printed)) => {
-                if !lacks_end {
+                if !needs_end {
                     waits.0 = None;
                 }
                 printed?
@@ -220,24 +222,24 @@ impl Stream {
         let cluster = self.cursor().cluster;
         Ok(match self {
             Stream::Rows(changes) => {
-                changes.next(deadline).await?.map(|it| print(cluster, &it).map(|()| it.is_current))
+                changes.next(deadline).await?.map(|window| print(cluster, &window).map(|()| window.is_current))
             }
             Stream::Events(events) => {
                 let page = events.next(deadline).await?;
-                page.map(|it| print_lines(it.events.into_iter().map(Event::from)).map(|()| it.is_current))
+                page.map(|page| print_lines(page.events.into_iter().map(Event::from)).map(|()| page.is_current))
             }
         })
     }
 }
 
-/// What the command last said that it waits for, so that it says each thing once.
+/// Reports what the command is waiting for. It remembers the last message, to avoid repeating it.
 #[derive(Default)]
 pub(super) struct Waits(Option<String>);
 
 impl Waits {
-    /// The cursor at a place. For `now`, it waits for all groups.
-    pub(super) async fn cursor(&mut self, context: &Context, place: Place) -> Result<ChangeCursor, Failure> {
-        match place {
+    /// The cursor of a start position. For `now`, it waits for all groups.
+    pub(super) async fn cursor(&mut self, context: &Context, start: Place) -> Result<ChangeCursor, Failure> {
+        match start {
             Place::Cursor(cursor) => loop {
                 match context.client.require_past(cursor, Some(context.timeout)).await {
                     Ok(()) => break Ok(cursor),
@@ -256,10 +258,10 @@ impl Waits {
         }
     }
 
-    fn say(&mut self, what: String) {
-        if self.0.as_ref() != Some(&what) {
-            output::remark(format!("Waiting for {what}; `drachma status` shows why"));
-            self.0 = Some(what);
+    fn say(&mut self, awaited: String) {
+        if self.0.as_ref() != Some(&awaited) {
+            output::remark(format!("Waiting for {awaited}; `drachma status` shows why"));
+            self.0 = Some(awaited);
         }
     }
 
@@ -275,7 +277,7 @@ impl Waits {
         }
     }
 
-    /// Returns the errors that waiting does not end.
+    /// Reports a transient error and returns `Ok`, so that the caller retries. Any other error becomes a failure.
     pub(super) fn bear(&mut self, context: &Context, error: ChangesError) -> Result<(), Failure> {
         match error {
             ChangesError::Waiting(groups) => {
@@ -298,7 +300,7 @@ impl Waits {
 }
 
 fn refused(error: CursorError) -> Failure {
-    // A reader that is running can lose its place, too.
+    // A cursor can also diverge while the command runs, so that message does not blame `--from`.
     Failure::usage(if error == CursorError::Lost {
         format!("cursor_diverged: {error}")
     } else {
@@ -306,11 +308,11 @@ fn refused(error: CursorError) -> Failure {
     })
 }
 
-/// The same from a backup, up to its end. It needs no cluster.
+/// Prints the changes of a backup, up to its end. It needs no cluster.
 ///
 /// # Errors
-/// Exit status 2 for a wrong location or key, or a cursor of another cluster; 1 if the backup is damaged, or lacks changes of keys
-/// that are asked for; 3 if its store does not respond.
+/// Exit status 2 for a wrong location or key, or a cursor of another cluster; 1 if the backup is damaged, or lacks
+/// changes of keys that are asked for; 3 if its store does not respond.
 pub(crate) async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome {
     let backup = Backup::open(url, args.key.as_deref()).await?;
     let cluster = backup.cluster();
@@ -378,15 +380,15 @@ fn print(cluster: ClusterId, window: &Window) -> std::io::Result<()> {
 
 fn print_lines(lines: impl Iterator<Item = impl Serialize>) -> std::io::Result<()> {
     let mut lines = lines.peekable();
-    // Standard output is flushed at each line otherwise.
+    // Print many lines at once, because standard output would be flushed after each.
     while lines.peek().is_some() && !output::is_closed() {
-        let some: Result<Vec<String>, _> = lines.by_ref().take(256).map(|line| output::json(&line)).collect();
-        output::line(some?.join("\n"))?;
+        let batch: Result<Vec<String>, _> = lines.by_ref().take(256).map(|line| output::json(&line)).collect();
+        output::line(batch?.join("\n"))?;
     }
     Ok(())
 }
 
-/// The last line's cursor would also do, but a filter may have selected nothing.
+/// Prints the cursor from which to continue. Each line has one, too, but a filter may have selected no line.
 fn ended(cursor: ChangeCursor, format: Format) -> Exit {
     if format == Format::Table {
         output::remark(format!("Continue with --from {cursor}"));

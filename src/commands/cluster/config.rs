@@ -43,26 +43,27 @@ pub(crate) fn check(globals: &Globals) -> Outcome {
     let settings = data::joined_by_all(&written, &data_dir(globals, &written))?;
     let directory = tls::directory(&settings, &data_dir(globals, &settings));
     let users = crate::cli::users::last_seen(&directory);
-    let users = users
+    let access_warnings = users
         .iter()
         .flat_map(|list| [crate::cli::grants::shared_names(list), crate::cli::grants::unbounded_posters(list)])
         .flatten();
     let memory = settings.memory();
-    let small = memory.budget.filter(|budget| *budget < MemorySettings::RECOMMENDED).map(|budget| {
+    let low_memory = memory.budget.filter(|budget| *budget < MemorySettings::RECOMMENDED).map(|budget| {
         let budget = budget >> 20;
         let least = MemorySettings::RECOMMENDED >> 20;
         format!("`memory` is {budget} MiB; below {least} MiB, `drachma cluster health` reports memory_low")
     });
-    let users = users.chain(small).chain(settings.unused_http(true));
+    let warnings = access_warnings.chain(low_memory).chain(settings.unused_http(true));
     // A budget that is set holds for the nodes' machines, whatever this one has.
     let memory = if memory.budget.is_some() { memory } else { memory.on_this_machine(1) };
-    let users = users.chain(memory.warning(drachma_config::sharing_groups(settings.cluster_map(), None)));
-    let warnings = written.warnings().iter().chain(settings.warnings()).cloned().chain(users);
+    let warnings = warnings.chain(memory.warning(drachma_config::sharing_groups(settings.cluster_map(), None)));
+    let warnings = written.warnings().iter().chain(settings.warnings()).cloned().chain(warnings);
     let warnings: BTreeSet<String> =
         warnings.chain(settings.missing_read_only()).chain(settings.layout_warnings()).collect();
     for warning in &warnings {
         output::remark(format!("warning: {}: {warning}", settings.origin()));
     }
+
     let map = settings.shard_map();
     let mode = if matches!(map.layout, Layout::Range(_)) { "range" } else { "hash" };
     let http = settings.nodes().iter().filter_map(|node| settings.http_address(node.id));

@@ -55,7 +55,8 @@ pub(crate) enum EventsCommand {
 /// Runs the command.
 ///
 /// # Errors
-/// Exit status 2 if the event does not exist, 1 if it has ended and cannot be changed, 3 if the placement group is down.
+/// Exit status 2 if the event does not exist, 1 if it has ended and cannot be changed, 3 if the placement group is
+/// down.
 pub(crate) async fn events(context: &Context, args: &EventsArgs) -> Outcome {
     let admin = &context.admin();
     let (id, control) = match args.command {

@@ -25,7 +25,8 @@ const HEADERS: [&str; 5] = ["problem", "node", "group", "detail", "advice"];
 /// Lists everything that needs an operator, or that forbids stopping the given nodes.
 ///
 /// # Errors
-/// Exit status 2 for an unknown node. The exit status is 1 if something was found that is not over, and 3 if a group does not serve.
+/// Exit status 2 for an unknown node. The exit status is 1 if something was found that is not over, and 3 if a group
+/// does not serve.
 pub(crate) async fn health(context: &Context, args: &HealthArgs) -> Outcome {
     let health = Health::take(&context.admin()).await;
     let (mut findings, verdict) = if args.may_stop.is_empty() {

@@ -43,13 +43,16 @@ pub(crate) struct InitArgs {
 /// Creates the cluster unless it exists, and waits until its groups have begun.
 ///
 /// # Errors
-/// Exit status 1 if that would be a second cluster, 2 for a wrong configuration or identity, 3 if a node does not respond.
+/// Exit status 1 if that would be a second cluster, 2 for a wrong configuration or identity, 3 if a node does not
+/// respond.
 pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
     let settings = settings(globals)?;
     if settings.is_sample() {
         return Err(Failure::usage("there is no configuration to create a cluster from")
             .hint("name the nodes' configuration with --config or DRACHMA_CONFIG; `drachma up` starts the sample"));
     }
+
+    // A recorded id prevents a second, empty cluster. An id in the configuration counts as a record.
     let record = match settings.known_id() {
         Some(id) if args.replace.is_some() => {
             return Err(Failure::usage(format!("{} has the id {id}, so --replace cannot apply", settings.origin()))
@@ -68,11 +71,13 @@ pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
     let copy = Record(tls.path().join(format!("{}.id", settings.name())));
     let mut recorded = if settings.known_id().is_some() { settings.known_id() } else { record.read(&settings)? };
     let mut source = record.0.clone();
-    // A restore creates no empty ledger, and may be tried several times with the same certificates.
+    // Fall back to the copy, except for a restore: that creates no empty ledger, and may be tried several times with
+    // the same certificates.
     if recorded.is_none() && !settings.is_restored() && copy.0.exists() {
         recorded = copy.read(&settings)?;
         source.clone_from(&copy.0);
     }
+
     let mut run = Run {
         addresses: if globals.endpoints.is_empty() { settings.endpoints() } else { globals.endpoints.clone() },
         credentials: identity.file().map(|file| Credentials::load(&file)).transpose()?,
@@ -98,6 +103,7 @@ pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
     Ok(Exit::Done)
 }
 
+/// Drives the `Init` state machine: calls the founders, and writes the files with the cluster's id.
 struct Run {
     settings: Settings,
     addresses: Vec<String>,
@@ -143,6 +149,7 @@ impl Run {
                 }
                 Step::Send(orders) => orders,
                 Step::Create(charter, orders) => {
+                    // Record the id before any node is formatted, so that no cluster exists without its record.
                     self.write_record(charter.cluster)?;
                     if let Some(users) = &charter.users {
                         self.tls.remember_first(users);
@@ -152,6 +159,7 @@ impl Run {
                     orders
                 }
             };
+            // A new cluster does need its users, so fail before any node is bound to a charter without them.
             if orders.iter().any(|order| order.bind.is_some()) {
                 users.clone()?;
             }
@@ -176,8 +184,8 @@ impl Run {
                         )));
                     }
                 }
-                Err(CallError::Unreachable(why)) => errors += &format!("\n  {address}: {why}"),
-                Err(CallError::Refused(why)) => refusal = Some(Failure::usage(format!("{address}: {why}"))),
+                Err(CallError::Unreachable(reason)) => errors += &format!("\n  {address}: {reason}"),
+                Err(CallError::Refused(reason)) => refusal = Some(Failure::usage(format!("{address}: {reason}"))),
             }
         }
         let is_member = |node: &NodeId| matches!(answers.get(node), Some(Answer::Member(_)));
@@ -213,7 +221,8 @@ impl Run {
         }
     }
 
-    /// Also records the cluster, once it has turned out to be that of the configuration.
+    /// The initial groups that have not had their first election. Also records the cluster's id, once the cluster has
+    /// turned out to be that of the configuration.
     async fn unstarted_groups(&mut self, id: ClusterId) -> Result<Vec<GroupId>, Failure> {
         let settings = self.settings.clone().with_id(id);
         let connected = connect(&settings, self.addresses.clone(), self.identity.clone(), Some(RESPONSE)).await;
@@ -256,13 +265,13 @@ impl Run {
             (Refusal::OtherShape(node, shape), None) => match shape.split_once(CONFIGURED_ID) {
                 Some((_, id)) => {
                     return Failure::failed(format!("{node} is configured for cluster {}, but has no data", id.trim()))
-                        .hint("mount the nodes' volumes. If the data is lost, see docs/guides/restore.md");
+                        .hint("mount the nodes' volumes. If the data is lost, see docs/operations/backup.md#restore-a-backup");
                 }
                 None => Refusal::OtherShape(node, shape),
             },
             (refusal, _) => refusal,
         };
-        let why = explain(&refusal, &self.settings, &self.source);
+        let reason = explain(&refusal, &self.settings, &self.source);
         match refusal {
             Refusal::Recorded(id) => {
                 let how = if self.record.0 == Path::new(self.settings.origin()) {
@@ -270,14 +279,14 @@ impl Run {
                 } else {
                     format!("add --replace {id}")
                 };
-                Failure::failed(why).hint(format!(
-                    "mount the nodes' volumes. If the data is lost, see docs/guides/restore.md. Only for a new, empty \
+                Failure::failed(reason).hint(format!(
+                    "mount the nodes' volumes. If the data is lost, see docs/operations/backup.md#restore-a-backup. Only for a new, empty \
                      ledger, {how}"
                 ))
             }
-            Refusal::OtherShape(..) => Failure::usage(why).hint("restart all nodes with the same configuration"),
+            Refusal::OtherShape(..) => Failure::usage(reason).hint("restart all nodes with the same configuration"),
             Refusal::NotEmpty(..) | Refusal::OtherCluster { .. } => {
-                Failure::failed(why).hint("check the addresses in the configuration, and which volumes are mounted")
+                Failure::failed(reason).hint("check the addresses in the configuration, and which volumes are mounted")
             }
         }
     }

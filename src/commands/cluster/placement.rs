@@ -53,7 +53,8 @@ pub(crate) enum PlacementCommand {
         /// Confirm that its events, settings, marks and configurations are lost
         #[arg(long)]
         yes: bool,
-        /// The new group's access list; needs the role admin [default: the list that the nodes agree on, if they have one]
+        /// The new group's access list; needs the role admin [default: the list that the nodes agree on, if they have
+        /// one]
         #[arg(long, value_name = "FILE", value_parser = crate::cli::files::local())]
         access: Option<PathBuf>,
     },
@@ -62,7 +63,8 @@ pub(crate) enum PlacementCommand {
 /// Runs the command.
 ///
 /// # Errors
-/// Exit status 2 if the configuration is not kept, 1 if a group that works shall be reset, 3 if the placement group is down.
+/// Exit status 2 if that configuration is no longer kept, 1 for a reset of a working group, 3 if the placement group is
+/// down.
 pub(crate) async fn placement(context: &Context, args: &PlacementArgs, globals: &Globals) -> Outcome {
     match &args.command {
         None => show(context, &placement::show(&context.admin(), args.version).await?),
@@ -76,7 +78,7 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
     let open = configuration.groups.iter().filter(|fact| fact.stage == GroupStage::Open);
     let mut columns = GROUPS.to_vec();
     let mut rows: Vec<_> = open.clone().map(|fact| group_row(fact, &configuration)).into_iter().collect();
-    // The load belongs to the present.
+    // The load is only known for the current configuration.
     let is_newest = configuration.number == page.newest;
     if is_newest {
         columns.extend(outlook::COLUMNS);
@@ -89,6 +91,7 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
     };
     let spares = marked(Mark::Spare);
     let maintenance = marked(Mark::Maintenance);
+
     if context.format == Format::Json {
         let object = |headers: &[&str], row: &[Cell]| serde_json::from_str(&output::object(headers, row)).ok();
         let groups: Vec<Option<serde_json::Value>> = rows.iter().map(|row| object(&columns, row)).collect();
@@ -96,13 +99,19 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
         let settings: BTreeMap<_, _> =
             settings().map(|name| (name.name(), value(name, &page.policy))).into_iter().collect();
         output::json_line(&json!({
-            "configuration": configuration.number, "date": date.map(|object| object["date"].clone()),
-            "oldest": page.oldest.max(1), "newest": page.newest, "groups": groups,
-            "settings": settings, "spares": spares, "maintenance": maintenance,
+            "configuration": configuration.number,
+            "date": date.map(|object| object["date"].clone()),
+            "oldest": page.oldest.max(1),
+            "newest": page.newest,
+            "groups": groups,
+            "settings": settings,
+            "spares": spares,
+            "maintenance": maintenance,
             "outlook": is_newest.then(|| outlook::object(&page.outlook)),
         }))?;
         return Ok(Exit::Done);
     }
+
     output::line(headline(page, configuration.number))?;
     output::print(context.format, &columns, &rows)?;
     // A spare keeps its mark after a repair, but cannot serve for another.
@@ -150,7 +159,7 @@ fn group_row(fact: &GroupFact, configuration: &Configuration) -> Vec<Cell> {
     ]
 }
 
-/// Prints the settings that were named, or else all.
+/// Changes the given settings and prints them. Without any, it prints all.
 async fn set(context: &Context, values: &[(Setting, u64)]) -> Outcome {
     // The last value of a setting counts.
     let last = |name| values.iter().rfind(|(named, _)| *named == name).copied();
@@ -178,6 +187,7 @@ async fn set(context: &Context, values: &[(Setting, u64)]) -> Outcome {
     Ok(Exit::Done)
 }
 
+/// Replaces a lost placement group by an empty one, and gives that the access list.
 async fn reset(context: &Context, is_confirmed: bool, file: Option<&Path>, globals: &Globals) -> Outcome {
     let admin = &context.admin();
     let reset = Reset::plan(admin).await?;

@@ -28,7 +28,7 @@ use crate::local::LocalCluster;
 #[derive(Args, Clone, Debug)]
 #[command(
     after_help = "A node stops only while its groups keep a caught-up majority without it, and after it has transferred \
-                        its leaderships. The run ends at the first node that does not return. See docs/guides/upgrade.md.\n\
+                        its leaderships. The run ends at the first node that does not return. See docs/operations/upgrade.md.\n\
                         Exit status: 0 done; 1 a group needs the node, or the node was not restarted; 3 the node has not \
                         returned."
 )]
@@ -36,8 +36,8 @@ pub(crate) struct RollingRestartArgs {
     /// The nodes, such as `n4 n5` [default: all]
     #[arg(value_name = "NODE", value_delimiter = ',')]
     pub nodes: Vec<NodeId>,
-    /// Shell command that restarts one node, such as `ssh {host} systemctl restart drachma`; `{node}` is its id [default: restart
-    /// the processes of `drachma up`]
+    /// Shell command that restarts one node, such as `ssh {host} systemctl restart drachma`; `{node}` is its id
+    /// [default: restart the processes of `drachma up`]
     #[arg(long, value_name = "COMMAND")]
     pub command: Option<String>,
     /// The program for the nodes of `drachma up` [default: this one]
@@ -69,8 +69,8 @@ enum Restarter {
 /// Restarts the nodes, and lists those that are done.
 ///
 /// # Errors
-/// Exit status 1 if a group needs a node, or a node was not restarted; 2 if the command or the program is unusable; 3 if a node does
-/// not return.
+/// Exit status 1 if a group needs a node, or a node was not restarted; 2 if the command or the program is unusable; 3
+/// if a node does not return.
 pub(crate) fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> Outcome {
     block_on(async {
         let local = match args.command {
@@ -87,7 +87,8 @@ pub(crate) fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> O
         let mut restarter = match local {
             Some(cluster) => Restarter::local(cluster, &steps)?,
             None => {
-                let all: Vec<_> = context.client.map().nodes.into_iter().map(|it| (it.node, it.address)).collect();
+                let all: Vec<_> =
+                    context.client.map().nodes.into_iter().map(|entry| (entry.node, entry.address)).collect();
                 Restarter::Commands(commands(args.command.as_deref().unwrap_or_default(), &steps, &all)?)
             }
         };
@@ -103,8 +104,9 @@ pub(crate) fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> O
 async fn attach(args: &RollingRestartArgs, globals: &Globals) -> Result<LocalCluster, Failure> {
     let settings = configured(globals)?;
     let data = data_dir(globals, &settings);
-    let refusal =
-        |why: String| Failure::usage(why).hint("for other nodes, name the command that restarts one with --command");
+    let refusal = |reason: String| {
+        Failure::usage(reason).hint("for other nodes, name the command that restarts one with --command")
+    };
     let cluster = LocalCluster::attach(settings, data).map_err(|error| refusal(error.to_string()))?;
     // The cluster that is checked must be the one that is restarted.
     if let Some(other) = globals.endpoints.iter().find(|endpoint| !cluster.endpoints().contains(endpoint)) {
@@ -115,7 +117,7 @@ async fn attach(args: &RollingRestartArgs, globals: &Globals) -> Result<LocalClu
     let binary = std::path::absolute(binary)?;
     check_program(&binary, args.wait)
         .await
-        .map_err(|why| Failure::usage(format!("cannot use {}: {why}", binary.display())))?;
+        .map_err(|reason| Failure::usage(format!("cannot use {}: {reason}", binary.display())))?;
     Ok(cluster.with_executable(binary))
 }
 
@@ -131,7 +133,8 @@ async fn check_program(binary: &Path, wait: Duration) -> Result<(), String> {
     }
 }
 
-/// Refuses to stop a node that this program could not start again. That is easy to ask for, because `--binary` is not stored.
+/// Refuses to stop a node that this program is too old to start again. That mistake is easy to make, because `--binary`
+/// is not remembered between runs.
 async fn check_own_level(admin: &Admin) -> Result<(), Failure> {
     let survey = Survey::take(admin).await?;
     let Some((id, group)) = survey.groups.iter().find(|(_, group)| group.level > known_level()) else { return Ok(()) };
@@ -145,13 +148,13 @@ fn commands(template: &str, steps: &[Step], all: &[(NodeId, String)]) -> Result<
     for Step { node, address, .. } in steps {
         // A node chooses its own address, and must not be able to run anything on this machine.
         let host = split(address).0;
-        let is_plain =
-            !host.starts_with('-') && host.chars().all(|it| it.is_ascii_alphanumeric() || ".:-_".contains(it));
+        let is_plain = !host.starts_with('-')
+            && host.chars().all(|character| character.is_ascii_alphanumeric() || ".:-_".contains(character));
         if !is_plain && template.contains("{host}") {
             let failure = Failure::usage(format!("the host of {node}, `{host}`, is not safe in a shell command"));
             return Err(failure.hint("use {node} instead of {host}"));
         }
-        // It would also restart a node that is not prepared, whether or not that one is named.
+        // A command that names only the host may also restart another node there, which has not been prepared for that.
         let is_by_host = template.contains("{host}") && !template.contains("{node}");
         let neighbour = all.iter().find(|(other, at)| other != node && split(at).0.eq_ignore_ascii_case(host));
         if let Some((other, _)) = neighbour.filter(|_| is_by_host) {
@@ -223,7 +226,7 @@ async fn restart_node(
     report: &mut Report,
 ) -> Result<Vec<GroupId>, Failure> {
     let node = step.node;
-    let on_wait = |why: &str| report.waits(&format!("{node} cannot stop yet: {why}"));
+    let on_wait = |reason: &str| report.waits(&format!("{node} cannot stop yet: {reason}"));
     let transferred = restart::prepare(admin, step, restarted, wait, on_wait).await?;
     report.tell(&format!("restarting {node} with `{}`", restarter.describe(node)));
     if !step.downtime.is_empty() {
@@ -231,10 +234,10 @@ async fn restart_node(
     }
     let since = Instant::now();
     restarter.restart(node, wait).await?;
-    let on_wait = |why: &str| report.waits(&format!("{node} is not back yet: {why}"));
+    let on_wait = |reason: &str| report.waits(&format!("{node} is not back yet: {reason}"));
     tokio::select! {
         back = restart::await_return(admin, node, since, wait, on_wait) => back?,
-        why = restarter.exit(node) => return Err(Error::NotBack { node, why }.into()),
+        reason = restarter.exit(node) => return Err(Error::NotBack { node, why: reason }.into()),
     }
     report.tell(&format!("{node} is back"));
     Ok(transferred)
@@ -268,8 +271,8 @@ impl Restarter {
                 let ready = if started.is_ok() { cluster.wait_ready(node, wait).await } else { started };
                 ready.map_err(|error| Error::NotBack { node, why: error.to_string() }.into())
             }
-            Restarter::Commands(commands) => execute(&commands[&node], wait).await.map_err(|why| {
-                Failure::failed(format!("the command for {node} {why}"))
+            Restarter::Commands(commands) => execute(&commands[&node], wait).await.map_err(|reason| {
+                Failure::failed(format!("the command for {node} {reason}"))
                     .hint(format!("`drachma cluster health` shows whether {node} is down"))
             }),
         }
@@ -305,7 +308,6 @@ async fn execute(line: &str, wait: Duration) -> Result<(), String> {
 struct Report {
     progress: Progress,
     begun: Instant,
-    // The time of the last event.
     told: Instant,
 }
 
@@ -315,9 +317,9 @@ impl Report {
         self.progress.tell(self.begun.elapsed(), text);
     }
 
-    fn waits(&mut self, why: &str) {
+    fn waits(&mut self, reason: &str) {
         if self.told.elapsed() >= QUIET {
-            self.progress.draw(self.begun.elapsed(), |_| output::visible(why).into_owned());
+            self.progress.draw(self.begun.elapsed(), |_| output::visible(reason).into_owned());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `drachma cluster upgrade`: shows versions and format levels, and finishes an upgrade.
+//! `drachma cluster upgrade`: shows program and format versions, and finalizes an upgrade.
 
 use clap::Subcommand;
 use drachma_admin::upgrade::{self, Survey};
@@ -27,8 +27,8 @@ const HEADERS: [&str; 5] = ["node", "group", "version", "level", "remark"];
 /// Runs the command.
 ///
 /// # Errors
-/// Exit status 1 if a node or a change of members is in the way, 3 if the cluster or a group is unavailable, or a restore
-/// is unfinished.
+/// Exit status 1 if a node or a change of members is in the way, 3 if the cluster or a group is unavailable, or a
+/// restore is unfinished.
 pub(crate) async fn upgrade(context: &Context, command: UpgradeCommand) -> Outcome {
     let admin = &context.admin();
     match command {
@@ -43,12 +43,12 @@ pub(crate) async fn upgrade(context: &Context, command: UpgradeCommand) -> Outco
             }
         }
         UpgradeCommand::Finish => {
-            // A restore needs the level with which the cluster was created.
+            // A restore needs the format version with which the cluster was created.
             context.require_restored().await?;
-            let report = |group, level| output::remark(format!("Raised {group} to format level {level}"));
-            let level = upgrade::finish(admin, report).await?;
-            output::remark(format!("All groups are at format level {level}"));
-            if level < known_level() {
+            let report = |group, version| output::remark(format!("Raised {group} to format level {version}"));
+            let version = upgrade::finish(admin, report).await?;
+            output::remark(format!("All groups are at format level {version}"));
+            if version < known_level() {
                 output::remark(
                     "hint: the nodes are older than this program; `drachma cluster rolling-restart` comes first",
                 );
@@ -58,11 +58,18 @@ pub(crate) async fn upgrade(context: &Context, command: UpgradeCommand) -> Outco
     Ok(Exit::Done)
 }
 
-/// A row for each node, with the highest level that it knows; then one for each group, with its level.
+/// A row for each node, with the newest format version that it supports; then one for each group, with the one that it
+/// uses.
 fn rows(survey: &Survey) -> Vec<Vec<Cell>> {
     let nodes = survey.nodes.iter().map(|(node, status)| match status {
-        Some(it) => {
-            vec![Cell::text(node), Cell::None, Cell::text(&it.version), Cell::number(it.known_level), Cell::None]
+        Some(status) => {
+            vec![
+                Cell::text(node),
+                Cell::None,
+                Cell::text(&status.version),
+                Cell::number(status.known_level),
+                Cell::None,
+            ]
         }
         None => vec![Cell::text(node), Cell::None, Cell::None, Cell::None, Cell::text("down")],
     });

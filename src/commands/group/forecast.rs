@@ -12,7 +12,7 @@ use crate::cli::{Context, watch};
 
 /// From this share of transfers across groups on, locality is worth a hint.
 const MANY_ACROSS: f64 = 0.2;
-/// From this rise of that share on, a reshard plan is.
+/// If that share rises by this much, the hint suggests a reshard plan.
 const MORE_ACROSS: f64 = 0.05;
 
 /// Shows the moves and the capacity afterwards: as the result of a dry run, otherwise as remarks.
@@ -45,9 +45,9 @@ pub(super) async fn show(context: &Context, rebalance: &Rebalance, options: &Mov
         watch::time(forecast.seconds.ceil() as u64)
     ));
     output::remark(capacity(&forecast, &map.layout));
-    if let guests @ 1.. = map.guest_count() {
+    if let moved @ 1.. = map.guest_count() {
         output::remark(format!(
-            "hint: {guests} moved accounts go with their host shards, which may separate accounts that pay each other. \
+            "hint: {moved} moved accounts go with their host shards, which may separate accounts that pay each other. \
              Run `drachma reshard plan` again afterwards"
         ));
     }

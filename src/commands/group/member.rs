@@ -78,8 +78,8 @@ pub(crate) struct AddArgs {
 /// Runs a command.
 ///
 /// # Errors
-/// Exit status 2 if a node or group does not exist, 1 if the change is refused or cancelled, 3 if a group has no leader or a
-/// new member does not respond, 130 if it is interrupted.
+/// Exit status 2 if a node or group does not exist, 1 if the change is refused or cancelled, 3 if a group has no leader
+/// or a new member does not respond, 130 if it is interrupted.
 pub(crate) async fn member(context: &Context, command: &MemberCommand, globals: &Globals) -> Outcome {
     let admin = &context.admin();
     match command {
@@ -103,7 +103,7 @@ pub(crate) async fn member(context: &Context, command: &MemberCommand, globals: 
 
 /// Exit status 3 if a group has no leader, so that its members may have changed.
 async fn list(context: &Context) -> Outcome {
-    // So that the client knows the newest groups.
+    // Refresh the map, so that the client knows the newest groups.
     context.client.cluster_map(context.timeout).await?;
     let groups = replicas::with_placement_group(&context.admin()).await;
     let mut rows = Vec::new();
@@ -160,6 +160,9 @@ async fn cancel(context: &Context, group: GroupId) -> Outcome {
     let row = vec![Cell::text(group), add, remove, Cell::text("cancelled")];
     output::print(context.format, &["group", "add", "remove", "result"], &[row])?;
     // A relocation may have exchanged some voters already.
-    output::remark(format!("The voters of {group} are {}", output::list(members.voters.iter().map(|it| it.node))));
+    output::remark(format!(
+        "The voters of {group} are {}",
+        output::list(members.voters.iter().map(|voter| voter.node))
+    ));
     Ok(Exit::Done)
 }

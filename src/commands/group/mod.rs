@@ -81,7 +81,7 @@ pub(crate) enum GroupCommand {
     Claims(claims::ClaimsArgs),
 }
 
-/// A group with the voters that it shall have.
+/// A group and its intended voters.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Place {
     /// The group
@@ -137,7 +137,7 @@ pub(crate) async fn group(context: &Context, command: &GroupCommand, globals: &G
 
 /// Exit status 3 if a group has no leader.
 async fn list(context: &Context) -> Outcome {
-    // So that the client knows the newest groups.
+    // Refresh the map, so that the client knows the newest groups.
     context.client.cluster_map(context.timeout).await?;
     let admin = &context.admin();
     let (groups, survey) = tokio::join!(replicas::of_all_groups(admin), Survey::take(admin));
@@ -171,30 +171,31 @@ async fn add(context: &Context, place: &Place, is_empty: bool, options: MoveOpti
     let exists = addition.exists;
     let nodes = output::list(addition.nodes());
     if options.dry_run {
-        for why in addition.crowding().iter() {
-            output::remark(format!("warning: {why}; that needs --force"));
+        if let Some(reason) = addition.crowding() {
+            output::remark(format!("warning: {reason}; that needs --force"));
         }
         output::remark(format!("Dry run: {group} {} on {nodes}", if exists { "exists" } else { "would be created" }));
         return Ok(Exit::Done);
     }
-    let tell =
+    let report_group =
         || output::remark(format!("{group} {} on {nodes}", if exists { "already exists" } else { "was created" }));
     let request = addition.event()?;
-    let is_even = addition.rebalance.is_some() && request.iter().all(|it| !it.goals.iter().any(Goal::is_move));
+    let is_balanced =
+        addition.rebalance.is_some() && request.iter().all(|request| !request.goals.iter().any(Goal::is_move));
     let report = |event: &Event| {
         if event.goals().all(|(goal, step)| goal.is_move() || matches!(step.stage, Stage::Done(_))) {
-            tell();
+            report_group();
         }
         moves::report(context, event, &options)
     };
     let exit = match request {
         Some(request) => moves::run(context, request, &options, report).await?,
         None => {
-            tell();
+            report_group();
             Exit::Done
         }
     };
-    if is_even && exit == Exit::Done {
+    if is_balanced && exit == Exit::Done {
         output::remark("Nothing to move");
     }
     Ok(exit)

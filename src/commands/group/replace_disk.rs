@@ -25,9 +25,9 @@ pub(crate) struct ReplaceDiskArgs {
     pub discard: bool,
 }
 
-/// The longest start of a node.
+/// How long the node may take to start.
 const READY: Duration = Duration::from_secs(60);
-/// The longest replacement if no timeout is given: a large state has to be sent.
+/// The default timeout of the admission. It is long, because the node has to copy the whole state.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Admits a node's new directory to each of its groups, one after the other.
@@ -59,11 +59,11 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
         ));
         return Ok(Exit::Done);
     }
-    let end = Instant::now() + globals.timeout.unwrap_or(ADMISSION_TIMEOUT);
+    let deadline = Instant::now() + globals.timeout.unwrap_or(ADMISSION_TIMEOUT);
     let mut rows = Vec::new();
     for group in groups {
         let begun = Instant::now();
-        let done = disk::admit(admin, group, args.node, end).await.map_err(advice::of_repeated_order)?;
+        let done = disk::admit(admin, group, args.node, deadline).await.map_err(advice::of_repeated_order)?;
         let state = if done.end == ReplaceDiskEnd::Already { "already a member" } else { "admitted" };
         rows.push(vec![
             Cell::text(group),
@@ -100,6 +100,8 @@ async fn prepare(admin: &Admin, args: ReplaceDiskArgs, globals: &Globals) -> Res
         }
         return Ok(());
     }
+
+    // A damaged directory may still have the only copy of some entries, so check that its groups can do without it.
     if args.discard && !data::is_empty(&data::directory(&root, node))? {
         disk::check_dispensable(admin, node).await.map_err(|error| match error {
             Error::DiskNeeded { group, .. } if disk::placement_group(admin, node) == Some(group) => {

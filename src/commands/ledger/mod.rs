@@ -45,7 +45,8 @@ pub(crate) enum LedgerCommand {
         #[arg(long, value_name = "FILE")]
         set: Option<PathBuf>,
     },
-    /// Close a ledger before a date, for good: earlier effective dates are rejected, and reports become final; repeating it is harmless
+    /// Close a ledger before a date, for good: earlier effective dates are rejected, and reports become final;
+    /// repeating it is harmless
     ClosePeriod(report::ClosePeriodArgs),
     /// Show the date before which a ledger is closed
     Closing {

@@ -220,12 +220,13 @@ fn print_tables(report: &Report, request: &ReportRequest, format: Option<FileFor
 async fn of_cluster(
     context: &Context,
     ledger: &LedgerRef,
-    asked: &ReportRequest,
+    request: &ReportRequest,
     timeout: Option<Duration>,
 ) -> Result<Option<Report>, Failure> {
-    // A group that is down should not take the whole wait to show.
+    // Check with the short timeout that all groups are up, so that an outage does not take the report's timeout to
+    // show.
     context.client.cut(None, Some(context.timeout)).await.map_err(Error::from)?;
-    let found = match context.books.report(ledger, asked, timeout.or(Some(REPORT_TIMEOUT))).await {
+    let found = match context.books.report(ledger, request, timeout.or(Some(REPORT_TIMEOUT))).await {
         Err(error) if error.code() == Some(Code::TooManyLines) => {
             output::remark("The report has more than 10,000 lines, so it is computed from the whole change stream");
             return Ok(None);
@@ -238,9 +239,9 @@ async fn of_cluster(
         }
         found => found?,
     };
-    let is_empty = |it: &Report| it.all.debits.units == Total::ZERO && it.all.credits.units == Total::ZERO;
-    if is_empty(&found) && asked.until.is_some() && asked.dates == Dated::Posted {
-        let other = ReportRequest { by: By::Code, dates: Dated::Effective, balances: false, ..asked.clone() };
+    let is_empty = |report: &Report| report.all.debits.units == Total::ZERO && report.all.credits.units == Total::ZERO;
+    if is_empty(&found) && request.until.is_some() && request.dates == Dated::Posted {
+        let other = ReportRequest { by: By::Code, dates: Dated::Effective, balances: false, ..request.clone() };
         // If it takes long, it has many transfers to read, but perhaps none of these accounts.
         match context.books.report(ledger, &other, Some(context.timeout)).await {
             Ok(other) if is_empty(&other) => {}
@@ -261,7 +262,8 @@ fn read_chart(path: &Path) -> Result<Chart, Failure> {
 /// Shows a ledger's chart, after replacing it with the one in a file.
 ///
 /// # Errors
-/// Exit status 2 if the file is invalid, or the ledger has no chart; 1 if a right is missing; 3 if a group does not respond in time.
+/// Exit status 2 if the file is invalid, or the ledger has no chart; 1 if a right is missing; 3 if a group does not
+/// respond in time.
 pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Path>) -> Result<(), Failure> {
     let ledger = LedgerRef::Name(name.clone());
     let timeout = Some(context.timeout);
@@ -274,12 +276,12 @@ pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Pa
     if context.format == Format::Json {
         return Ok(output::json_line(&reports::Chart::from(&chart))?);
     }
-    let rows = chart.lines().iter().map(|it| {
-        let pattern = it.selector.pattern.as_ref();
-        let code = it.selector.code;
+    let rows = chart.lines().iter().map(|line| {
+        let pattern = line.selector.pattern.as_ref();
+        let code = line.selector.code;
         vec![
-            Cell::text(&it.label),
-            Cell::text(it.kind.name()),
+            Cell::text(&line.label),
+            Cell::text(line.kind.name()),
             Cell::maybe(pattern),
             code.map_or(Cell::None, Cell::number),
         ]
@@ -290,8 +292,8 @@ pub(super) async fn chart(context: &Context, name: &LedgerName, file: Option<&Pa
 /// Closes a ledger's periods before a date, and keeps their totals.
 ///
 /// # Errors
-/// Exit status 2 if the date is in the future, or the user does not confirm; 1 if a later date is closed, or a right is missing; 3 if
-/// a group does not respond in time.
+/// Exit status 2 if the date is in the future, or the user does not confirm; 1 if a later date is closed, or a right is
+/// missing; 3 if a group does not respond in time.
 pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, globals: &Globals) -> Result<(), Failure> {
     let ClosePeriodArgs { name, before, no_totals, yes } = args;
     let ledger = LedgerRef::Name(name.clone());
@@ -306,7 +308,7 @@ pub(super) async fn close_period(context: &Context, args: &ClosePeriodArgs, glob
         ),
         error => error.into(),
     })?;
-    let kept = if no_totals {
+    let kept = if *no_totals {
         Ok(false)
     } else {
         context.books.keep_totals(&ledger, globals.timeout.or(Some(REPORT_TIMEOUT))).await

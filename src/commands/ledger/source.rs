@@ -32,7 +32,7 @@ pub(crate) struct SourceArgs {
     pub(crate) place: PlaceArgs,
 }
 
-/// Where a report reads.
+/// The backup that a report reads instead of a cluster.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PlaceArgs {
     /// Read this backup instead of a cluster: a directory, or s3://BUCKET/PREFIX

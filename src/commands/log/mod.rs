@@ -39,7 +39,8 @@ pub(crate) struct LogArgs {
     /// Only this transaction: its id, or a name that does not look like an id
     #[arg(long, value_name = "ID", value_parser = id_or_name, allow_hyphen_values = true)]
     pub txn: Option<TransferId>,
-    /// Read the entries of a group, or `all`, from a node's data directory instead; needs no running node, and applies nothing
+    /// Read the entries of a group, or `all`, from a node's data directory instead; needs no running node, and applies
+    /// nothing
     #[arg(long, value_name = "DIR", conflicts_with_all = ["follow", "txn"])]
     pub offline: Option<PathBuf>,
 }
@@ -92,7 +93,7 @@ pub(crate) async fn log(context: &Context, args: &LogArgs) -> Outcome {
     loop {
         for ((reader, printed), last) in readers.iter_mut().zip(&mut counts).zip(&mut failures) {
             let failure = print_on(context, args, reader, printed, several).await.err();
-            let before = std::mem::replace(last, failure.as_ref().map(|it| it.message.clone()));
+            let before = std::mem::replace(last, failure.as_ref().map(|failure| failure.message.clone()));
             if let Some(failure) = failure.filter(|_| before != *last) {
                 exit = failure.report(context.format);
             }
@@ -200,8 +201,8 @@ fn print(format: Format, reader: &Reader, record: &LogRecord) -> Result<(), Fail
             "update"
         }
         Event::Commit => "commit",
-        Event::Abort(why) => {
-            reason = Cell::maybe(*why);
+        Event::Abort(cause) => {
+            reason = Cell::maybe(*cause);
             "abort"
         }
     };

@@ -70,7 +70,9 @@ fn print(format: Format, (group, slot, is_chosen): (GroupId, Slot, bool), bytes:
         Ok(entry) => vec![Words::of_entry(entry)],
         Err(error) => vec![Words::new(format!("not an entry: {error}"))],
     };
-    let lines = words.into_iter().flat_map(|it| if it.parts.len() < 2 { vec![it.text] } else { it.parts });
+    let lines = words
+        .into_iter()
+        .flat_map(|description| if description.parts.len() < 2 { vec![description.text] } else { description.parts });
     if format == Format::Table {
         let doubt = if is_chosen { "" } else { " (not known to be chosen)" };
         for line in lines {

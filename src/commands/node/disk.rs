@@ -41,7 +41,7 @@ pub(crate) fn disk(DiskCommand::Check { directory }: &DiskCommand, format: Forma
         }
         return Ok(Exit::Done);
     }
-    let row = |(path, what): (&PathBuf, &String)| vec![Cell::text(path.display()), Cell::text(what)];
+    let row = |(path, damage): (&PathBuf, &String)| vec![Cell::text(path.display()), Cell::text(damage)];
     output::print(format, &["file", "damage"], &damaged.iter().map(row).collect::<Vec<_>>())?;
     if format == Format::Table {
         output::remark(

@@ -1,7 +1,7 @@
 //! Creates a node's data directory for a cluster that exists.
 //!
-//! The node asks the cluster how it was created, and for its map. A node without a configuration also takes its settings
-//! from there, and keeps them in its data directory.
+//! The node asks the cluster how it was created, and for its map. A node without a configuration also takes its
+//! settings from there, and keeps them in its data directory.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -73,9 +73,13 @@ impl Applicant<'_> {
                 .hint("a new node needs --address HOST:PORT, at which nodes and clients reach it")
         })?;
         let timeout = self.globals.timeout.unwrap_or(PATIENCE);
+
         // A node that cannot start should not use up its id.
         self.check_address(settings.clone(), address)?;
         self.install_tls(&settings, &survey.founding)?;
+
+        // Create the directory before joining. The order names it, so a repeated attempt is recognized as the same
+        // node.
         let joining = match resumed {
             Some(joining) => joining,
             None => {
@@ -84,12 +88,16 @@ impl Applicant<'_> {
                 joining.ok_or_else(|| Failure::usage(format!("another process uses {}", directory.display())))?
             }
         };
-        if storage::identity(&directory).map_err(Failure::usage)?.is_none_or(|it| it.cluster != client.cluster()) {
+        if storage::identity(&directory)
+            .map_err(Failure::usage)?
+            .is_none_or(|identity| identity.cluster != client.cluster())
+        {
             return Err(Failure::usage(format!(
                 "{} has begun to join another cluster: delete it",
                 directory.display()
             )));
         }
+
         let order = ClusterOrder::Join((node, address.to_owned(), joining.directory()));
         let result =
             match ask(&client, survey.first, OperatorCall::ChangeCluster(ClusterCall { order }), timeout).await? {
@@ -100,14 +108,15 @@ impl Applicant<'_> {
             joining.discard().map_err(Failure::usage)?;
             return Err(refusal);
         }
+
         let map = valid_map(ask(&client, survey.first, OperatorCall::Cluster(NoArguments {}), timeout).await?)?;
         let adopted = (!self.is_configured()).then(|| settings.to_toml());
         joining.finish(&map, adopted.as_deref()).map_err(Failure::usage)?;
         output::remark(format!("{node} has joined cluster `{}` at {address}", settings.name()));
-        let level = map.founding_level();
-        if level > known_level() {
+        let version = map.founding_level();
+        if version > known_level() {
             output::remark(format!(
-                "warning: the cluster has format level {level}, so {node} can take no replica until it is upgraded"
+                "warning: the cluster has format level {version}, so {node} can take no replica until it is upgraded"
             ));
         }
         Ok(())
@@ -171,7 +180,7 @@ impl Applicant<'_> {
         self.globals.identity.clone().or(Some(own).filter(|own| may_use_tls && own.exists()))
     }
 
-    // Connecting says what is wrong with the file.
+    /// The text of the identity file, or an empty one if it is unreadable. Connecting reports that error.
     fn identity_text(&self) -> String {
         self.identity_file().and_then(|file| files::read(&file, Protection::None).ok()).unwrap_or_default()
     }
@@ -181,8 +190,9 @@ impl Applicant<'_> {
         let text = self.identity_text();
         let zone =
             text.lines().find_map(|line| line.strip_prefix("Zone:")).map(|zone| drachma_config::zone(zone.trim()));
-        zone.transpose()
-            .map_err(|why| Failure::usage(format!("the line `Zone:` in the identity file of {}: {why}", self.node)))
+        zone.transpose().map_err(|reason| {
+            Failure::usage(format!("the line `Zone:` in the identity file of {}: {reason}", self.node))
+        })
     }
 
     /// The addresses of `--endpoints`, else those in the identity file.
@@ -212,7 +222,7 @@ impl Applicant<'_> {
     }
 
     /// Puts the node's identity file and the cluster's `access.toml` in their places, unless they are there.
-    fn install_tls(&self, settings: &Settings, founding: &Founding) -> Result<(), Failure> {
+    fn install_tls(&self, settings: &Settings, bootstrap: &Founding) -> Result<(), Failure> {
         if settings.tls_mode() == TlsMode::Off {
             return Ok(());
         }
@@ -226,7 +236,7 @@ impl Applicant<'_> {
         let checked = Credentials::parse(&text).and_then(|parsed| parsed.of_node(node, directory.domain()));
         checked.map_err(|message| Failure::from(FileError::new(&file, message)).hint(&advice))?;
         let used = settings.clone().with_node_identity(self.globals.identity.clone()).tls_config(node, self.root);
-        for (path, text) in [(directory.identity(node), &text), (directory.access(), &founding.access)] {
+        for (path, text) in [(directory.identity(node), &text), (directory.access(), &bootstrap.access)] {
             if path.exists() || text.is_empty() {
                 continue;
             }
@@ -285,8 +295,8 @@ fn address_taken(node: NodeId, other: NodeId, address: &str, map: &ClusterMap) -
     Failure::usage(format!("{other} already has the address {address}, and keeps it while it is down")).hint(advice)
 }
 
-/// Waits until the name in an address to listen on resolves to this machine. A container may start before its name exists, or
-/// while the name still stands for its predecessor.
+/// Waits until the name in an address to listen on resolves to this machine. A container may start before its name
+/// exists, or while the name still stands for its predecessor.
 pub(super) fn wait_for_name(listen: &str, timeout: Option<Duration>) -> Result<(), Failure> {
     if listen.parse::<SocketAddr>().is_ok() {
         return Ok(());

@@ -78,16 +78,19 @@ async fn require_majorities(stopping: &[NodeId], globals: &Globals) -> Result<()
     let context = Context::connect(&Globals { endpoints: Vec::new(), ..globals.clone() }).await?;
     rights::require_operator(&context).await?;
     let began = Instant::now();
-    while let Some(why) = Health::take(&context.admin()).await.majority_lost_without(stopping) {
+    while let Some(reason) = Health::take(&context.admin()).await.majority_lost_without(stopping) {
         if began.elapsed() >= globals.timeout.unwrap_or(SETTLE) {
-            return Err(Failure::failed(format!("stopping {} would cost a majority: {why}", output::list(stopping))));
+            return Err(Failure::failed(format!(
+                "stopping {} would cost a majority: {reason}",
+                output::list(stopping)
+            )));
         }
         tokio::time::sleep(PAUSE).await;
     }
     Ok(())
 }
 
-/// Like [`stop`], in this cluster, and whatever that does to its groups.
+/// Like [`stop`], for the given cluster, and without checking its majorities.
 pub(crate) fn stop_in(cluster: &mut LocalCluster, args: &TargetArgs, globals: &Globals) -> Outcome {
     end(cluster, args, globals, "stopped", LocalCluster::stop)
 }
@@ -109,14 +112,14 @@ fn end(
     cluster: &mut LocalCluster,
     args: &TargetArgs,
     globals: &Globals,
-    word: &str,
-    how: impl FnOnce(&mut LocalCluster, &[NodeId]) -> Result<(), LocalError>,
+    state: &str,
+    signal: impl FnOnce(&mut LocalCluster, &[NodeId]) -> Result<(), LocalError>,
 ) -> Outcome {
     let nodes = select(cluster, args)?;
     let running: Vec<bool> = nodes.iter().map(|node| cluster.is_running(*node)).collect();
-    how(cluster, &nodes)?;
+    signal(cluster, &nodes)?;
     let row = |(node, running): (&NodeId, bool)| {
-        vec![Cell::text(node), Cell::text(if running { word } else { "was not running" })]
+        vec![Cell::text(node), Cell::text(if running { state } else { "was not running" })]
     };
     let rows: Vec<Vec<Cell>> = nodes.iter().zip(running).map(row).collect();
     output::print(globals.output, &HEADERS, &rows)?;
@@ -144,7 +147,7 @@ pub(crate) async fn start_in(cluster: &mut LocalCluster, args: &TargetArgs, glob
 fn launch(cluster: &mut LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, Failure> {
     let nodes = select(cluster, args)?;
     for node in &nodes {
-        // It would start, but never catch up.
+        // A member without data would start, but never catch up.
         if !cluster.settings().groups_of(*node).is_empty() && data::is_empty(&data::directory(cluster.data(), *node))? {
             return Err(Failure::usage(format!("{node} has no data")).hint(format!(
                 "mount its volume; if that is lost, `drachma group member replace-disk {node}` starts and admits it"
@@ -161,19 +164,20 @@ async fn catch_up(cluster: &mut LocalCluster, nodes: &[NodeId], globals: &Global
     for node in nodes {
         cluster.wait_ready(*node, READY).await?;
     }
-    let end = Instant::now() + globals.timeout.unwrap_or(CAUGHT_UP);
+    let deadline = Instant::now() + globals.timeout.unwrap_or(CAUGHT_UP);
     let mut rows = Vec::new();
     let mut exit = Exit::Done;
     for node in nodes {
-        let left = end.saturating_duration_since(Instant::now());
+        let left = deadline.saturating_duration_since(Instant::now());
         let state = if cluster.wait_caught_up(*node, left).await {
             "caught up"
         } else {
             exit = Exit::Unavailable;
             "started, not caught up"
         };
-        // So that `drachma cluster health` passes next. No request needs this group, so it does not count for the result.
-        cluster.wait_placement(Some(*node), end.saturating_duration_since(Instant::now())).await;
+        // So that `drachma cluster health` passes next. No request needs this group, so it does not count for the
+        // result.
+        cluster.wait_placement(Some(*node), deadline.saturating_duration_since(Instant::now())).await;
         rows.push(vec![Cell::text(node), Cell::text(state)]);
     }
     if exit == Exit::Unavailable {

@@ -44,10 +44,12 @@ pub(crate) struct ServeArgs {
     /// configured one]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub address: Option<String>,
-    /// The address to listen on, such as 0.0.0.0 in a container [default: `listen` in the configuration, else its address]
+    /// The address to listen on, such as 0.0.0.0 in a container [default: `listen` in the configuration, else its
+    /// address]
     #[arg(long, value_name = "IP[:PORT]", value_parser = listen)]
     pub listen: Option<(IpAddr, Option<u16>)>,
-    /// The node's failure domain, such as a rack [default: from the configuration or its join file, else the previous one]
+    /// The node's failure domain, such as a rack [default: from the configuration or its join file, else the previous
+    /// one]
     #[arg(long, value_name = "NAME", value_parser = drachma_config::zone)]
     pub zone: Option<String>,
     /// The address for metrics and health checks [default: from the configuration]
@@ -76,17 +78,21 @@ pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
     if let Some(parent) = args.die_with_parent {
         die_with(parent)?;
     }
+
+    // Get a data directory. A node without one waits here until it has found its cluster.
     let id = args.id;
     let own = OwnAddresses { address: args.address, listen: args.listen, metrics: args.metrics, http: args.http };
     let globals = &Globals { identity: identity(globals), ..globals.clone() };
     let written = configured(globals)?.with_node_identity(globals.identity.clone());
     let root = data_dir(globals, &written);
-    let applicant = Applicant { node: id, settings: &written, root: &root, own: &own, globals };
+    let joiner = Applicant { node: id, settings: &written, root: &root, own: &own, globals };
     // A node without a configuration finds its settings for logging in its data directory.
-    if applicant.is_configured() {
+    if joiner.is_configured() {
         start_logging(written.log())?;
     }
-    block_on(Box::pin(applicant.enter()))?;
+    block_on(Box::pin(joiner.enter()))?;
+
+    // Combine the configuration, the stored cluster map and the command line.
     let settings = settings_of(id, written.clone(), &root)?.with_node_identity(globals.identity.clone());
     let settings = settings.of_node(id, &own)?;
     let directory = data::directory(&root, id);
@@ -96,15 +102,16 @@ pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
             None => Failure::usage(StorageError::NotJoined { path: directory, node: id }),
         });
     };
-    let zone = args.zone.or(config.zone.clone()).or(applicant.zone_in_file()?);
+    let zone = args.zone.or(config.zone.clone()).or(joiner.zone_in_file()?);
     let storage = StorageConfig { known_level: crate::cli::version::known_level(), ..config.storage };
     let sharing = std::env::var(crate::local::NODES_VARIABLE).ok().and_then(|nodes| nodes.parse().ok());
     let memory = config.memory.on_this_machine(sharing.unwrap_or(1));
     // The nodes of a local cluster start together, so one that is missing was stopped on purpose.
     let start_wait = config.timers.start_wait.or(sharing.map(|_| drachma_protocol::time::Span(0)));
     let timers = Timers { start_wait, ..config.timers };
-    let config = NodeConfig { seeds: applicant.given_seeds(), timers, zone, storage, memory, ..config };
-    if !applicant.is_configured() {
+    let config = NodeConfig { seeds: joiner.given_seeds(), timers, zone, storage, memory, ..config };
+
+    if !joiner.is_configured() {
         start_logging(settings.log())?;
     }
     if crate::cli::version::is_debug_build() {
@@ -114,6 +121,7 @@ pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
     for warning in written.warnings().iter().chain(settings.warnings()).chain(&unused).collect::<BTreeSet<_>>() {
         tracing::warn!("{}: {warning}", settings.origin());
     }
+
     wait_for_name(&config.listen, globals.timeout)?;
     // On its own thread, because standard output may be as stuck as standard error.
     let ready = move |address| {
@@ -149,7 +157,8 @@ fn api(config: &NodeConfig) -> Api {
     })
 }
 
-/// The identity file that the node was given. A user's file in `DRACHMA_IDENTITY` is meant for the other commands of that shell.
+/// The identity file that the node was given. A user's file in `DRACHMA_IDENTITY` is meant for the other commands of
+/// that shell.
 fn identity(globals: &Globals) -> Option<PathBuf> {
     let is_inherited = |file: &Path| std::env::var_os("DRACHMA_IDENTITY").is_some_and(|variable| variable == file);
     let is_of_user = |file: &Path| {

@@ -24,7 +24,7 @@ impl Applicant<'_> {
     pub(super) async fn enter(&self) -> Result<(), Failure> {
         let directory = self.directory();
         let is_vacant = || storage::is_vacant(&directory).map_err(Failure::usage);
-        // Starting the node says what is wrong with a directory that cannot be read.
+        // An unreadable directory is passed on, so that starting the node reports the error.
         let may_be_joining = !is_vacant()? && storage::identity(&directory).is_ok();
         let joining = if may_be_joining { Joining::resume(&directory, self.node).ok().flatten() } else { None };
         if joining.is_none() && !is_vacant()? {
@@ -36,6 +36,8 @@ impl Applicant<'_> {
                  `drachma up` starts the sample",
             ));
         }
+
+        // Wait for whichever comes first: `cluster init` formats the directory, or a peer has a running cluster.
         let founder = RefCell::new(Founder::new(self.settings, self.root, self.node)?.with_configured_id());
         let entry = tokio::select! {
             biased;
@@ -46,6 +48,8 @@ impl Applicant<'_> {
             None => Ok(()),
             Some((found, Admission::NewNode)) => self.join(found, joining).await,
             Some((found, Admission::Founder(charter))) => self.format(&found, charter.users),
+            // The cluster knows this id, and no other process answers for it, so the node has lost its disk. It has
+            // forgotten its promises, and must not vote until it is admitted again.
             Some((found, Admission::WithoutVote)) if !found.survey.responded.contains(&self.node) => {
                 self.format(&found, None)?;
                 let node = self.node;
@@ -65,7 +69,8 @@ impl Applicant<'_> {
         format!("{} has no data, and waits for its cluster{init}. If it has run before, mount its volume", self.node)
     }
 
-    /// Listens, if the node knows where, until its directory has data.
+    /// Serves the calls of `cluster init` until the directory has data. It never returns if the node has no configured
+    /// address.
     async fn answer_init(&self, founder: &RefCell<Founder<'_>>) -> Result<(), Failure> {
         let Some(address) = self.address().filter(|_| self.is_configured()) else { return pending().await };
         let Some(config) = self.config_at(self.settings.clone(), address)? else { return pending().await };

@@ -18,7 +18,8 @@ use crate::cli::output::{self, Cell};
 /// The arguments of `drachma reshard apply`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ApplyArgs {
-    /// A file with lines such as `1997 g1 g2`: an account, its present group, its new group, and optionally a shard there
+    /// A file with lines such as `1997 g1 g2`: an account, its present group, its new group, and optionally a shard
+    /// there
     pub plan: PathBuf,
     /// How to move the accounts
     #[command(flatten)]
@@ -54,11 +55,11 @@ pub(super) async fn stop(context: &Context, how: Stop) -> Outcome {
     for number in &events {
         output::remark(format!("Event {number} is {result}"));
     }
-    let stopped = |from, it: &AccountMoveStatus| {
+    let stopped = |from, status: &AccountMoveStatus| {
         rows.push(vec![
             Cell::text(from),
-            Cell::text(it.progress.target),
-            Cell::number(it.accounts),
+            Cell::text(status.progress.target),
+            Cell::number(status.accounts),
             Cell::text(result),
         ]);
     };

@@ -154,7 +154,7 @@ pub(super) async fn plan(context: &Context, args: &PlanArgs) -> Outcome {
     let (sampled, proposal) = propose(context, traffic, limit).await?;
     let name = args.plan.display().to_string();
     let effect = describe(&proposal, is_history);
-    // Even without moves, so that an earlier plan is not applied by mistake.
+    // Write the file even without moves, so that an earlier plan is not applied by mistake.
     crate::cli::files::create_private(&args.plan)
         .and_then(|mut file| file.write_all(plan_file::write(&effect, &proposal.moves).as_bytes()))
         .map_err(|error| Failure::usage(format!("cannot write {name}: {error}")))?;
@@ -240,16 +240,16 @@ async fn sample_payments(context: &Context, files: &TransactionFiles) -> Result<
 fn describe(Proposal { moves, effect }: &Proposal, is_history: bool) -> String {
     let now = effect.share_now() * 100.0;
     let after = effect.share_after() * 100.0;
-    let judged = format!("on {}{} transactions", effect.transactions, if is_history { " later" } else { "" });
+    let basis = format!("on {}{} transactions", effect.transactions, if is_history { " later" } else { "" });
     match effect.transactions {
         0 if is_history => "There are no transactions in that period; try an earlier --since".to_owned(),
         0 => "There are no transactions to plan for".to_owned(),
         _ if moves.is_empty() => {
             // A plan that evens out the load can make more transactions cross.
             let best = after.min(now);
-            format!("Across groups: {now:.0} % now, {best:.0} % at best ({judged}). There is nothing to gain")
+            format!("Across groups: {now:.0} % now, {best:.0} % at best ({basis}). There is nothing to gain")
         }
-        _ => format!("Across groups: {now:.0} % now, {after:.0} % afterwards ({judged})"),
+        _ => format!("Across groups: {now:.0} % now, {after:.0} % afterwards ({basis})"),
     }
 }
 

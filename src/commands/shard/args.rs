@@ -42,7 +42,8 @@ pub(crate) enum ShardCommand {
     },
     /// Move shards to the groups named in a file of `Shard,Cluster,Range` lines
     Load {
-        /// Lines such as `D1,g2,1-3000`: a label, a group, and account ids (placement `range`) or shard numbers (`hash`)
+        /// Lines such as `D1,g2,1-3000`: a label, a group, and account ids (placement `range`) or shard numbers
+        /// (`hash`)
         file: PathBuf,
         /// How to move them
         #[command(flatten)]

@@ -1,8 +1,8 @@
 //! Shard files: lines of `Shard,Cluster,Range` that assign shards to groups.
 //!
 //! The first column is a label. The second is a group: `g2`, `C2` or `2`. The third is `first-last`: account ids with
-//! placement by range, shard numbers with placement by hash. A header and empty lines are ignored. So the configuration's
-//! `shards_file` has the same format.
+//! placement by range, shard numbers with placement by hash. A header and empty lines are ignored. So the
+//! configuration's `shards_file` has the same format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -29,21 +29,21 @@ pub(super) fn targets(
 ) -> Result<BTreeMap<ShardId, GroupId>, Wrong> {
     let mut named: BTreeMap<ShardId, (GroupId, usize)> = BTreeMap::new();
     for (number, line) in (1..).zip(text.lines()) {
-        let wrong = |message| Wrong { line: Some(number), message };
+        let invalid = |message| Wrong { line: Some(number), message };
         let Some((range, group)) = shards_row(line).filter(|((first, last), _)| first <= last) else {
             if line.trim().is_empty() || number == 1 && line.trim().to_ascii_lowercase().starts_with("shard") {
                 continue;
             }
-            return Err(wrong(
+            return Err(invalid(
                 "expected `Shard,Cluster,Range` with an ascending range, such as `D1,g2,1-30`".to_owned(),
             ));
         };
         if !groups.contains(&group) {
-            return Err(wrong(format!("there is no group {group}; the groups are {}", output::list(groups))));
+            return Err(invalid(format!("there is no group {group}; the groups are {}", output::list(groups))));
         }
-        for shard in shards(range, layout).map_err(wrong)?.map(|index| ShardId(index as u16)) {
+        for shard in shards(range, layout).map_err(invalid)?.map(|index| ShardId(index as u16)) {
             if let Some((_, other)) = named.insert(shard, (group, number)) {
-                return Err(wrong(format!("overlaps line {other}: both contain {shard}")));
+                return Err(invalid(format!("overlaps line {other}: both contain {shard}")));
             }
         }
     }
@@ -69,7 +69,7 @@ fn shards((first, last): (u128, u128), layout: &Layout) -> Result<RangeInclusive
     }
 }
 
-/// The shard with this border, or else the nearest borders below and above.
+/// The shard with this boundary, or else the nearest boundaries below and above.
 fn border(ranges: &[AccountRange], id: u128, of: fn(&AccountRange) -> u128) -> Result<usize, Vec<u128>> {
     ranges
         .binary_search_by_key(&id, of)
@@ -121,8 +121,8 @@ mod tests {
             ("a,g1,1-3000", Layout::hash(8), Some(1), "from 0 to 7"),
             ("Shard,Cluster,Range\n", by_range(), None, "`D1,g2,1-30`"),
         ] {
-            let wrong = read(text, &layout).unwrap_err();
-            assert!(wrong.line == line && wrong.message.ends_with(expected), "{text}: {wrong:?}");
+            let error = read(text, &layout).unwrap_err();
+            assert!(error.line == line && error.message.ends_with(expected), "{text}: {error:?}");
         }
     }
 }

@@ -27,8 +27,8 @@ const PROGRESS: [&str; 6] = ["bytes", "bytes_per_second", "rounds", "rows_left",
 /// Runs a command.
 ///
 /// # Errors
-/// Exit status 2 if a shard or group does not exist or a file is invalid, 1 if a move is refused or cancelled, 3 if a group
-/// does not respond, 130 if it is interrupted.
+/// Exit status 2 if a shard or group does not exist or a file is invalid, 1 if a move is refused or cancelled, 3 if a
+/// group does not respond, 130 if it is interrupted.
 pub(crate) async fn shard(context: &Context, command: &ShardCommand) -> Outcome {
     let admin = &context.admin();
     match command {
@@ -41,9 +41,9 @@ pub(crate) async fn shard(context: &Context, command: &ShardCommand) -> Outcome 
         ShardCommand::Load { file, options } => {
             let text = text_file::read(file).map_err(Failure::usage)?;
             let targets =
-                file::targets(&text, &context.client.map().map.layout, &groups(context)).map_err(|wrong| {
-                    let at = wrong.line.map_or_else(String::new, |line| format!(":{line}"));
-                    Failure::usage(format!("{}{at}: {}", file.display(), wrong.message))
+                file::targets(&text, &context.client.map().map.layout, &groups(context)).map_err(|error| {
+                    let at = error.line.map_or_else(String::new, |line| format!(":{line}"));
+                    Failure::usage(format!("{}{at}: {}", file.display(), error.message))
                 })?;
             execute(context, Plan::new(admin, &targets).await?, options).await
         }
@@ -67,11 +67,13 @@ async fn list(context: &Context, moving: bool) -> Outcome {
             continue;
         }
         let range = match &survey.map().layout {
-            Layout::Range(ranges) => ranges.get(usize::from(shard.0)).map(|it| format!("{}-{}", it.first, it.last)),
+            Layout::Range(ranges) => {
+                ranges.get(usize::from(shard.0)).map(|range| format!("{}-{}", range.first, range.last))
+            }
             Layout::Hash(_) => None,
         };
         let mut row = vec![Cell::text(shard), Cell::text(owner.owner), Cell::number(owner.term.0), Cell::maybe(range)];
-        let sizes = [size.map(|it| it.accounts), size.map(|it| it.keys), size.map(|it| it.key_bytes)];
+        let sizes = [size.map(|size| size.accounts), size.map(|size| size.keys), size.map(|size| size.key_bytes)];
         row.extend(sizes.map(|size| size.map_or(Cell::None, Cell::number)));
         row.push(Cell::maybe(status.map(|status| status.target)));
         row.push(Cell::maybe(status.map(|status| shard::describe::phase(status.phase))));
@@ -82,9 +84,10 @@ async fn list(context: &Context, moving: bool) -> Outcome {
     let mut headers = SHARDS.to_vec();
     headers.extend(PROGRESS.iter().filter(|_| is_json));
     if !is_json && matches!(survey.map().layout, Layout::Hash(_)) {
-        headers.remove(3);
-        for row in rows.iter_mut() {
-            drop(row.remove(3));
+        const RANGE_COLUMN: usize = 3;
+        headers.remove(RANGE_COLUMN);
+        for row in &mut rows {
+            row.remove(RANGE_COLUMN);
         }
     }
     output::print(context.format, &headers, &rows)?;

@@ -49,7 +49,8 @@ pub(crate) struct ListArgs {
     /// Only those with this outcome [default: committed]
     #[arg(long)]
     outcome: Option<OutcomeArg>,
-    /// Only those with this whole text as their name, that of the payment they follow, their reference or a metadata value; the case of ASCII letters is ignored
+    /// Only those with this whole text as their name, that of the payment they follow, their reference or a metadata
+    /// value; the case of ASCII letters is ignored
     #[arg(long, allow_hyphen_values = true)]
     text: Option<String>,
     /// Only those with this reference
@@ -139,16 +140,16 @@ async fn list(context: &Context, args: &ListArgs, filter: &TransactionFilter) ->
     let begun = Instant::now();
     let mut found = Vec::new();
     let mut cursor = paging::cursor(&args.from)?;
-    let mut left = args.limit;
+    let mut remaining = args.limit;
     let stopped_at = loop {
-        let asked = Paging { cursor, limit: left.min(PAGE_LIMIT) };
+        let request = Paging { cursor, limit: remaining.min(PAGE_LIMIT) };
         let Transactions { page, searched_to } =
-            context.books.transactions(filter, &asked, Some(context.timeout)).await?;
-        left = left.saturating_sub(page.rows.len() as u32);
+            context.books.transactions(filter, &request, Some(context.timeout)).await?;
+        remaining = remaining.saturating_sub(page.rows.len() as u32);
         cursor = page.next;
         let is_late = page.rows.is_empty() && begun.elapsed() >= context.timeout;
         found.extend(page.rows.into_iter().map(Transaction::from));
-        if cursor.is_none() || left == 0 || is_late {
+        if cursor.is_none() || remaining == 0 || is_late {
             break searched_to.filter(|_| is_late);
         }
     };

@@ -98,7 +98,7 @@ impl Selection {
     }
 
     pub(super) fn cancel(self) -> Result<Action, Failure> {
-        // To cancel the wrong one would look like a final answer for the right one.
+        // Refuse to guess: cancelling the wrong transaction would look like a final answer for the right one.
         if let Some(word) = self.word.as_ref().filter(|word| looks_like_id(word)) {
             return Err(Failure::usage(format!("`{word}` may be an id or a name"))
                 .hint(format!("write `--name {word}`, or `--id {word}` with --account or --key")));

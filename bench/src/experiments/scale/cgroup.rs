@@ -1,7 +1,7 @@
 //! Caps processes at a share of a core, with the `cpu` controller of cgroups v1 or v2.
 //!
-//! A run has a cgroup `drachma-bench-PID`, with one below it for each node. Threads that are exempt from the cap are in the
-//! upper one. In v2 the lower ones are therefore *threaded*: only these may split a process.
+//! A run has a cgroup `drachma-bench-PID`, with one below it for each node. Threads that are exempt from the cap are in
+//! the upper one. In v2 the lower ones are therefore *threaded*: only these may split a process.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -236,7 +236,8 @@ mod tests {
         root
     }
 
-    /// Caps two processes at 7 % and lifts the caps. Returns what was written to each file but those of the second process.
+    /// Caps two processes at 7 % and lifts the caps. Returns what was written to each file but those of the second
+    /// process.
     fn written(root: &TempDir) -> Vec<String> {
         let cgroups = Parent::at(root.path().to_owned()).unwrap().create(2).unwrap();
         let caps = cgroups.cap(&[(10, vec![11]), (20, vec![21, 22])], Quota(7)).unwrap();
@@ -248,7 +249,9 @@ mod tests {
         let top = cgroups.top.clone();
         let mut all = Vec::new();
         for directory in cgroups.each.iter().chain([&top]) {
-            for file in fs::read_dir(directory).unwrap().map(|it| it.unwrap().path()).filter(|it| it.is_file()) {
+            for file in
+                fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file())
+            {
                 let name = file.strip_prefix(&top).unwrap().display();
                 let text = fs::read_to_string(&file).unwrap();
                 all.push(format!("{name}: {}", text.trim_end().replace('\n', ", ")));
@@ -264,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn caps_processes_and_exempts_threads() {
+    fn caps_processes_and_exempts_threads_with_cgroups_v1() {
         let expected = [
             "cpu.shares: 2048",
             "n1/cgroup.procs: 10",
@@ -276,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn caps_processes_and_exempts_threads() {
+    fn caps_processes_and_exempts_threads_with_cgroups_v2() {
         let expected = [
             "cgroup.subtree_control: +cpu",
             "cgroup.threads: 11, 21, 22",

@@ -1,8 +1,8 @@
 //! `drachma-bench scale`: measures capacity against the number of groups, on one machine.
 //!
-//! Each node gets a fixed share of a core from a [`cgroup`], in place of a machine of its own. A [`run`] loads a new cluster until
-//! its nodes are the limit. The [`report`] compares each run with one of a single group in the same round, so that a machine
-//! whose speed drifts affects both.
+//! Each node gets a fixed share of a core from a [`cgroup`], in place of a machine of its own. A [`run`] loads a new
+//! cluster until its nodes are the limit. The [`report`] compares each run with one of a single group in the same
+//! round, so that a machine whose speed drifts affects both.
 
 mod cgroup;
 mod report;
@@ -114,8 +114,8 @@ impl Workload {
         }
     }
 
-    /// Clients per group at [`USUAL_QUOTA`]. With far fewer, the pauses of the caps limit the rate; with far more, responses take
-    /// so long that clients send requests again.
+    /// Clients per group at [`USUAL_QUOTA`]. With far fewer, the pauses of the caps limit the rate; with far more,
+    /// responses take so long that clients send requests again.
     fn clients(self) -> u64 {
         match self {
             Workload::Singles => 3000,
@@ -258,19 +258,19 @@ async fn overload(options: &ScaleOptions) -> Outcome {
     let mut runs = 0;
     let mut collapses = 0;
     for setup in options.setups() {
-        let usual = run::run(setup, options, &parent).await?;
-        line(format!("usual load: {}", report::summary(setup, &usual)))?;
-        if let Some(failure) = &usual.failure {
+        let baseline = run::run(setup, options, &parent).await?;
+        line(format!("usual load: {}", report::summary(setup, &baseline)))?;
+        if let Some(failure) = &baseline.failure {
             return Err(Failure::failed(failure));
         }
         let setup = Setup { clients: setup.clients * OVERLOAD, ..setup };
         for round in 1..=options.rounds {
             let measured = run::run(setup, options, &parent).await?;
-            let collapse = measured.collapse(usual.rate);
-            let verdict = collapse.as_ref().map_or_else(String::new, |why| format!("; COLLAPSE: {why}"));
+            let collapse = measured.collapse(baseline.rate);
+            let verdict = collapse.as_ref().map_or_else(String::new, |reason| format!("; COLLAPSE: {reason}"));
             line(format!("overload {round}: {}{verdict}", report::summary(setup, &measured)))?;
-            runs = runs + 1;
-            collapses = collapses + u64::from(collapse.is_some());
+            runs += 1;
+            collapses += u64::from(collapse.is_some());
         }
     }
     line(format!("{collapses} of {} collapsed; every audit was clean", drachma_admin::count(runs, "overloaded run")))?;

@@ -45,7 +45,7 @@ impl Row<'_> {
     }
 
     fn limit(&self) -> Limit {
-        Limit::of(self.median(|it| it.measured.throttled), self.median(|it| it.measured.generator))
+        Limit::of(self.median(|run| run.measured.throttled), self.median(|run| run.measured.generator))
     }
 }
 
@@ -88,8 +88,8 @@ pub(super) fn summary(setup: Setup, measured: &Measured) -> String {
     )
 }
 
-/// The cost of a payment across groups, relative to one within a group, with which `group add` would predict this ratio. `None`
-/// unless a known share of payments needs exactly two groups.
+/// The cost of a payment across groups, relative to one within a group, with which `group add` would predict this
+/// ratio. `None` unless a known share of payments needs exactly two groups.
 fn cost(setup: Setup, ratio: f64) -> Option<f64> {
     let groups = setup.groups as f64;
     let is_known = setup.groups > 1 && setup.partners == Partners::Random && setup.workload != Workload::NamedHash;
@@ -109,13 +109,13 @@ pub(super) fn table(records: &[Record]) -> String {
             setup.quota.to_string(),
             setup.clients.to_string(),
             row.0.len().to_string(),
-            spread(row.all(|it| it.measured.rate)),
+            spread(row.all(|run| run.measured.rate)),
             if setup.groups == 1 { "1".to_owned() } else { spread(row.all(Record::ratio)) },
             cost(setup, row.median(Record::ratio)).map_or_else(String::new, |cost| format!("{cost:.1}")),
-            format!("{:.1}", row.median(|it| it.measured.nodes_cpu_us)),
-            row.0.iter().map(|it| it.measured.sent_again).sum::<u64>().to_string(),
-            format!("{:.0}", row.median(|it| it.measured.throttled)),
-            format!("{:.0}", row.median(|it| it.measured.generator)),
+            format!("{:.1}", row.median(|run| run.measured.nodes_cpu_us)),
+            row.0.iter().map(|run| run.measured.sent_again).sum::<u64>().to_string(),
+            format!("{:.0}", row.median(|run| run.measured.throttled)),
+            format!("{:.0}", row.median(|run| run.measured.generator)),
             limit_word(row.limit()).to_owned(),
         ];
         text += &format!("| {} |\n", cells.join(" | "));
@@ -136,7 +136,8 @@ pub(super) fn advice(records: &[Record]) -> Vec<String> {
     rows(records).into_iter().filter_map(warning).collect()
 }
 
-/// Capacity against groups as an SVG, with a panel for each kind of partners. It has the rows whose limit were the nodes.
+/// Plots capacity against groups as an SVG, with a panel for each kind of partners. It has only the rows in which the
+/// nodes were the bottleneck.
 pub(super) fn plot(records: &[Record]) -> Result<String, String> {
     let valid = rows(records).into_iter().filter(|(setup, row)| setup.groups > 1 && row.limit() == Limit::Nodes);
     let several: Vec<&Record> = valid.flat_map(|(_, row)| row.0).collect();

@@ -28,15 +28,15 @@ use crate::experiments::payer::{Draw, Payer, pair};
 
 /// Connections to each node, which the clients share.
 const CONNECTIONS: usize = 2;
-/// The thread that fills new log segments with zeros is not capped. That would take a node's quota for seconds, and in a short run
-/// it happens once or twice on every node, whatever the rate.
+/// The thread that fills new log segments with zeros is not capped. That would take a node's quota for seconds, and in
+/// a short run it happens once or twice on every node, whatever the rate.
 const EXEMPT: &str = "log-prepare";
 /// The accounts of a community, and the percentage of its payments that go to a random account.
 const COMMUNITY: (u64, u64) = (10, 2);
 /// The payments per account from which the moves are planned.
 const SAMPLED: u64 = 10;
-/// From this percentage of a core on, the load generator limits the rate. Throttled nodes do not disprove that, because they spend
-/// any quota on smaller entries.
+/// From this percentage of a core on, the load generator limits the rate. Throttled nodes do not disprove that, because
+/// they spend any quota on smaller entries.
 const BUSY_GENERATOR: f64 = 75.0;
 /// A node is saturated if it uses up its quota in this percentage of the periods.
 const SATURATED: f64 = 80.0;
@@ -84,8 +84,8 @@ impl Limit {
 }
 
 impl Measured {
-    /// Why this overloaded run counts as a collapse: a payment has failed, or either half of the measurement had less than half
-    /// of the usual rate.
+    /// Why this overloaded run counts as a collapse: a payment has failed, or either half of the measurement had less
+    /// than half of the usual rate.
     pub(super) fn collapse(&self, usual_rate: f64) -> Option<String> {
         let slow = || format!("{:.0}/s in its slower half, against {usual_rate:.0}/s", self.slower_half_rate);
         self.failure.clone().or_else(|| (self.slower_half_rate <= usual_rate / 2.0).then(slow))
@@ -121,7 +121,7 @@ pub(super) async fn run(setup: Setup, options: &ScaleOptions, parent: &Parent) -
         return Err(Failure::failed(format!("only {} of {} nodes respond", nodes.len(), groups * replicas)));
     }
     let exempt = |node| threads(node).filter(|thread| thread.name == EXEMPT).map(|thread| thread.id).collect();
-    // Before the load begins, so that no backlog is left from a time of higher speed.
+    // Cap the nodes before the load begins, so that no backlog is left from a time of higher speed.
     let caps = cgroups.cap(&nodes.iter().map(|node| (*node, exempt(*node))).collect::<Vec<_>>(), Quota(setup.quota))?;
 
     let progress = Rc::new(Progress::default());
@@ -147,14 +147,14 @@ pub(super) async fn run(setup: Setup, options: &ScaleOptions, parent: &Parent) -
 
 /// How the clients draw their accounts. For communities it moves the accounts first.
 async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Result<Draw, Failure> {
-    let work = setup.workload.work();
+    let kind = setup.workload.work();
     let accounts = setup.accounts;
     match setup.partners {
         Partners::Random => Ok(Rc::new(move |rng| pair(rng, accounts))),
         Partners::Local => {
             let mut by_group: BTreeMap<_, Vec<u64>> = BTreeMap::new();
             for index in 0..accounts {
-                by_group.entry(operator.group_of(work.account(index))).or_default().push(index);
+                by_group.entry(operator.group_of(kind.account(index))).or_default().push(index);
             }
             let groups: Vec<Vec<u64>> = by_group.into_values().filter(|members| members.len() > 1).collect();
             Ok(Rc::new(move |rng| {
@@ -167,7 +167,7 @@ async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Res
             let settings = Settings { accounts: accounts / size * size, size, noise_percent };
             let communities = RefCell::new(Communities::new(settings, 1));
             let draw = move || communities.borrow_mut().draw().map(|AccountId(id)| id as u64 - 1);
-            let ids: Vec<_> = (0..accounts).map(|index| work.account(index)).collect();
+            let ids: Vec<_> = (0..accounts).map(|index| kind.account(index)).collect();
             let mut sample = Sample::default();
             for _ in 0..(accounts * SAMPLED).min(SAMPLE_LIMIT as u64) {
                 sample.push(draw().map(|index| ids[index as usize]));
@@ -184,17 +184,17 @@ async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Res
 
 /// Connects all clients.
 async fn payers(setup: Setup, cluster: &Cluster, site: Option<&Site>, draw: &Draw) -> Result<Vec<Payer>, Failure> {
-    let work = setup.workload.work();
+    let kind = setup.workload.work();
     let mut connections = Vec::new();
     let mut payers = Vec::new();
     for _ in 0..CONNECTIONS {
         let client = cluster.connect().await?;
         // A client that has run for a while knows which accounts have moved.
-        client.locate((0..setup.accounts).map(|index| work.account(index)), None).await;
+        client.locate((0..setup.accounts).map(|index| kind.account(index)), None).await;
         connections.push(Books::new(client));
     }
     for (turn, books) in (0..setup.clients * setup.groups).zip(connections.iter().cycle()) {
-        payers.push(Payer::new(work, draw, books, (site, turn)).await?);
+        payers.push(Payer::new(kind, draw, books, (site, turn)).await?);
     }
     Ok(payers)
 }
@@ -225,25 +225,26 @@ async fn watch(
     let throttled = caps.throttled()?;
     let nodes_cpu = CpuTimes::of(nodes);
     let own_cpu = CpuTimes::of(&own);
-    let mut marks = vec![(Instant::now(), progress.committed.get())];
+    let mut samples = vec![(Instant::now(), progress.committed.get())];
     for _ in 0..2 {
         sleep(duration / 2).await;
-        marks.push((Instant::now(), progress.committed.get()));
+        samples.push((Instant::now(), progress.committed.get()));
     }
-    let seconds = |from: usize, to: usize| (marks[to].0 - marks[from].0).as_secs_f64();
-    let rate = |from: usize, to: usize| (marks[to].1 - marks[from].1) as f64 / seconds(from, to);
+    let seconds = |from: usize, to: usize| (samples[to].0 - samples[from].0).as_secs_f64();
+    let rate = |from: usize, to: usize| (samples[to].1 - samples[from].1) as f64 / seconds(from, to);
     let periods = caps.throttled()?.into_iter().zip(throttled).map(|(now, before)| now - before).max().unwrap_or(0);
     Ok(Measured {
         rate: rate(0, 2),
         slower_half_rate: rate(0, 1).min(rate(1, 2)),
-        nodes_cpu_us: 1e6 * CpuTimes::of(nodes).since(&nodes_cpu) / (marks[2].1 - marks[0].1).max(1) as f64,
+        nodes_cpu_us: 1e6 * CpuTimes::of(nodes).since(&nodes_cpu) / (samples[2].1 - samples[0].1).max(1) as f64,
         throttled: (100.0 * periods as f64 * quota.period().as_secs_f64() / seconds(0, 2)).min(100.0),
         generator: 100.0 * CpuTimes::of(&own).since(&own_cpu) / seconds(0, 2),
         ..Measured::default()
     })
 }
 
-/// The CPU time of each thread that is not [`EXEMPT`]. That of a whole process comes in ticks, which are too coarse for a small quota.
+/// The CPU time of each thread that is not [`EXEMPT`]. That of a whole process comes in ticks, which are too coarse for
+/// a small quota.
 struct CpuTimes(BTreeMap<u32, Duration>);
 
 impl CpuTimes {

@@ -15,7 +15,7 @@ class Word(str, Enum):
 
 
 class Reason(Word):
-    """Why a payment was rejected. docs/reference/http-errors.md explains each."""
+    """Why a payment was rejected. docs/reference/errors.md explains each."""
 
     ACCOUNTS_LIMIT = "accounts_limit"
     CANCELLED = "cancelled"
@@ -84,7 +84,7 @@ class InvalidRequest(DrachmaError):
 class Refused(InvalidRequest):
     """This call had no effect, and left the name free. An earlier call may have committed.
 
-    `code` is one of docs/reference/http-errors.md, such as `invalid_amount`, `no_such_account` or `unauthenticated`.
+    `code` is one of docs/reference/errors.md, such as `invalid_amount`, `no_such_account` or `unauthenticated`.
     `field` is the parameter at fault, or points to the part of the request, as in `/transfers/0/amount`.
     """
 

@@ -1,4 +1,4 @@
-"""Sends requests, and repeats them over the endpoints. docs/guides/generate-a-client.md explains the rules."""
+"""Sends requests, and repeats them over the endpoints. docs/guides/http.md#generate-a-client explains the rules."""
 
 from __future__ import annotations
 

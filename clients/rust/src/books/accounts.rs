@@ -19,7 +19,8 @@ fn no_such_account(ledger: &Ledger, account: &AccountRef) -> Error {
     Error::refused(Code::NoSuchAccount, format!("ledger {ledger} has no account {account}"))
 }
 
-/// An account as that of a ledger. A raw number may belong to another ledger, or to a definition.
+/// The account with its name, if it belongs to this ledger. A raw id may belong to another ledger, or to a ledger's
+/// definition.
 pub(super) fn in_ledger(ledger: &Ledger, name: &AccountRef, raw: Option<model::Account>) -> Option<Account> {
     let raw = raw.filter(|raw| raw.ledger == ledger.number && !raw.id.is_definition())?;
     Some(Account::of(ledger.clone(), name.clone(), raw))
@@ -83,7 +84,8 @@ impl Books {
         in_ledger(ledger, name, raw).ok_or_else(|| no_such_account(ledger, name))
     }
 
-    /// An account with the amounts of everything that was posted before a date. Its flags and terms are the current ones.
+    /// An account with the amounts of everything that was posted before a date. Its flags and controls are the current
+    /// ones.
     ///
     /// # Errors
     /// As [`Books::account`].
@@ -176,7 +178,8 @@ impl Books {
         Ok(accounts.iter().map(name).collect())
     }
 
-    /// Reads up to [`PAGE_LIMIT`] accounts, keys and ranges of keys as one consistent snapshot. Returns one result for each.
+    /// Reads up to [`PAGE_LIMIT`] accounts, keys and ranges of keys as one consistent snapshot. Returns one result for
+    /// each.
     ///
     /// # Errors
     /// [`Code::Invalid`] for a malformed scan, or if the results exceed 2 MiB. Fields are `/0`, `/1` and so on.
@@ -209,7 +212,7 @@ impl Books {
         }
         let mut ledgers = ledgers.into_iter();
         let mut account =
-            |raw| Found::Account(ledgers.next().and_then(|(it, name)| in_ledger(&it, name, raw)).map(Box::new));
+            |raw| Found::Account(ledgers.next().and_then(|(ledger, name)| in_ledger(&ledger, name, raw)).map(Box::new));
         let replies = self.snapshot(&operations, until).await?;
         let found = replies.into_iter().map(|reply| match reply {
             Reply::Value(value) => Found::Value(value),
@@ -231,7 +234,7 @@ impl Books {
                 // It was read under locks, which need every account.
                 Err(Status::Rejected(Reason::NoSuchAccount)) => {
                     let accounts =
-                        reads.iter().filter_map(|it| if let Operation::Read(id) = it { Some(*id) } else { None });
+                        reads.iter().filter_map(|read| if let Operation::Read(id) = read { Some(*id) } else { None });
                     missing = self.missing(accounts.collect(), until).await?;
                     continue;
                 }

@@ -1,4 +1,4 @@
-//! Events: the change stream with names and decimal amounts. [`EventBatch`] decides; this file reads for it.
+//! Events: the change stream with names and decimal amounts. The logic is in [`EventBatch`]; this module does its I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,7 +28,9 @@ const READS_AT_ONCE: usize = 256;
 /// let filter = books.change_filter(&"EUR".parse()?, None, None).await?;
 /// let mut events = books.events(stored, filter, None).await?;
 /// while let Some(page) = events.next(None).await? {
-///     page.events.iter().for_each(|event| println!("{} {}", event.id, event.kind().name()));
+///     for event in &page.events {
+///         println!("{} {}", event.id, event.kind().name());
+///     }
 ///     println!("continue with {}", page.cursor);
 /// }
 /// # Ok(()) }
@@ -49,7 +51,7 @@ pub struct Events {
 pub struct EventPage {
     /// The events. There may be none although more follow.
     pub events: Vec<Event>,
-    /// The place after the page. It advances even if the filter selects nothing.
+    /// The position after the page. It advances even if the filter selects nothing.
     pub cursor: ChangeCursor,
     /// Whether the leaders have confirmed within the last second that nothing follows.
     pub is_current: bool,
@@ -69,12 +71,13 @@ impl Events {
         self.changes.stop_at(end);
     }
 
-    /// The place after the last page.
+    /// The position after the last page.
     pub fn cursor(&self) -> ChangeCursor {
         self.cursor
     }
 
-    /// The next page; `None` at the end. An idle cluster gives an empty one every 10 ms. Nothing is lost if the future is dropped.
+    /// The next page; `None` at the end. An idle cluster gives an empty one every 10 ms. Nothing is lost if the future
+    /// is dropped.
     ///
     /// # Errors
     /// After `Waiting`, call again. The others are final.
@@ -98,7 +101,7 @@ impl Events {
         };
         let needs = batch.needs();
         let known =
-            self.books.look_up_all(&needs, until.left()).await.map_err(|it| self.books.obstacle(&needs, &it))?;
+            self.books.look_up_all(&needs, until.left()).await.map_err(|error| self.books.obstacle(&needs, &error))?;
         let page = self.held.take().map(|(batch, page)| EventPage { events: batch.finish(&known), ..page });
         self.cursor = self.changes.cursor();
         Ok(page)
@@ -117,11 +120,16 @@ impl Books {
         deadline: Option<Duration>,
     ) -> Result<ChangeFilter, Error> {
         let number = self.ledger(ledger, deadline).await?.number;
-        Ok(ChangeFilter { ledger: Some(number), account: account.map(|it| it.id(number)), ..ChangeFilter::LEDGER })
+        Ok(ChangeFilter {
+            ledger: Some(number),
+            account: account.map(|account| account.id(number)),
+            ..ChangeFilter::LEDGER
+        })
     }
 
-    /// The events after a cursor of the change stream, of the transactions that the filter selects. Its `keys` are ignored. It also
-    /// selects a named transaction by the transfers in its receipt, even if they were rejected, or their amounts are zero.
+    /// The events after a cursor of the change stream, of the transactions that the filter selects. Its `keys` are
+    /// ignored. It also selects a named transaction by the transfers in its receipt, even if they were rejected, or
+    /// their amounts are zero.
     ///
     /// # Errors
     /// As [`Client::changes`](crate::Client::changes).
@@ -143,15 +151,17 @@ impl Books {
         Ok(Events { books: self.clone(), grant, filter, kinds: Vec::new(), changes, cursor, held: None })
     }
 
-    /// Looks up what an [`EventBatch`] needs, for callers that read the stream themselves. Without needs, it makes no request.
+    /// Looks up what an [`EventBatch`] needs, for callers that read the stream themselves. Without needs, it makes no
+    /// request.
     ///
     /// # Errors
-    /// [`Error::Unknown`] if a group does not respond; [`Code::Denied`] if the user has lost a right since it read the rows.
+    /// [`Error::Unknown`] if a group does not respond; [`Code::Denied`] if the user has lost a right since it read the
+    /// rows.
     pub async fn look_up_all(&self, needs: &Needs, deadline: Option<Duration>) -> Result<Known, Error> {
         let until = self.until(deadline);
         let mut ledgers = Ledgers::default();
-        for some in needs.ledgers.chunks(READS_AT_ONCE) {
-            let wanted: Vec<LedgerRef> = some.iter().copied().map(LedgerRef::Number).collect();
+        for chunk in needs.ledgers.chunks(READS_AT_ONCE) {
+            let wanted: Vec<LedgerRef> = chunk.iter().copied().map(LedgerRef::Number).collect();
             let lookups: Vec<_> = wanted.iter().map(|ledger| self.resolve(ledger, until)).collect();
             for found in join_all(lookups).await {
                 ledgers.0.push(found?);
@@ -174,8 +184,9 @@ impl Books {
         ChangesError::Waiting(groups.into_iter().collect())
     }
 
-    /// The present amounts of the named accounts in these events that match a pattern, each once, by ledger and name. They include
-    /// the events, and perhaps later ones, and are no snapshot. An account that does not exist is left out.
+    /// The present amounts of the named accounts in these events that match a pattern, each once, by ledger and name.
+    /// They include the events, and perhaps later ones, and are no snapshot. An account that does not exist is left
+    /// out.
     ///
     /// # Errors
     /// [`Error::Unknown`] if a group does not respond.
@@ -196,10 +207,10 @@ impl Books {
             }
         }
         let wanted: Vec<_> = wanted.into_values().collect();
-        for some in wanted.chunks(READS_AT_ONCE) {
-            let ids: Vec<AccountId> = some.iter().map(|(ledger, account)| account.id(ledger.number)).collect();
+        for chunk in wanted.chunks(READS_AT_ONCE) {
+            let ids: Vec<AccountId> = chunk.iter().map(|(ledger, account)| account.id(ledger.number)).collect();
             let accounts = self.each_account(&ids, until).await?;
-            found.extend(some.iter().zip(accounts).filter_map(|((ledger, name), raw)| in_ledger(ledger, name, raw)));
+            found.extend(chunk.iter().zip(accounts).filter_map(|((ledger, name), raw)| in_ledger(ledger, name, raw)));
         }
         Ok(found)
     }

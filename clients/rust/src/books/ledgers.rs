@@ -23,8 +23,8 @@ const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long it waits for the user's rights, if the call has no deadline.
 pub(super) const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The numbers that [`Books::define_ledger`] chooses from. They fit a signed 32-bit integer, and are far from those that
-/// people choose, which a user's rights or a program may contain before their ledger has any account.
+/// The numbers that [`Books::define_ledger`] chooses from. They fit a signed 32-bit integer, and are far from those
+/// that people choose, which a user's rights or a program may contain before their ledger has any account.
 const CHOSEN_NUMBERS: Range<u32> = 1_000_000_000..2_000_000_000;
 /// How many of them it tries for one name.
 const CANDIDATES: u32 = 16;
@@ -98,7 +98,9 @@ impl Books {
         let value = Ledger::from(definition.clone());
         match self.named(&definition.name, until.left()).await? {
             Some(known) if known == value => return Ok(Made { value, is_new: false }),
-            Some(it) => return Err(different(format!("{it} is ledger {} with scale {}", it.number, it.scale))),
+            Some(other) => {
+                return Err(different(format!("{other} is ledger {} with scale {}", other.number, other.scale)));
+            }
             None => {}
         }
         match self.client.transact(&Transaction::define(new_id(), definition.clone()), until.left()).await.status {
@@ -116,8 +118,8 @@ impl Books {
     /// A ledger. A number without a definition is a ledger without a name, and with scale 0.
     ///
     /// # Errors
-    /// [`Code::NoSuchLedger`] for an unknown name; its detail suggests `EUR` for `eur`. A user who is limited to some ledgers
-    /// gets [`Code::Denied`] for every other name, defined or not.
+    /// [`Code::NoSuchLedger`] for an unknown name; its detail suggests `EUR` for `eur`. A user who is limited to some
+    /// ledgers gets [`Code::Denied`] for every other name, defined or not.
     pub async fn ledger(&self, ledger: &LedgerRef, deadline: Option<Duration>) -> Result<Ledger, Error> {
         self.resolve(ledger, self.until(deadline)).await
     }
@@ -161,8 +163,8 @@ impl Books {
         Ok(definition.map(Ledger::from).inspect(|ledger| self.remember(ledger)))
     }
 
-    /// The error for an unknown name. A definition is permanent, so it must not advise one for `eur` if `EUR` exists. It tries the
-    /// usual spellings, because a list of all ledgers would let one wrong request ask every group.
+    /// The error for an unknown name. A definition is permanent, so it must not advise one for `eur` if `EUR` exists.
+    /// It tries the usual spellings, because a list of all ledgers would let one wrong request ask every group.
     async fn unknown(&self, name: &LedgerName, until: Until) -> Error {
         let upper = name.as_str().to_ascii_uppercase();
         let lower = name.as_str().to_ascii_lowercase();
@@ -208,7 +210,8 @@ impl Books {
         Ok(stored.receipt(&ledgers, false))
     }
 
-    /// The posted debits and credits of a ledger by account code, at one moment during the call. Reads all its accounts.
+    /// The posted debits and credits of a ledger by account code, at one moment during the call. Reads all its
+    /// accounts.
     ///
     /// # Errors
     /// [`Code::Invalid`] if a sum exceeds 128 bits.

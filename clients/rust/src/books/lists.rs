@@ -1,4 +1,5 @@
-//! Lists: ledgers, accounts, holds, statements, updates, transactions, and the search by reference. A page fails if a group is down.
+//! Lists: ledgers, accounts, holds, statements, updates, transactions, and the search by reference. A page fails if a
+//! group is down.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +23,8 @@ const REQUESTS: usize = 64;
 
 /// A position in the lists of all groups: the map's epoch, the group and the index of its list, and that list's cursor.
 type Walk = (Epoch, (GroupId, u8), Option<model::Cursor>);
-/// The filter of a statement: the account, `since` and `until`, `effective` and `newest`, and whether its first page was complete.
+/// The filter of a statement: the account, `since` and `until`, `effective` and `newest`, and whether its first page
+/// was complete.
 type StatementOf = (AccountId, (Option<Date>, Option<Date>), (bool, bool, bool));
 /// The filter of a list of updates: the account, `since` and `until`, and `newest`.
 type UpdatesOf = (AccountId, (Option<Date>, Option<Date>), bool);
@@ -87,28 +89,29 @@ impl Books {
             let map = self.client.inner.router.map().0;
             let epoch = map.map.epoch;
             let groups: BTreeSet<_> = map.map.owners.iter().copied().collect();
-            let (since, start, mut cursor) = from.clone().unwrap_or((epoch, (GroupId(0), 0), None));
-            // No error, so that it is repeated if it is this client's map that is behind.
-            if since != epoch {
+            let (cursor_epoch, start, mut cursor) = from.clone().unwrap_or((epoch, (GroupId(0), 0), None));
+            // This is not an error yet: if this client's map is the outdated one, the walk is repeated with a newer
+            // map.
+            if cursor_epoch != epoch {
                 return Ok(None);
             }
-            let places: Vec<(GroupId, u8)> = groups
+            let remaining: Vec<(GroupId, u8)> = groups
                 .iter()
                 .flat_map(|group| (0..lists.len() as u8).map(|list| (*group, list)))
-                .filter(|it| *it >= start)
+                .filter(|position| *position >= start)
                 .collect();
-            let mut places = &places[..];
+            let mut remaining = &remaining[..];
             let mut pages = Vec::new();
             let mut left = limit;
-            while let Some(&(group, list)) = places.first().filter(|_| left > 0 && pages.len() < REQUESTS) {
+            while let Some(&(group, list)) = remaining.first().filter(|_| left > 0 && pages.len() < REQUESTS) {
                 let list = List { from: cursor, limit: left, ..first_page(lists[usize::from(list)]) };
                 let listed = self.client.list(group, list, until.left()).await?;
                 left = left.saturating_sub(listed.rows.len() as u32);
                 cursor = listed.next;
                 pages.push(listed.rows);
-                places = &places[usize::from(cursor.is_none())..];
+                remaining = &remaining[usize::from(cursor.is_none())..];
             }
-            Ok::<_, Status>(Some((pages, places.first().map(|place| (epoch, *place, cursor)))))
+            Ok::<_, Status>(Some((pages, remaining.first().map(|place| (epoch, *place, cursor)))))
         };
         let found = crate::all_groups::between_moves(&self.client.inner, || until.0, once).await?.map_err(unlisted)?;
         found
@@ -163,7 +166,7 @@ impl Books {
             };
             for rows_of_group in pages {
                 let ListedRows::Ledgers(found) = rows_of_group else { return Err(unexpected()) };
-                rows.extend(found.into_iter().filter(|it| after.as_ref().is_none_or(|after| it.name > *after)));
+                rows.extend(found.into_iter().filter(|ledger| after.as_ref().is_none_or(|after| ledger.name > *after)));
             }
             rows = rows.into_iter().take(limit + 1).collect();
             from = next;
@@ -210,8 +213,8 @@ impl Books {
         Ok(page(rows, Of::Accounts, &filter, next))
     }
 
-    /// The named accounts of a ledger that match a pattern and have a code, in the order of the bytes of their names. The rows are no
-    /// snapshot. A cursor stays valid whatever moves.
+    /// The named accounts of a ledger that match a pattern and have a code, in the order of the bytes of their names.
+    /// The rows are no snapshot. A cursor stays valid whatever moves.
     ///
     /// # Errors
     /// [`Code::ReportFailed`] if no replica of a group can keep the names in memory.
@@ -231,7 +234,7 @@ impl Books {
         if number != ledger.number || !agrees(pattern, selector.pattern.as_ref()) || !agrees(code, selector.code) {
             return Err(other_list());
         }
-        // A cursor has no room for both a pattern and a name.
+        // A cursor is too small for both a pattern and a name, so it holds the id of the last account.
         let after = match self.names(last.as_slice(), until.left()).await?.pop() {
             Some(AccountRef::Name(name)) => Some(name),
             Some(AccountRef::Raw(_)) => return Err(other_list()),
@@ -268,24 +271,25 @@ impl Books {
             let ListedRows::Pending(found) = found else { return Err(unexpected()) };
             holds.extend(found);
         }
-        let accounts: Vec<AccountId> = holds.iter().flat_map(|it| [it.transfer.debit, it.transfer.credit]).collect();
-        let transactions: Vec<TxnId> = holds.iter().map(|it| it.begun_by).collect();
+        let accounts: Vec<AccountId> =
+            holds.iter().flat_map(|hold| [hold.transfer.debit, hold.transfer.credit]).collect();
+        let transactions: Vec<TxnId> = holds.iter().map(|hold| hold.begun_by).collect();
         let (names, titles) =
             tokio::try_join!(self.names(&accounts, until.left()), self.titles(&transactions, until.left()))?;
-        let rows = holds.iter().zip(names.as_chunks().0).map(|(it, [from, to])| {
-            let amount = ledger.amount(it.transfer.amount);
-            let code = it.transfer.code;
+        let rows = holds.iter().zip(names.as_chunks().0).map(|(hold, [from, to])| {
+            let amount = ledger.amount(hold.transfer.amount);
+            let code = hold.transfer.code;
             let from = from.clone();
             let to = to.clone();
             let transfer = Line { ledger: ledger.clone(), from, to, amount, code, effect: Effect::Held, forced: false };
-            let title = titles.get(&it.begun_by);
+            let title = titles.get(&hold.begun_by);
             // Only the debit account's group knows the date by its own clock.
-            let expires_at = it.expires_at.or(it.timeout.map(|timeout| it.made_at + timeout));
+            let expires_at = hold.expires_at.or(hold.timeout.map(|timeout| hold.made_at + timeout));
             OpenHold {
                 transaction: title.map(|title| title.name.clone()),
-                id: it.transfer.id,
+                id: hold.transfer.id,
                 transfer,
-                at: it.made_at,
+                at: hold.made_at,
                 expires_at,
                 reference: title.and_then(|title| title.reference.clone()),
             }
@@ -293,8 +297,8 @@ impl Books {
         Ok(page(rows.collect(), Of::Holds, &raw.id, next))
     }
 
-    /// A page of an account's posted transfers in a period, with its opening and closing balance. The first page also has the
-    /// period's [updates](Books::updates). Cursors survive moves.
+    /// A page of an account's posted transfers in a period, with its opening and closing balance. The first page also
+    /// has the period's [updates](Books::updates). Cursors survive moves.
     ///
     /// # Errors
     /// [`Code::NoSuchAccount`]; [`Code::Invalid`] if the period ends before it begins.
@@ -319,11 +323,11 @@ impl Books {
             return Err(other_list());
         }
         check_period(period, (start, end))?;
-        // First, so that the entries and balances of a complete period are all there. Later pages keep the answer, because
-        // the earlier ones may lack entries.
+        // Check completeness before reading, so that a period that is reported as complete has all its entries. Later
+        // pages reuse the first page's result, because the pages that were already returned may lack entries.
         let complete = match end {
             _ if paging.cursor.is_some() => was_complete,
-            // The definition may be in a group that is down, which must not cost the statement.
+            // The ledger's definition may be in a group that is down, which must not fail the statement.
             Some(end) if effective => {
                 let closing = self.closing_of(&ledger, until.left().map(|left| CLOSING_TIMEOUT.min(left / 2))).await;
                 closing.is_ok_and(|closed| Some(end) <= closed)
@@ -347,7 +351,7 @@ impl Books {
             }
         };
         let ((opening, closing), updates) = tokio::try_join!(balances, updates)?;
-        let [opening, closing] = [opening, closing].map(|it| Amount::signed(it.balance(), ledger.scale));
+        let [opening, closing] = [opening, closing].map(|amounts| Amount::signed(amounts.balance(), ledger.scale));
         // A payment may have arrived since the entries were read.
         let last = if newest {
             rows.first().filter(|_| paging.cursor.is_none())
@@ -358,8 +362,8 @@ impl Books {
         Ok(Statement { ledger, opening, closing, complete, page: page(rows, Of::Statement, &filter, next), updates })
     }
 
-    /// A page of the changes of an account's freeze, limit and metadata in a period, each with its user. `period.effective` is
-    /// ignored. Forced transfers are marked in the statement instead. Cursors survive moves.
+    /// A page of the changes of an account's freeze, limit and metadata in a period, each with its user.
+    /// `period.effective` is ignored. Forced transfers are marked in the statement instead. Cursors survive moves.
     ///
     /// # Errors
     /// As [`Books::statement`].
@@ -397,13 +401,13 @@ impl Books {
         let mut found = Vec::new();
         for rows in pages {
             let ListedRows::Updates(rows) = rows else { return Err(unexpected()) };
-            found.extend(rows.into_iter().filter(|it| !it.updated.only_forces()));
+            found.extend(rows.into_iter().filter(|update| !update.updated.only_forces()));
         }
-        let transactions: Vec<TxnId> = found.iter().map(|it| it.transaction).collect();
+        let transactions: Vec<TxnId> = found.iter().map(|update| update.transaction).collect();
         let titles = self.titles(&transactions, until.left()).await?;
-        let rows = found.into_iter().map(|it| {
-            let name = titles.get(&it.transaction).map(|title| title.name.clone());
-            TermsChange::of(ledger, it, name)
+        let rows = found.into_iter().map(|update| {
+            let name = titles.get(&update.transaction).map(|title| title.name.clone());
+            TermsChange::of(ledger, update, name)
         });
         Ok(page(rows.collect(), Of::Updates, &filter, next))
     }
@@ -420,22 +424,22 @@ impl Books {
             let ListedRows::Entries(found) = found else { return Err(unexpected()) };
             rows.extend(found);
         }
-        let others: Vec<AccountId> = rows.iter().map(|it| it.other).collect();
-        let transactions: Vec<TxnId> = rows.iter().filter_map(|it| it.transaction).collect();
+        let others: Vec<AccountId> = rows.iter().map(|row| row.other).collect();
+        let transactions: Vec<TxnId> = rows.iter().filter_map(|row| row.transaction).collect();
         let (others, titles) =
             tokio::try_join!(self.names(&others, until.left()), self.titles(&transactions, until.left()))?;
-        let entries = rows.iter().zip(others).map(|(it, other)| {
-            let title = it.transaction.and_then(|txn| titles.get(&txn));
-            let payer = if it.is_debit { account } else { it.other };
+        let entries = rows.iter().zip(others).map(|(row, other)| {
+            let title = row.transaction.and_then(|txn| titles.get(&txn));
+            let payer = if row.is_debit { account } else { row.other };
             Entry {
-                at: it.at,
-                effective_at: Some(it.effective_at).filter(|date| *date != Date(0)),
+                at: row.at,
+                effective_at: Some(row.effective_at).filter(|date| *date != Date(0)),
                 transaction: title.map(|title| title.name.clone()),
-                id: it.transfer,
+                id: row.transfer,
                 other,
-                amount: Amount::signed(Balance { negative: it.is_debit, magnitude: it.amount }, ledger.scale),
-                balance: Amount::signed(it.balance(), ledger.scale),
-                code: it.code,
+                amount: Amount::signed(Balance { negative: row.is_debit, magnitude: row.amount }, ledger.scale),
+                balance: Amount::signed(row.balance(), ledger.scale),
+                code: row.code,
                 forced: title.is_some_and(|title| title.forced.contains(&payer)),
                 reference: title.and_then(|title| title.reference.clone()),
                 metadata: title.map(|title| title.metadata.clone()).unwrap_or_default(),
@@ -444,9 +448,9 @@ impl Books {
         Ok(entries.collect())
     }
 
-    /// The named transactions that match a filter and that the user may see, newest first. The first page has everything that was
-    /// acknowledged before the call. The work for a page is limited, so it may be short or empty before the end. Cursors survive moves;
-    /// with one, the filter may be the default.
+    /// The named transactions that match a filter and that the user may see, newest first. The first page has
+    /// everything that was acknowledged before the call. The work for a page is limited, so it may be short or empty
+    /// before the end. Cursors survive moves; with one, the filter may be the default.
     ///
     /// # Errors
     /// [`Code::Invalid`] for a bad filter, or the cursor of another list.
@@ -476,7 +480,8 @@ impl Books {
         Ok(Transactions { page: Page { rows, next }, searched_to })
     }
 
-    /// The transactions with a reference that have posted or held money, each once, in no particular order. A page has at most
+    /// The transactions with a reference that have posted or held money, each once, in no particular order. A page has
+    /// at most
     /// 128. The reference may be `None` if there is a cursor.
     ///
     /// # Errors
@@ -502,13 +507,13 @@ impl Books {
                 ListedRows::Posted(rows) => {
                     hits.extend(
                         rows.iter()
-                            .filter(|it| it.sides != Sides::Credit)
-                            .filter_map(|it| Some((it.transaction?, it.transfer.id))),
+                            .filter(|row| row.sides != Sides::Credit)
+                            .filter_map(|row| Some((row.transaction?, row.transfer.id))),
                     );
                 }
                 ListedRows::Pending(rows) => {
                     hits.extend(
-                        rows.iter().filter(|it| it.sides != Sides::Credit).map(|it| (it.begun_by, it.transfer.id)),
+                        rows.iter().filter(|row| row.sides != Sides::Credit).map(|row| (row.begun_by, row.transfer.id)),
                     );
                 }
                 _ => return Err(unexpected()),

@@ -26,20 +26,21 @@
 //!
 //! # Names
 //!
-//! Every payment has a name that you choose, such as `order-4711`. It is unique in the cluster, and never expires. The first
-//! outcome under it is stored for good, also a rejection. The same request under that name gets the same [`Receipt`], through any
-//! client and through HTTP; another request gets [`Error::Conflict`]. So take the name from your own data, and repeat the call
-//! until it returns a receipt or [`Error::Rejected`].
+//! Every payment has a name that you choose, such as `order-4711`. It is unique in the cluster, and never expires. The
+//! first outcome under it is stored for good, also a rejection. The same request under that name gets the same
+//! [`Receipt`], through any client and through HTTP; another request gets [`Error::Conflict`]. So take the name from
+//! your own data, and repeat the call until it returns a receipt or [`Error::Rejected`].
 //!
-//! # Nothing missing means "everything"
+//! # An omitted value never means "everything"
 //!
-//! Text never stands for more than its number: [`Leg::sweep`], [`Amounts::Full`] and [`Hold::Forever`] must be written out. An
-//! effective date more than a year ahead is refused, and so is a reversal that is dated before its payment.
+//! Text never stands for more than its number: [`Leg::sweep`], [`Amounts::Full`] and [`Hold::Forever`] must be written
+//! out. An effective date more than a year ahead is refused, and so is a reversal that is dated before its payment.
 //!
 //! # Accounts that change
 //!
-//! A freeze, an overdraft limit and an account's metadata are set by a payment with an [`AccountUpdate`], under a name like any
-//! other. So a delayed copy of "unfreeze" cannot undo the next freeze. [`Books::updates`] lists who has changed what.
+//! A freeze, an overdraft limit and an account's metadata are set by a payment with an [`AccountUpdate`], under a name
+//! like any other. So a delayed copy of "unfreeze" cannot undo the next freeze. [`Books::updates`] lists who has
+//! changed what.
 //!
 //! # Deadlines
 //!
@@ -47,9 +48,9 @@
 //!
 //! # Costs
 //!
-//! A payment takes one request, once its ledgers are cached. A sweep first reads the account. A capture or release first reads the
-//! hold's record, and a reversal also the earlier reversals. With several groups, [`with_home`] saves most payments a
-//! group.
+//! A payment takes one request, once its ledgers are cached. A sweep first reads the account. A capture or release
+//! first reads the hold's record, and a reversal also the earlier reversals. With several groups, [`with_home`] saves
+//! most payments a group.
 
 mod accounts;
 mod events;
@@ -87,7 +88,8 @@ use crate::Client;
 /// Each ledger with the time until which it may be used; `None` for a definition, which never changes.
 type Cache = HashMap<LedgerRef, (Ledger, Option<Instant>)>;
 
-/// The named calls of a [`Client`]. Cheap to clone; clones share a cache of ledger definitions, so keep one for each client.
+/// The named calls of a [`Client`]. Cheap to clone; clones share a cache of ledger definitions, so keep one for each
+/// client.
 #[derive(Clone)]
 pub struct Books {
     client: Client,
@@ -132,7 +134,7 @@ impl Until {
     }
 }
 
-/// Servers call these from tasks.
+/// Checks that the futures of these calls are `Send`, because servers run them in tasks.
 #[cfg(test)]
 #[expect(dead_code, reason = "it only has to compile")]
 fn calls_can_be_sent(

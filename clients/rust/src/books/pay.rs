@@ -1,4 +1,5 @@
-//! Sends, cancels and looks up payments. [`Payer`] and [`Lookup`] decide; this file answers their questions.
+//! Sends, cancels and looks up payments. The logic is in the state machines [`Payer`] and [`Lookup`]; this module does
+//! their I/O.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashSet};
@@ -23,7 +24,7 @@ const SIDE_BY_SIDE: usize = 1024;
 /// Maximum number of records in memory while only their names are wanted.
 pub(super) const RECORDS_AT_ONCE: usize = 128;
 
-/// Answers the questions of one call.
+/// Does the I/O that the state machine of one call requests.
 struct Driver<'a> {
     books: &'a Books,
     until: Until,
@@ -44,16 +45,16 @@ impl<'a> Driver<'a> {
         Ok(match question {
             Question::Ledger(wanted) => Answer::Ledger(self.books.resolve(&wanted, until).await?),
             Question::Transact(transaction) => {
-                let begun = client.begin(Asked::Transact(transaction), Level::Linearizable);
+                let recording = client.begin(Asked::Transact(transaction), Level::Linearizable);
                 let done = transaction::transact(&client.inner, transaction, until.0).await;
-                begun.transacted(&done);
+                recording.transacted(&done);
                 let TransactionAnswer { status, replayed, decision, .. } = done;
                 Answer::Transacted { status, replayed, decision }
             }
             Question::Record(name) => Box::pin(self.record(name)).await?,
             Question::Rival(name) => {
-                let turn = Box::pin(within(until.0, self.books.conflicts.acquire())).await;
-                self.turn = turn.ok_or(Status::Unknown)?.ok();
+                let permit = Box::pin(within(until.0, self.books.conflicts.acquire())).await;
+                self.turn = permit.ok_or(Status::Unknown)?.ok();
                 Box::pin(self.record(name)).await?
             }
             Question::Accounts(ids) => Answer::Accounts(Box::pin(self.books.each_account(&ids, until)).await?),
@@ -76,11 +77,13 @@ impl<'a> Driver<'a> {
 }
 
 impl Books {
-    /// Makes a payment, a hold, a capture, a release or a reversal: exactly once under its name, however often it is called.
+    /// Makes a payment, a hold, a capture, a release or a reversal: exactly once under its name, however often it is
+    /// called.
     ///
     /// # Errors
-    /// See [`Error`]. [`Code::NoSuchTransaction`](super::Code::NoSuchTransaction) if the earlier payment has no record yet. If it has one of the wrong kind, or
-    /// was rejected, this one is rejected with `not_a_hold` or `not_reversible`.
+    /// See [`Error`]. [`Code::NoSuchTransaction`](super::Code::NoSuchTransaction) if the earlier payment has no record
+    /// yet. If it has one of the wrong kind, or was rejected, this one is rejected with `not_a_hold` or
+    /// `not_reversible`.
     pub async fn pay(&self, name: &TxnName, payment: &Payment, deadline: Option<Duration>) -> Result<Receipt, Error> {
         self.pay_until(name, payment, self.until(deadline)).await
     }
@@ -94,13 +97,17 @@ impl Books {
     ) -> Vec<Result<Receipt, Error>> {
         let until = self.until(deadline);
         let mut results = Vec::with_capacity(payments.len());
-        for some in payments.chunks(SIDE_BY_SIDE) {
-            // Otherwise each payment would look its ledgers up. Errors come again below.
-            let ledgers: HashSet<&LedgerRef> =
-                some.iter().flat_map(|(_, it)| it.ledgers()).map(|it| it.0).take(SIDE_BY_SIDE).collect();
+        for chunk in payments.chunks(SIDE_BY_SIDE) {
+            // Fill the cache of ledgers once, instead of once per payment. Each payment reports a failed lookup itself.
+            let ledgers: HashSet<&LedgerRef> = chunk
+                .iter()
+                .flat_map(|(_, payment)| payment.ledgers())
+                .map(|ledger| ledger.0)
+                .take(SIDE_BY_SIDE)
+                .collect();
             let lookups: Vec<_> = ledgers.into_iter().map(|ledger| self.resolve(ledger, until)).collect();
             join_all(lookups).await;
-            let calls: Vec<_> = some.iter().map(|(name, payment)| self.pay_of_batch(name, payment, until)).collect();
+            let calls: Vec<_> = chunk.iter().map(|(name, payment)| self.pay_of_batch(name, payment, until)).collect();
             results.extend(join_all(calls).await);
         }
         results
@@ -125,8 +132,8 @@ impl Books {
         }
     }
 
-    /// The transfers of a transaction that has no outcome yet, as its receipt will show them. Makes no request, so a ledger
-    /// that is not cached appears as undefined. Empty if the transaction has no name.
+    /// The transfers of a transaction that has no outcome yet, as its receipt will show them. Makes no request, so a
+    /// ledger that is not cached appears as undefined. Empty if the transaction has no name.
     pub fn preview(&self, transaction: &Transaction) -> Vec<Line> {
         let numbers: BTreeSet<_> = transaction.ledgers().into_iter().collect();
         let ledgers = numbers.into_iter().filter_map(|number| self.cached(&LedgerRef::Number(number)));
@@ -138,7 +145,8 @@ impl Books {
         name.txn(&self.client.inner.router.map().0.map)
     }
 
-    /// The name, the reference and the metadata of each of these transactions that has a name and a record that the user may see.
+    /// The name, the reference and the metadata of each of these transactions that has a name and a record that the
+    /// user may see.
     ///
     /// # Errors
     /// [`Error::Unknown`] if a group does not respond.
@@ -146,8 +154,8 @@ impl Books {
         let named: BTreeSet<TxnId> = transactions.iter().copied().filter(|txn| txn.first.is_name_home()).collect();
         let until = self.until(deadline);
         let mut titles = Titles::new();
-        for some in named.into_iter().collect::<Vec<_>>().chunks(RECORDS_AT_ONCE) {
-            let replies = some.iter().zip(self.client.records(some, until.left()).await?);
+        for chunk in named.into_iter().collect::<Vec<_>>().chunks(RECORDS_AT_ONCE) {
+            let replies = chunk.iter().zip(self.client.records(chunk, until.left()).await?);
             titles.extend(replies.filter_map(|(txn, reply)| Some((*txn, title(reply)?))));
         }
         Ok(titles)
@@ -161,20 +169,21 @@ impl Books {
         let txn = self.txn(name);
         let call = |deadline, _: Epoch| Call::Cancel(CancelCall { txn, deadline, name: Some(name.clone()) });
         let accept = |response| if let Response::Outcome(done) = response { done.outcome } else { None };
-        let begun = self.client.begin(Asked::Cancel(txn), Level::Linearizable);
-        let asked = single::ask(&self.client.inner, txn.first, self.until(deadline).0, call, accept).await;
-        let outcome = match asked.result {
-            Some(Err(Status::Denied)) if asked.is_in_doubt => Err(Status::Unknown),
+        let recording = self.client.begin(Asked::Cancel(txn), Level::Linearizable);
+        let reply = single::ask(&self.client.inner, txn.first, self.until(deadline).0, call, accept).await;
+        let outcome = match reply.result {
+            Some(Err(Status::Denied)) if reply.is_in_doubt => Err(Status::Unknown),
             result => result.unwrap_or(Err(Status::Unknown)),
         };
-        begun.settled(outcome);
+        recording.settled(outcome);
         Ok(outcome?.into())
     }
 
     /// The record of a name, also of a rejected or cancelled one, with the state of its hold and its reversals.
     ///
     /// # Errors
-    /// [`Code::NoSuchTransaction`](super::Code::NoSuchTransaction), which is not final: only [`Books::cancel`] makes sure that a name never commits.
+    /// [`Code::NoSuchTransaction`](super::Code::NoSuchTransaction), which is not final: only [`Books::cancel`] makes
+    /// sure that a name never commits.
     pub async fn get(&self, name: &TxnName, deadline: Option<Duration>) -> Result<Details, Error> {
         let mut lookup = Lookup::new(name);
         let mut driver = Driver::new(self, self.until(deadline));

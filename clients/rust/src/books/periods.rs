@@ -1,4 +1,4 @@
-//! Closes periods, and drives the machines of `drachma_payments` that read them.
+//! Closes accounting periods, and drives the state machines of `drachma_payments` that read them.
 
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::all_groups::learn_all;
 use crate::backoff::Backoff;
 use crate::{Status, cut, new_id, report, single};
 
-/// A group does not say which right is missing.
+/// Names the missing role in a denial, which a group does not do.
 fn needs_manager(error: Error) -> Error {
     match error.code() {
         Some(Code::Denied) => Error::refused(Code::Denied, "the user needs the role manager in this ledger"),
@@ -21,9 +21,10 @@ fn needs_manager(error: Error) -> Error {
 }
 
 impl Books {
-    /// Closes a defined ledger's periods before a date, for good. Transfers with an earlier effective date are then rejected with
-    /// `period_closed`, and reports and statements by effective dates can be complete. Needs a manager of the ledger, and every
-    /// group. No payment waits for it. Call [`Books::keep_totals`] afterwards, to make reports of the period fast.
+    /// Closes a defined ledger's periods before a date, for good. Transfers with an earlier effective date are then
+    /// rejected with `period_closed`, and reports and statements by effective dates can be complete. Needs a manager of
+    /// the ledger, and every group. No payment waits for it. Call [`Books::keep_totals`] afterwards, to make reports of
+    /// the period fast.
     ///
     /// Repeating it is harmless. After [`Error::Unknown`], do repeat it: some groups may reject such transfers already.
     ///
@@ -44,9 +45,10 @@ impl Books {
         Ok(Made { value: before, is_new })
     }
 
-    /// Computes the totals of the ledger's chart at its last closing, and stores them. A report by chart and effective dates
-    /// between two such closings then reads two keys. Returns false if the ledger has no chart or no closing. Needs a manager of the
-    /// ledger, and as much time as a [report](Books::report). Repeat it after a change of what the chart's lines select.
+    /// Computes the totals of the ledger's chart at its last closing, and stores them. A report by chart and effective
+    /// dates between two such closings then reads two keys. Returns false if the ledger has no chart or no closing.
+    /// Needs a manager of the ledger, and as much time as a [report](Books::report). Repeat it after a change of what
+    /// the chart's lines select.
     ///
     /// # Errors
     /// As [`Books::report`].
@@ -70,7 +72,7 @@ impl Books {
             return Ok(None);
         }
         let definition = self.client.read_account(AccountId::of_ledger(ledger.number), deadline).await.account?;
-        Ok(definition.map(|it| it.terms.closed_before).filter(|date| *date > Date(0)))
+        Ok(definition.map(|account| account.terms.closed_before).filter(|date| *date > Date(0)))
     }
 
     /// Runs a machine until it has its result.

@@ -20,12 +20,14 @@ impl From<ReportFailure> for Error {
 }
 
 impl Books {
-    /// The sums of a ledger's accounts in a period, at one cut through all groups, which includes everything that was acknowledged
-    /// before the call. It reads all accounts and the postings since the period's start, so a large ledger needs a long deadline.
-    /// No payment waits for it, and dropping the call ends the work. Between two closings it uses their [kept totals](Books::keep_totals).
+    /// The sums of a ledger's accounts in a period, at one cut through all groups, which includes everything that was
+    /// acknowledged before the call. It reads all accounts and the postings since the period's start, so a large ledger
+    /// needs a long deadline. No payment waits for it, and dropping the call ends the work. Between two closings it
+    /// uses their [kept totals](Books::keep_totals).
     ///
     /// # Errors
-    /// [`Code::NoSuchChart`], [`Code::TooManyLines`], [`Code::ReportFailed`]; [`Code::Invalid`] for a request that makes no sense.
+    /// [`Code::NoSuchChart`], [`Code::TooManyLines`], [`Code::ReportFailed`]; [`Code::Invalid`] for a request that
+    /// makes no sense.
     pub async fn report(
         &self,
         ledger: &LedgerRef,
@@ -37,11 +39,11 @@ impl Books {
         self.drive(Reporting::new(ledger, request.clone()), until).await
     }
 
-    /// Replaces the chart of accounts of a defined ledger. Needs a manager of the ledger. It regroups all reports, also those of the
-    /// past, and changes no account.
+    /// Replaces the chart of accounts of a defined ledger. Needs a manager of the ledger. It regroups all reports, also
+    /// those of the past, and changes no account.
     ///
     /// # Errors
-    /// [`Code::Invalid`] if the group has no room for keys.
+    /// [`Code::Invalid`] if the group has no space for more keys.
     pub async fn set_chart(&self, ledger: &LedgerRef, chart: &Chart, deadline: Option<Duration>) -> Result<(), Error> {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;

@@ -1,7 +1,8 @@
 //! Fetches the next windows of a reader that is far behind, while the consumer works on the last one.
 //!
-//! A window's pages follow one another, and its rows are only sorted when all have come. So with one window at a time, the nodes and the
-//! reader take turns being idle. A window that meets any trouble here is dropped, and the stream reads it again in the usual way.
+//! A window's pages follow one another, and its rows are only sorted when all have come. So with one window at a time,
+//! the nodes and the reader take turns being idle. A window that meets any trouble here is dropped, and the stream
+//! reads it again in the usual way.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -40,8 +41,8 @@ impl Ahead {
         }
     }
 
-    /// The next window of `reading`, if it was fetched ahead. Otherwise the later ones are dropped, too. Nothing is lost if the future
-    /// is dropped.
+    /// The next window of `reading`, if it was fetched ahead. Otherwise the later ones are dropped, too. Nothing is
+    /// lost if the future is dropped.
     pub(super) async fn next(&mut self, reading: &mut Reading, fetcher: &mut Fetcher) -> Option<Window> {
         let fetched = fetcher.await_all(&mut self.0.front_mut()?.task).await;
         self.0.pop_front();

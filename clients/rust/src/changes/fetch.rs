@@ -35,7 +35,8 @@ const SEARCH_BYTES: usize = 64 << 10;
 const FIRST_SEARCH: u64 = 1_000_000;
 const SEARCH_GROWTH: u64 = 16;
 
-/// The leaders' last cut, and when they were asked for it. The readers of a client share it, so a thousand cost as much as one.
+/// The leaders' last cut, and when they were asked for it. The readers of a client share it, so a thousand cost as much
+/// as one.
 pub(crate) type Sighting = tokio::sync::Mutex<Option<(Instant, Timestamp)>>;
 
 /// A reader between two windows.
@@ -43,9 +44,11 @@ pub(super) struct Reading {
     pub(super) reader: Reader,
     /// Whether it has never restarted.
     pub(super) is_new: bool,
-    /// The client's number of ended connections for which the reader's marks hold; `None` if it does not matter.
+    /// The client's count of disconnections when the reader learned its watermarks; `None` if disconnections do not
+    /// matter.
     disconnections: Option<u64>,
-    /// The questions at which the last call was interrupted. With a narrow filter, a window may take longer than any deadline.
+    /// The questions at which the last call was interrupted. With a narrow filter, a window may take longer than any
+    /// deadline.
     unanswered: Option<Vec<(GroupId, Question)>>,
     poll_at: Instant,
 }
@@ -64,7 +67,7 @@ impl Reading {
         self.disconnections.is_some_and(|known| known != client.inner.router.disconnections())
     }
 
-    /// Forgets what the replicas have said if a connection has ended since. Returns whether one has.
+    /// Discards the replicas' earlier responses if a connection has ended since. Returns whether one has.
     pub(super) fn restart_if_disconnected(&mut self, client: &Client) -> bool {
         let is_disconnected = self.is_disconnected(client);
         if is_disconnected {
@@ -77,7 +80,8 @@ impl Reading {
     }
 }
 
-/// Asks the groups. Its calls do not end while one is down, and may be dropped at any point.
+/// Sends a reader's requests to the groups. Its calls wait for as long as a group is down, and may be dropped at any
+/// point.
 pub(super) struct Fetcher {
     pub(super) client: Client,
     /// The groups whose answers are missing.
@@ -199,14 +203,14 @@ impl Fetcher {
         self.awaited = questions.iter().map(|(group, _)| *group).collect();
         let inner = &*self.client.inner;
         let awaited = std::sync::Mutex::new(&mut self.awaited);
-        let asked = questions.iter().map(|(group, question)| async {
+        let requests = questions.iter().map(|(group, question)| async {
             let answer = ask(inner, *group, question, prefers_leaders).await;
             if let (Ok(Some(_)), Ok(mut awaited)) = (&answer, awaited.lock()) {
                 awaited.retain(|other| *other != *group);
             }
             answer
         });
-        join_all(asked).await.into_iter().collect()
+        join_all(requests).await.into_iter().collect()
     }
 
     /// A cut above everything that was acknowledged before `oldest`.
@@ -215,21 +219,22 @@ impl Fetcher {
         let mut backoff = Backoff::of_moves();
         self.awaited = data_groups(&client.inner);
         loop {
-            let mut sighting = client.inner.sighting.lock().await;
-            if let Some((_, cut)) = sighting.filter(|(asked, _)| *asked >= oldest) {
+            let mut cached = client.inner.sighting.lock().await;
+            if let Some((_, cut)) = cached.filter(|(requested_at, _)| *requested_at >= oldest) {
                 self.awaited.clear();
                 return Ok(cut);
             }
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             let question = Question::Leader(CutQuestion::Reach(Moment::default()));
-            let questions: Vec<_> = data_groups(&client.inner).into_iter().map(|it| (it, question.clone())).collect();
+            let questions: Vec<_> =
+                data_groups(&client.inner).into_iter().map(|group| (group, question.clone())).collect();
             let now = |answer| if let Some(Response::Cut(CutAnswer::Now(now))) = answer { Some(now) } else { None };
-            let nows: Vec<_> = self.ask_all(&questions, true).await?.into_iter().filter_map(now).collect();
-            if let Some(cut) = cut_after(nows.iter(), client.inner.router.map().0.map.owners.len()) {
-                *sighting = Some((asked, cut));
+            let positions: Vec<_> = self.ask_all(&questions, true).await?.into_iter().filter_map(now).collect();
+            if let Some(cut) = cut_after(positions.iter(), client.inner.router.map().0.map.owners.len()) {
+                *cached = Some((requested_at, cut));
                 return Ok(cut);
             }
-            drop(sighting);
+            drop(cached);
             single::pause(&mut backoff, None).await;
             client.inner.router.learn_from_all().await;
         }
@@ -241,7 +246,8 @@ impl Fetcher {
         Reading::new(reader, None)
     }
 
-    /// Checks that the stream has the transaction before a cursor. A user who may not read everything can only check its timestamp.
+    /// Checks that the stream has the transaction before a cursor. A user who may not read everything can only check
+    /// its timestamp.
     pub(super) async fn prove(&mut self, cursor: ChangeCursor) -> Result<(), ChangesError> {
         if !cursor.needs_proof() {
             return Ok(());
@@ -251,7 +257,7 @@ impl Fetcher {
         let lost = ChangesError::Cursor(CursorError::Lost);
         let through = ChangeCursor::through(cursor.cluster, at);
         let is_exact =
-            cursor != through && self.client.grant(GROUP_TIMEOUT).await.is_ok_and(|it| it.reads_everything());
+            cursor != through && self.client.grant(GROUP_TIMEOUT).await.is_ok_and(|grant| grant.reads_everything());
         let cursor = if is_exact { cursor } else { through };
         let filter = if is_exact { ChangeFilter::LEDGER } else { ChangeFilter::NONE };
         let mut reading = self.search(at..Timestamp(at.0.checked_add(1).ok_or(lost.clone())?), filter);
@@ -271,8 +277,8 @@ impl Fetcher {
         }
     }
 
-    /// The timestamp of the last transaction below a cut; 0 if there is none. It looks further and further back, and bisects a part that
-    /// has too many rows.
+    /// The timestamp of the last transaction below a cut; 0 if there is none. It looks further and further back, and
+    /// bisects a part that has too many rows.
     pub(super) async fn newest_before(&mut self, cut: Timestamp) -> Result<Timestamp, ChangesError> {
         let mut newest = Timestamp(0);
         let mut low = 1;
@@ -298,7 +304,7 @@ impl Fetcher {
     }
 }
 
-/// Tells a node of a row that ends the stream, so that `cluster health` and the alerts show it.
+/// Reports an unreadable row to a node, so that `cluster health` and the alerts show it.
 async fn report(client: &Client, error: StreamError) -> ChangesError {
     let StreamError::Unpaired(row) = error else { return error.into() };
     let inner = &*client.inner;
@@ -310,7 +316,7 @@ async fn report(client: &Client, error: StreamError) -> ChangesError {
     ChangesError::Unreadable { after: ChangeCursor::after(client.cluster(), &row), row }
 }
 
-/// The groups that own shards. If the map is outdated, their marks do not cover all shards.
+/// The groups that own shards. If the map is outdated, their watermarks do not cover all shards.
 pub(super) fn data_groups(inner: &Inner) -> Vec<GroupId> {
     inner.router.map().0.map.owners.iter().copied().collect::<BTreeSet<_>>().into_iter().collect()
 }
@@ -357,7 +363,7 @@ async fn any_replica(
         if nodes.is_empty() {
             break;
         }
-        let asked = nodes.into_iter().map(|node| async move {
+        let requests = nodes.into_iter().map(|node| async move {
             match replicas::ask_node(inner, (group, node), |_| Call::Changes(call.clone()), until).await? {
                 Response::Changes(answer) => Some(Ok(Some(answer))),
                 Response::Refused(refused) => match refused.why {
@@ -369,7 +375,7 @@ async fn any_replica(
                 _ => Some(Err(StreamError::Protocol.into())),
             }
         });
-        if let Some(answer) = race(asked.collect(), inner.router.hedge_delay()).await {
+        if let Some(answer) = race(requests.collect(), inner.router.hedge_delay()).await {
             return answer;
         }
         single::pause(&mut backoff, until).await;
@@ -377,7 +383,7 @@ async fn any_replica(
     Ok(None)
 }
 
-/// Asks until the deadline, each time the group that `group` chooses by the newest map.
+/// Retries a call until the deadline. Before each attempt, `group` chooses the target from the newest map.
 pub(super) async fn insist(
     inner: &Inner,
     group: impl Fn(&Inner) -> GroupId,
@@ -389,7 +395,7 @@ pub(super) async fn insist(
         let group = group(inner);
         let soon = Instant::now() + GROUP_TIMEOUT;
         if let Some(answer) =
-            any_replica(inner, group, (call, false), Some(until.map_or(soon, |it| it.min(soon)))).await?
+            any_replica(inner, group, (call, false), Some(until.map_or(soon, |until| until.min(soon)))).await?
         {
             return Ok(answer);
         }

@@ -264,7 +264,7 @@ async fn callers_that_give_up_hold_nobody_up() {
     let seen = Arc::clone(&asked);
     let fake = Fake::start(&[&[1]], &[], move |question| {
         seen.add_permits(1);
-        assert!(question.transfers().iter().all(|it| it.id.0 != 6), "the request of a dropped caller is not sent");
+        assert!(question.transfers().iter().all(|sent| sent.id.0 != 6), "the request of a dropped caller is not sent");
         if question.transfers()[0].id.0 < 5 { Reply::Working } else { committed() }
     })
     .await;

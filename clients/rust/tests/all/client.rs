@@ -521,7 +521,7 @@ async fn a_refused_or_moved_creation_is_no_answer_and_a_reserved_id_is_one() {
         match tries.fetch_add(1, Ordering::SeqCst) {
             0 => refused(Why::Moved, None),
             1 => refused(Why::SessionWindow, None),
-            // Hazard G17: the map does not change, as while no group has the shard.
+            // The map does not change, as while no group has the shard.
             2..5 => Reply::Answer(Response::Created(CreatedDone { results: vec![CreateResult::Moved] })),
             _ => Reply::Answer(Response::Created(CreatedDone { results: vec![CreateResult::Created] })),
         }

@@ -109,10 +109,14 @@ async fn a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
     for (first, expected) in cases {
         let start = async || {
             let is_first = AtomicBool::new(true);
-            let deny = move |question: Question| match is_first.swap(false, Ordering::Relaxed) {
-                true => first(),
-                false if matches!(question.request.call, Call::Cancel(_)) => refused(Why::Denied, None),
-                false => question.transacted(&TransferResult::Denied.into()),
+            let deny = move |question: Question| {
+                if is_first.swap(false, Ordering::Relaxed) {
+                    first()
+                } else if matches!(question.request.call, Call::Cancel(_)) {
+                    refused(Why::Denied, None)
+                } else {
+                    question.transacted(&TransferResult::Denied.into())
+                }
             };
             Fake::start(&[&[1]], &[], deny).await
         };
@@ -130,7 +134,8 @@ async fn a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
 #[tokio::test(start_paused = true)]
 async fn an_attempt_whose_data_has_moved_leaves_no_doubt() {
     type Moved = fn(&Question) -> Reply;
-    let forms: [Moved; 2] = [|it| it.transacted(&TransferResult::Moved.into()), |_| refused(Why::Moved, None)];
+    let forms: [Moved; 2] =
+        [|question| question.transacted(&TransferResult::Moved.into()), |_| refused(Why::Moved, None)];
     // The large one gets a command of its own.
     for (moved, count) in forms.into_iter().flat_map(|moved| [(moved, 1), (moved, 400)]) {
         for (lost, expected) in [(0, Status::Denied), (1, Status::Unknown)] {

@@ -1,4 +1,4 @@
-//! Requests follow new nodes, new members, and groups that are founded or closed.
+//! Requests follow new nodes, new members, and groups that are bootstrapped or closed.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,8 @@ use drachma_types::model;
 use crate::fake::{Fake, Question, Reply, group, refused, transfer};
 use crate::moves::{KINDS, serve, succeeds};
 
-/// A client that only knows g1, on n1 and n2, with all shards. The nodes' map then has all nodes again, and no other change.
+/// A client that only knows g1, on n1 and n2, with all shards. The nodes' map then has all nodes again, and no other
+/// change.
 async fn early_client(fake: &Fake) -> Client {
     let options = Options { endpoints: vec![fake.address(1)], ..fake.options() };
     let nodes = map(fake).nodes.clone();
@@ -35,7 +36,7 @@ fn relocate(fake: &Fake) {
     map(fake).groups = vec![GroupNodes { version: ReplicaId(9), ..group(1, &[3]) }];
 }
 
-/// g2 is founded on n3, gets all shards, and g1 closes.
+/// g2 is bootstrapped on n3, gets all shards, and g1 closes.
 fn replace_group(fake: &Fake) {
     for shard in 0..2 {
         fake.move_shard(shard, 2);

@@ -147,7 +147,8 @@ async fn the_next_leader_is_found_soon_after_its_election() {
     assert!(answer.attempts <= 12, "{answer:?}");
 }
 
-/// A group whose leader n1 responds only to reads of account 1. n3 is elected after `millis`, and n2 says so when it is asked.
+/// A group whose leader n1 responds only to reads of account 1. n3 is elected after `millis`, and n2 says so when it is
+/// asked.
 async fn with_election(millis: u64, watches: Arc<AtomicU32>) -> Fake {
     let elected = Instant::now() + Duration::from_millis(millis);
     Fake::watched(&[&[1, 2, 3]], &[], move |question| match (question.node, &question.request.call) {

@@ -84,7 +84,7 @@ async fn what_no_replica_answers_for_a_session_is_asked_of_the_leader() {
     assert_eq!((found.replies, found.slots[&GroupId(1)]), (vec![number(7)], Slot(50)));
 }
 
-/// Otherwise a session could miss its own transfer in another group (hazard S18).
+/// Otherwise a session could miss its own transfer in another group.
 #[tokio::test(start_paused = true)]
 async fn after_a_write_over_groups_each_group_tells_how_far_it_is() {
     let fake = Fake::start(&[&[1], &[2]], &[], |question| match &question.request.call {
@@ -141,7 +141,7 @@ async fn level_any_tells_the_age_and_that_a_write_is_only_accepted() {
     assert_eq!(session.query(&two, Level::Any, None).await.unwrap().age, None, "unknown");
 }
 
-/// Level `all` must define which replicas count, and what happens at the deadline (hazard A2).
+/// Level `all` must define which replicas count, and what happens at the deadline.
 #[tokio::test(start_paused = true)]
 async fn level_all_asks_every_replica_and_compares_what_has_the_same_version() {
     let start = async |bad: Option<u16>, down: Option<u16>| {
@@ -177,7 +177,7 @@ async fn a_token_goes_on_where_it_was_taken_but_not_in_another_cluster() {
     assert_eq!(client.resume(SessionToken::new(ClusterId(5))).err(), Some(OtherCluster));
 }
 
-/// What is written, kept.
+/// A writer that keeps its output in memory.
 #[derive(Clone, Default)]
 struct Kept(Arc<Mutex<Vec<u8>>>);
 

@@ -1,4 +1,5 @@
-//! Tests that requests which wait through an outage share their retries. `clients/tests/test_outages.py` has real nodes.
+//! Tests that requests which wait through an outage share their retries. `clients/tests/test_outages.py` has real
+//! nodes.
 //!
 //! Time is paused and only advances while all tasks wait, so the counts do not depend on the machine.
 

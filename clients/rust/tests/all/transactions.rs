@@ -53,7 +53,7 @@ fn found(query: &QueryCall, version: u64) -> Reply {
     Reply::Answer(Response::Queried(QueryDone { slot: Slot(version), found }))
 }
 
-/// All attempts of a transaction must agree on the group that coordinates it (hazard A9).
+/// All attempts of a transaction must agree on the group that coordinates it.
 #[tokio::test(start_paused = true)]
 async fn a_transaction_goes_to_the_group_of_what_it_names_first() {
     let seen: Seen = Arc::default();
@@ -183,8 +183,8 @@ async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() 
             (question.request.group, question.command().kind),
             (GroupId(1), CommandKind::TransactionsAcrossAtOnce)
         );
-        let needs_g3: Vec<_> = question.transactions().iter().map(|it| it.id.0 <= 100).collect();
-        assert!(needs_g3.iter().all(|it| *it == needs_g3[0]), "{needs_g3:?}");
+        let needs_g3: Vec<_> = question.transactions().iter().map(|transaction| transaction.id.0 <= 100).collect();
+        assert!(needs_g3.iter().all(|needs| *needs == needs_g3[0]), "{needs_g3:?}");
         if needs_g3[0] {
             return Reply::Working; // It is lost.
         }
@@ -216,7 +216,9 @@ async fn a_transaction_across_groups_goes_alone_if_it_is_large_or_has_to_be_retr
         let late = |result: TransferResult| {
             let item = |result: TransferResult| TransactionItem { index: 0, done: result.into() };
             let first = Response::Transactions(TransactionsDone { items: vec![item(TransferResult::Waiting)] });
-            Reply::Answers([first, Response::Late(item(result))].map(|it| (question.correlation, it)).into())
+            Reply::Answers(
+                [first, Response::Late(item(result))].map(|response| (question.correlation, response)).into(),
+            )
         };
         match (kind, question.transactions()[0].id.0) {
             (CommandKind::TransactionsAcrossAtOnce, 1) => late(COMMITTED),

@@ -47,8 +47,8 @@ impl Fetch {
         Fetch { client, timeout }
     }
 
-    /// The cluster's present groups, each with the replicas that have its state. Witnesses have none, and learners may have
-    /// only a part.
+    /// The cluster's present groups, each with the replicas that have its state. Witnesses have none, and learners may
+    /// have only a part.
     pub async fn groups(&self) -> Vec<FullReplicas> {
         self.client.refresh_map(self.timeout).await;
         FullReplicas::of(&self.client.map())
@@ -56,12 +56,12 @@ impl Fetch {
 
     /// The totals of every replica, requested in parallel.
     pub(super) async fn totals(&self, groups: &[FullReplicas]) -> Vec<GroupView> {
-        let mut asked = JoinSet::new();
-        for (place, group) in groups.iter().enumerate() {
+        let mut requests = JoinSet::new();
+        for (group_index, group) in groups.iter().enumerate() {
             for (index, node) in group.nodes.iter().copied().enumerate() {
                 let fetch = self.clone();
                 let group = group.id;
-                asked.spawn(async move { (place, index, fetch.totals_of(node, group).await) });
+                requests.spawn(async move { (group_index, index, fetch.totals_of(node, group).await) });
             }
         }
         let view = |group: &FullReplicas| GroupView {
@@ -69,8 +69,8 @@ impl Fetch {
             replicas: group.nodes.iter().map(|node| ReplicaView { node: *node, totals: None }).collect(),
         };
         let mut views: Vec<GroupView> = groups.iter().map(view).collect();
-        while let Some(Ok((place, index, totals))) = asked.join_next().await {
-            views[place].replicas[index].totals = totals;
+        while let Some(Ok((group_index, index, totals))) = requests.join_next().await {
+            views[group_index].replicas[index].totals = totals;
         }
         views
     }
@@ -88,11 +88,11 @@ impl Fetch {
 
     /// Whether in every group the replicas that respond have applied the same entries, and hold nothing in doubt.
     pub async fn is_level(&self, groups: &[FullReplicas]) -> bool {
-        let level = |view: &GroupView| {
+        let is_converged = |view: &GroupView| {
             let mut applied = view.seen().map(|(_, totals)| (totals.applied, totals.in_doubt));
             applied.next().is_none_or(|first| first.1 == 0 && applied.all(|other| other == first))
         };
-        self.totals(groups).await.iter().all(level)
+        self.totals(groups).await.iter().all(is_converged)
     }
 
     /// Every account whose totals differ from the opening ones.
@@ -122,16 +122,17 @@ impl Fetch {
         }
     }
 
-    /// The shards of a replica and their guests; `None` unless it has them at this epoch.
+    /// The shards of a replica and the accounts that have moved into them; `None` unless it has them at this epoch.
     pub(super) async fn listed(&self, node: NodeId, group: GroupId, epoch: Epoch) -> Option<Listed> {
         // First, so that the epoch of the shards covers them.
-        let guests = guests::lists(&self.client, (node, group), self.timeout).await.ok()?;
-        let page = self.shards(node, group).await.ok().filter(|it| it.map.epoch == epoch && it.map.check().is_ok())?;
-        Some((page.shards.iter().filter_map(|status| page.map.ownership(status.shard)).collect(), guests))
+        let locations = guests::lists(&self.client, (node, group), self.timeout).await.ok()?;
+        let page =
+            self.shards(node, group).await.ok().filter(|page| page.map.epoch == epoch && page.map.check().is_ok())?;
+        Some((page.shards.iter().filter_map(|status| page.map.ownership(status.shard)).collect(), locations))
     }
 
-    /// The first page of the postings at these positions, and the start of the next one; that is the same start at the end.
-    /// Postings of shards that have left are not included, so a page may be empty before the end.
+    /// The first page of the postings at these positions, and the start of the next one; that is the same start at the
+    /// end. Postings of shards that have left are not included, so a page may be empty before the end.
     pub(super) async fn posted(
         &self,
         node: NodeId,

@@ -53,14 +53,14 @@ impl Judgement {
         batch: &[Transfer],
         found: impl Iterator<Item = (usize, Option<Outcome>)>,
     ) {
-        for (place, outcome) in found {
-            let said = match outcome {
+        for (index, outcome) in found {
+            let verb = match outcome {
                 Some(Outcome::Committed) => continue,
                 Some(Outcome::Rejected(reason)) => format!("says `{reason}` of"),
                 None => "does not know".to_owned(),
             };
-            let transfer = &batch[place];
-            self.lost(transfer, format!("{group}: {node} {said} {}, which was acknowledged", name(transfer)));
+            let transfer = &batch[index];
+            self.lost(transfer, format!("{group}: {node} {verb} {}, which was acknowledged", name(transfer)));
         }
     }
 

@@ -11,8 +11,8 @@
 //!   and different ones are reported. The accounts of a replica with a different digest are recomputed from its
 //!   postings.
 //! - Every transfer that was answered `committed` must be known as committed by every replica of its debit account's
-//!   group. Ids only move with the debit account, so the credit account's group is only asked if no move has affected that
-//!   group, or none has affected the shards of the two accounts.
+//!   group. Ids only move with the debit account, so the credit account's group is only asked if no move has affected
+//!   that group, or none has affected the shards of the two accounts.
 //! - If there are at most [`MATCH_LIMIT`] postings, or if the sums do not agree, the postings of all groups are
 //!   matched: nothing twice, and both sides of every transfer. With more postings, the counts and sums must suffice,
 //!   and a finding says so.
@@ -53,7 +53,7 @@ use totals::GroupView;
 
 /// Maximum number of postings that are matched individually between groups.
 pub const MATCH_LIMIT: u64 = 200_000;
-/// The same if the sums do not agree: more postings would not fit in memory.
+/// The higher limit that applies if the sums do not agree. More postings would not fit in memory.
 const NAME_LIMIT: u64 = 10_000_000;
 /// Number of acknowledged transfers per request: a replica does nothing else while it reads their rows.
 pub(crate) const ASKED: usize = 512;
@@ -67,8 +67,9 @@ const ROUND: Duration = Duration::from_millis(50);
 
 /// Audits every replica that has state: voters and read-only members, but not witnesses or learners.
 ///
-/// Without the `opening` balances, accounts are not recomputed. `acknowledged` are transfers that were answered `committed`.
-/// The audit stops waiting for the replicas to reach the same position if they get no closer within `settle`.
+/// Without the `opening` balances, accounts are not recomputed. `acknowledged` are transfers that were answered
+/// `committed`. The audit stops waiting for the replicas to reach the same position if they get no closer within
+/// `settle`.
 pub async fn audit(
     client: &Client,
     opening: Option<Opening>,
@@ -77,20 +78,20 @@ pub async fn audit(
 ) -> AuditReport {
     let audit = Audit { fetch: Fetch::new(client.clone(), ANSWER), map: client.map(), opening };
     let mut passes = 1;
-    let (round, mut judgement) = loop {
+    let (round, mut findings) = loop {
         let round = audit.settle(settle).await;
-        let judgement = audit.judge(&round).await;
-        let Some(group) = audit.moved_since(&round).await else { break (round, judgement) };
+        let findings = audit.judge(&round).await;
+        let Some(group) = audit.moved_since(&round).await else { break (round, findings) };
         if passes == PASSES {
-            let mut judgement = Judgement::default();
-            judgement.report.incomplete(keeps_moving(group));
-            totals::judge(&round.groups, false, &mut judgement.report);
-            break (round, judgement);
+            let mut findings = Judgement::default();
+            findings.report.incomplete(keeps_moving(group));
+            totals::judge(&round.groups, false, &mut findings.report);
+            break (round, findings);
         }
         passes += 1;
     };
-    audit.look_for(round, acknowledged, settle, &mut judgement).await;
-    judgement.finish()
+    audit.look_for(round, acknowledged, settle, &mut findings).await;
+    findings.finish()
 }
 
 /// A replica, the indices of some transfers in a batch, and their outcomes there.
@@ -125,26 +126,26 @@ struct Round {
 
 impl Audit {
     /// Checks everything but the acknowledged transfers.
-    async fn judge(&self, Round { groups, still, placement }: &Round) -> Judgement {
-        let mut judgement = Judgement::default();
+    async fn judge(&self, Round { groups, still: is_stable, placement }: &Round) -> Judgement {
+        let mut findings = Judgement::default();
         // The totals of a single group are always those of one moment.
-        let is_cut = placement.is_whole() && (*still || groups.len() == 1);
-        placement.judge(*still && totals::is_quiet(groups), &mut judgement.report);
+        let is_cut = placement.is_whole() && (*is_stable || groups.len() == 1);
+        placement.judge(*is_stable && totals::is_quiet(groups), &mut findings.report);
         if !placement.is_whole() && totals::is_quiet(groups) {
-            judgement.report.skipped("not every group has listed its shards");
+            findings.report.skipped("not every group has listed its shards");
         }
-        totals::judge(groups, is_cut, &mut judgement.report);
+        totals::judge(groups, is_cut, &mut findings.report);
         for group in groups {
-            if let Err(silent) = self.compare_group(group, &mut judgement).await {
-                judgement.report.incomplete(unseen(&silent));
+            if let Err(silent) = self.compare_group(group, &mut findings).await {
+                findings.report.incomplete(unseen(&silent));
             }
         }
         if !is_cut || !totals::is_quiet(groups) {
-            judgement.report.skipped("the groups did not come to rest, so their postings were not matched");
-        } else if let Err(silent) = self.match_groups(groups, &mut judgement).await {
-            judgement.report.incomplete(unseen(&silent));
+            findings.report.skipped("the groups did not come to rest, so their postings were not matched");
+        } else if let Err(silent) = self.match_groups(groups, &mut findings).await {
+            findings.report.incomplete(unseen(&silent));
         }
-        judgement
+        findings
     }
 
     /// The shards of the reference of each group, when it reported these totals.
@@ -177,15 +178,15 @@ impl Audit {
     /// time it needs.
     async fn settle(&self, limit: Duration) -> Round {
         let mut end = Instant::now() + limit;
-        let mut least = u64::MAX;
+        let mut least_lag = u64::MAX;
         let mut last: Option<Vec<GroupView>> = None;
         loop {
             let groups = self.fetch.totals(&self.fetch.groups().await).await;
             let lag = groups.iter().map(GroupView::lag).sum();
             // The lag of a group without any response is unknown.
-            if lag < least && groups.iter().all(|group| group.seen().next().is_some()) {
+            if lag < least_lag && groups.iter().all(|group| group.seen().next().is_some()) {
                 end = Instant::now() + limit;
-                least = lag;
+                least_lag = lag;
             }
             let same = last.as_ref() == Some(&groups);
             let is_over = Instant::now() >= end;
@@ -201,7 +202,7 @@ impl Audit {
     }
 
     /// Compares the postings of a group's replicas, and recomputes the accounts of those that differ.
-    async fn compare_group(&self, view: &GroupView, judgement: &mut Judgement) -> Result<(), Silent> {
+    async fn compare_group(&self, view: &GroupView, findings: &mut Judgement) -> Result<(), Silent> {
         let Some((reference, expected)) = view.reference() else { return Ok(()) };
         let ranges = self.ranges(reference, view.group, expected.posted).await?;
         let mut suspects = BTreeSet::new();
@@ -211,10 +212,10 @@ impl Audit {
             match from {
                 Some(from) if totals.applied == expected.applied => {
                     let counts = (expected.posted, totals.posted);
-                    self.name_differences(view.group, (reference, node), from, counts, judgement).await?;
+                    self.name_differences(view.group, (reference, node), from, counts, findings).await?;
                 }
                 // Postings that a lagging replica has not applied yet are not missing.
-                Some(from) => judgement.report.violated(format!(
+                Some(from) => findings.report.violated(format!(
                     "{}: the postings of {node} differ from those of {reference} from number {from} on",
                     view.group
                 )),
@@ -225,7 +226,7 @@ impl Audit {
             }
         }
         for node in suspects {
-            self.recompute(node, view.group, judgement).await?;
+            self.recompute(node, view.group, findings).await?;
         }
         Ok(())
     }
@@ -282,19 +283,19 @@ impl Audit {
         (reference, other): (NodeId, NodeId),
         start: u64,
         counts: (u64, u64),
-        judgement: &mut Judgement,
+        findings: &mut Judgement,
     ) -> Result<(), Silent> {
         let mut comparison = Comparison::default();
-        let mut here = start;
-        let mut there = start;
+        let mut reference_from = start;
+        let mut other_from = start;
         loop {
-            let (rows, next) = self.fetch.posted(reference, group, here..counts.0).await?;
-            let (others, other_next) = self.fetch.posted(other, group, there..counts.1).await?;
-            if (next, other_next) == (here, there) {
+            let (rows, next) = self.fetch.posted(reference, group, reference_from..counts.0).await?;
+            let (others, other_next) = self.fetch.posted(other, group, other_from..counts.1).await?;
+            if (next, other_next) == (reference_from, other_from) {
                 break;
             }
-            here = next;
-            there = other_next;
+            reference_from = next;
+            other_from = other_next;
             for row in rows {
                 comparison.reference(row);
             }
@@ -304,27 +305,27 @@ impl Audit {
         }
         let differences = comparison.differences();
         if differences.is_empty() {
-            judgement.report.violated(format!(
+            findings.report.violated(format!(
                 "{group}: {other} has posted the same transfers as {reference}, but from number {start} on in a \
                  different order or at different times"
             ));
         }
-        judgement.differences(group, (reference, other), differences);
+        findings.differences(group, (reference, other), differences);
         Ok(())
     }
 
     /// Recomputes the accounts of one replica from its postings.
-    async fn recompute(&self, node: NodeId, group: GroupId, judgement: &mut Judgement) -> Result<(), Silent> {
+    async fn recompute(&self, node: NodeId, group: GroupId, findings: &mut Judgement) -> Result<(), Silent> {
         let Some(opening) = self.opening else { return Ok(()) };
         let mut recomputed = Recomputed::default();
         let end = self.each_posting(node, group, u64::MAX, |row| recomputed.posted(&row)).await?;
         let changed = self.fetch.changed(node, group).await?;
         if self.fetch.digest(node, group, end, 1).await?.rows > 0 {
-            judgement.report.incomplete(format!("{group}: {node} kept posting, so its accounts were not recomputed"));
+            findings.report.incomplete(format!("{group}: {node} kept posting, so its accounts were not recomputed"));
             return Ok(());
         }
         for contradiction in recomputed.contradictions(opening, &changed) {
-            judgement.report.violated(format!("{group}: {node}: {contradiction}"));
+            findings.report.violated(format!("{group}: {node}: {contradiction}"));
         }
         Ok(())
     }
@@ -344,19 +345,21 @@ impl Audit {
                 return Ok(from);
             }
             from = next;
-            rows.into_iter().for_each(&mut visit);
+            for row in rows {
+                visit(row);
+            }
         }
     }
 
-    /// Matches the postings of all groups with each other. Their totals must be of one moment without transactions in progress.
-    /// Later postings are left out, because a group that is read earlier would lack their other sides.
-    async fn match_groups(&self, groups: &[GroupView], judgement: &mut Judgement) -> Result<(), Silent> {
+    /// Matches the postings of all groups with each other. Their totals must be of one moment without transactions in
+    /// progress. Later postings are left out, because a group that is read earlier would lack their other sides.
+    async fn match_groups(&self, groups: &[GroupView], findings: &mut Judgement) -> Result<(), Silent> {
         let references: Vec<(GroupId, NodeId, u64)> =
             groups.iter().filter_map(|view| view.reference().map(|(node, t)| (view.group, node, t.posted))).collect();
         let total: u64 = references.iter().map(|(_, _, posted)| posted).sum();
         let limit = if totals::sums_differ(groups) { NAME_LIMIT } else { MATCH_LIMIT };
         if total > limit {
-            judgement.report.find(format!(
+            findings.report.find(format!(
                 "{total} postings are too many to match one by one, so only their digests and sums were compared"
             ));
             return Ok(());
@@ -368,7 +371,7 @@ impl Audit {
                 return Err(fewer_postings(node, group, read, end));
             }
         }
-        matching.judge(judgement);
+        matching.judge(findings);
         Ok(())
     }
 
@@ -378,7 +381,7 @@ impl Audit {
         mut round: Round,
         mut acknowledged: impl Iterator<Item = Transfer>,
         settle: Duration,
-        judgement: &mut Judgement,
+        findings: &mut Judgement,
     ) {
         let mut passes = 1;
         loop {
@@ -393,62 +396,62 @@ impl Audit {
                 let moved = if lacks { self.moved_since(&round).await } else { None };
                 let Some(group) = moved else { break answers };
                 if passes == PASSES {
-                    return judgement.report.incomplete(keeps_moving(group));
+                    return findings.report.incomplete(keeps_moving(group));
                 }
                 round = self.settle(settle).await;
-                passes = passes + 1;
+                passes += 1;
                 // Otherwise some replicas would not be asked, and the verdict is from a round in which all were there.
                 let is_silent = |view: &GroupView| view.seen().count() < view.replicas.len();
                 if !round.placement.is_whole() || round.groups.iter().any(is_silent) {
-                    return judgement.report.incomplete(keeps_moving(group));
+                    return findings.report.incomplete(keeps_moving(group));
                 }
             };
             let mut checked = BTreeSet::new();
-            for (group, node, places, outcomes) in answers {
+            for (group, node, indexes, outcomes) in answers {
                 match outcomes {
                     Ok(outcomes) => {
-                        checked.extend(places.iter().copied());
-                        let found = places.into_iter().zip(outcomes);
-                        judgement.outcomes(group, node, &batch, found);
+                        checked.extend(indexes.iter().copied());
+                        let found = indexes.into_iter().zip(outcomes);
+                        findings.outcomes(group, node, &batch, found);
                     }
-                    Err(silent) => judgement.report.incomplete(unseen(&silent)),
+                    Err(silent) => findings.report.incomplete(unseen(&silent)),
                 }
             }
-            judgement.report.acknowledged += checked.len() as u64;
+            findings.report.acknowledged += checked.len() as u64;
             if checked.len() < batch.len() {
-                judgement.report.skipped("no group has the accounts of some acknowledged transfers");
+                findings.report.skipped("no group has the accounts of some acknowledged transfers");
             }
         }
     }
 
     /// Asks for the outcomes of a batch, all replicas in parallel.
     async fn outcomes(&self, round: &Round, batch: &[Transfer]) -> Vec<Outcomes> {
-        let mut asked = JoinSet::new();
-        for (group, node, places) in self.askings(round, batch) {
-            let ids = places.iter().map(|place| TxnId::from(&batch[*place])).collect();
+        let mut requests = JoinSet::new();
+        for (group, node, indexes) in self.askings(round, batch) {
+            let ids = indexes.iter().map(|index| TxnId::from(&batch[*index])).collect();
             let fetch = self.fetch.clone();
-            asked.spawn(async move { (group, node, places, fetch.outcomes(node, group, ids).await) });
+            requests.spawn(async move { (group, node, indexes, fetch.outcomes(node, group, ids).await) });
         }
-        asked.join_all().await
+        requests.join_all().await
     }
 
     /// The requests for a batch: for every replica that responds, the indices of the transfers that its group must
     /// know.
     fn askings(&self, round: &Round, batch: &[Transfer]) -> Vec<(GroupId, NodeId, Vec<usize>)> {
-        let mut places: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+        let mut indexes: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         let is_unmoved = |view: &&GroupView| view.seen().all(|(_, totals)| totals.epoch == Epoch(1));
         let unmoved: BTreeSet<GroupId> = round.groups.iter().filter(is_unmoved).map(|view| view.group).collect();
         let groups_of = |account| round.placement.groups_of(account).iter().copied();
-        for (place, transfer) in batch.iter().enumerate() {
+        for (index, transfer) in batch.iter().enumerate() {
             let has_stayed = round.placement.has_stayed(transfer.debit) && round.placement.has_stayed(transfer.credit);
             let of_credit = groups_of(transfer.credit).filter(|group| has_stayed || unmoved.contains(group));
             let owners: BTreeSet<GroupId> = groups_of(transfer.debit).chain(of_credit).collect();
             for group in owners {
-                places.entry(group).or_default().push(place);
+                indexes.entry(group).or_default().push(index);
             }
         }
         let seen = round.groups.iter().flat_map(|view| view.seen().map(|(node, _)| (view.group, node)));
-        seen.filter_map(|(group, node)| Some((group, node, places.get(&group)?.clone()))).collect()
+        seen.filter_map(|(group, node)| Some((group, node, indexes.get(&group)?.clone()))).collect()
     }
 }
 

@@ -1,4 +1,5 @@
-//! Determines where shards and accounts are, from the audited replicas (hazards G27, P7). Has no I/O.
+//! Determines from the audited replicas where shards and accounts are, so that the audit neither misses one that moves
+//! nor counts it twice. Has no I/O.
 
 use std::collections::BTreeMap;
 
@@ -15,16 +16,17 @@ pub(super) struct Placement {
     groups: BTreeMap<ShardId, Vec<GroupId>>,
     /// Whether every group has listed its shards, at the epoch of its totals.
     is_complete: bool,
-    /// The terms of the shards at that epoch, according to their own groups.
+    /// The generations of the shards at that epoch, according to their own groups.
     map: ShardMap,
     hosts: BTreeMap<AccountId, ShardId>,
 }
 
-/// The shards of one replica, and their guests.
+/// The shards of one replica, and the accounts that have moved into them.
 pub(super) type Listed = (Vec<Ownership>, Vec<GuestList>);
 
 impl Placement {
-    /// From the shards that each group has, in a cluster with the layout of `map`. `None` for a group whose shards are unknown.
+    /// From the shards that each group has, in a cluster with the layout of `map`. `None` for a group whose shards are
+    /// unknown.
     pub(super) fn new(map: &ShardMap, listed: Vec<(GroupId, Option<Listed>)>) -> Placement {
         let mut groups: BTreeMap<_, _> =
             (0..).map(ShardId).take(map.owners.len()).map(|shard| (shard, Vec::new())).collect();
@@ -32,12 +34,12 @@ impl Placement {
         let mut map = ShardMap::new(map.layout.clone(), map.owners.clone());
         let mut lists = Vec::new();
         for (group, own) in listed {
-            let (shards, guests) = own.unwrap_or_default();
-            for it in shards.iter() {
-                groups.entry(it.shard).or_default().push(group);
+            let (shards, locations) = own.unwrap_or_default();
+            for ownership in shards.iter() {
+                groups.entry(ownership.shard).or_default().push(group);
             }
             map.learn(shards);
-            lists.extend(guests);
+            lists.extend(locations);
         }
         Placement { groups, is_complete, hosts: guests::hosts(&map, lists), map }
     }
@@ -51,15 +53,18 @@ impl Placement {
         self.is_complete && self.groups.values().all(|groups| groups.len() == 1)
     }
 
-    /// The groups that have an account. None while the guest lists show only one end of a move.
+    /// The groups that have an account. Empty while the account locations show only one end of a move.
     pub(super) fn groups_of(&self, account: AccountId) -> &[GroupId] {
         let shard = self.hosts.shard_of(&self.map, account).filter(|_| self.map.has_each_account_once());
         shard.and_then(|shard| self.groups.get(&shard)).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether an account has certainly never changed its group: no move has affected its birth shard.
+    /// Whether an account has certainly never changed its group: no move has affected its original shard.
     pub(super) fn has_stayed(&self, account: AccountId) -> bool {
-        self.map.shard_of(account).and_then(|shard| self.map.ownership(shard)).is_some_and(|it| it.term == Term(1))
+        self.map
+            .shard_of(account)
+            .and_then(|shard| self.map.ownership(shard))
+            .is_some_and(|ownership| ownership.term == Term(1))
     }
 
     /// Reports the shards that are not in exactly one group. Two owners are a violation only if they were seen

@@ -146,8 +146,8 @@ impl Recomputed {
 type Counts = [u16; 2];
 
 /// Matches the postings of all groups, one replica each: nothing twice, and both sides of every transfer. After a
-/// move, one group may have the two sides as two rows (hazard G27). An id that a transaction derives may also be used once by a
-/// client (hazard B28).
+/// move, one group may have the two sides as two rows. An id that a transaction derives may also be used once by a
+/// client.
 #[derive(Debug, Default)]
 pub(super) struct Matching {
     // The separate transfers, and the postings of transactions with their dates.
@@ -162,11 +162,11 @@ impl Matching {
     fn counts(&mut self, row: &Posted) -> &mut Counts {
         let Some(txn) = row.transaction else { return self.alone.entry(key(row)).or_default() };
         let all = self.within.entry(key(row)).or_insert_with(|| Vec::with_capacity(1));
-        let place = all.iter().position(|(other, at, _)| (*other, *at) == (txn, row.posted_at)).unwrap_or_else(|| {
+        let index = all.iter().position(|(other, at, _)| (*other, *at) == (txn, row.posted_at)).unwrap_or_else(|| {
             all.push((txn, row.posted_at, Counts::default()));
             all.len() - 1
         });
-        &mut all[place].2
+        &mut all[index].2
     }
 
     /// Whether a side, given as an index of [`Counts`], was seen more often than its id allows.
@@ -198,10 +198,12 @@ impl Matching {
         if row.sides == Sides::Both {
             return;
         }
+
+        // Pair this side with the opposite side of the same transfer, or keep it until that is added.
         let halves = self.half.entry(key).or_default();
         match halves.iter().position(|(_, half)| half.sides != row.sides && half.transfer == row.transfer) {
             Some(_) if halves.len() == 1 => drop(self.half.remove(&key)),
-            Some(place) => drop(halves.remove(place)),
+            Some(index) => drop(halves.remove(index)),
             None => {
                 halves.reserve_exact(1);
                 halves.push((group, row));
@@ -210,20 +212,20 @@ impl Matching {
     }
 
     /// Reports what is wrong after all postings were added.
-    pub(super) fn judge(self, judgement: &mut Judgement) {
+    pub(super) fn judge(self, findings: &mut Judgement) {
         for (group, row) in self.doubled {
             let finding = format!("{group} has posted {} twice", name(&row.transfer));
-            judgement.posted_twice(&row.transfer, finding);
+            findings.posted_twice(&row.transfer, finding);
         }
         let side = |row: &Posted| format!("the {} side of {}", side(row), name(&row.transfer));
         for halves in self.half.into_iter().collect::<BTreeMap<_, _>>().into_values() {
             match &halves[..] {
                 [(first, half), (group, row)] if half.sides != row.sides => {
-                    judgement.report.violated(format!("{first} has posted {}, but {group} {}", side(half), side(row)));
+                    findings.report.violated(format!("{first} has posted {}, but {group} {}", side(half), side(row)));
                 }
                 _ => {
                     for (group, row) in halves.iter() {
-                        judgement.lost(&row.transfer, format!("{group} has posted {}, no group the other", side(row)));
+                        findings.lost(&row.transfer, format!("{group} has posted {}, no group the other", side(row)));
                     }
                 }
             }

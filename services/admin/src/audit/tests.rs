@@ -342,8 +342,9 @@ fn one_group_may_have_both_sides_as_two_rows_but_no_side_twice() {
 fn a_round_counts_only_if_each_shard_is_in_exactly_one_group() {
     let judged = |first: &[u16], second: &[u16], at_one_moment| {
         let map = ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]);
-        let own =
-            |shards: &[u16]| Some((shards.iter().flat_map(|it| map.ownership(ShardId(*it))).collect(), Vec::new()));
+        let own = |shards: &[u16]| {
+            Some((shards.iter().flat_map(|shard| map.ownership(ShardId(*shard))).collect(), Vec::new()))
+        };
         let placement = Placement::new(&map, vec![(GroupId(1), own(first)), (GroupId(2), own(second))]);
         let mut report = AuditReport::default();
         placement.judge(at_one_moment, &mut report);
@@ -358,7 +359,7 @@ fn a_round_counts_only_if_each_shard_is_in_exactly_one_group() {
 #[test]
 fn an_audit_counts_only_if_it_has_seen_both_ends_of_an_account_move() {
     let map = ShardMap::new(Layout::hash(2), vec![GroupId(1), GroupId(2)]);
-    let account = (1..).map(AccountId).find(|it| map.shard_of(*it) == Some(ShardId(0))).unwrap();
+    let account = (1..).map(AccountId).find(|account| map.shard_of(*account) == Some(ShardId(0))).unwrap();
     let judged = |has_left: bool, has_arrived: bool| {
         let listed = |shard: u16, has_changed: bool, guests: GuestTally| {
             let before = map.ownership(ShardId(shard)).unwrap();
@@ -463,7 +464,7 @@ fn a_client_may_use_a_derived_id_once() {
     let within = |amount, sides| Posted { transaction: Some(txn), ..alone(amount, sides) };
     let across = |rows: &[Posted]| {
         let side = |group, sides| rows.iter().map(move |row| (group, Posted { sides, ..*row }));
-        matched(&side(1, Sides::Debit).chain(side(2, Sides::Credit).rev()).into_iter().collect::<Vec<_>>())
+        matched(&side(1, Sides::Debit).chain(side(2, Sides::Credit).rev()).collect::<Vec<_>>())
     };
     let derived = within(1, Sides::Both);
     let twin = within(2, Sides::Both);

@@ -51,14 +51,14 @@ impl GroupView {
     }
 }
 
-/// Whether that applies to all groups.
+/// Whether all groups are quiet.
 pub(super) fn is_quiet(groups: &[GroupView]) -> bool {
     groups.iter().all(GroupView::is_quiet)
 }
 
-/// Checks each group, and all of them together if they did not change during the requests (`still`); otherwise their
-/// sums belong to different moments.
-pub(super) fn judge(groups: &[GroupView], still: bool, report: &mut AuditReport) {
+/// Checks each group, and all of them together if they did not change during the requests (`is_stable`); otherwise
+/// their sums belong to different moments.
+pub(super) fn judge(groups: &[GroupView], is_stable: bool, report: &mut AuditReport) {
     for group in groups {
         report.replicas += group.seen().count() as u64;
         judge_visibility(group, report);
@@ -76,7 +76,7 @@ pub(super) fn judge(groups: &[GroupView], still: bool, report: &mut AuditReport)
             report.incomplete(format!("{}: {waiting} transactions are waiting to be prepared", group.group));
         }
     }
-    if still {
+    if is_stable {
         judge_sums(groups, report);
     } else {
         report.skipped("the groups kept changing, so their sums were not compared");

@@ -72,7 +72,7 @@ impl Direct {
         match arrival {
             Arrival::Response(node, number, response) => self.driver.on_response(self.now(), node, number, *response),
             Arrival::Map(map) => {
-                for map in map {
+                if let Some(map) = map {
                     self.driver.on_map(Arc::new(map));
                 }
                 self.fetch_map(admin.clone());

@@ -1,8 +1,8 @@
 //! Submits events to the placement group, follows them, and controls them.
 //!
-//! Every change of groups, members or shard owners is an event. The plans in [`member`](crate::member), [`shard`](crate::shard)
-//! and [`group`](crate::group) return an [`EventRequest`]. Once it is [submitted](Following::submit), the cluster executes it
-//! without the caller.
+//! Every change of groups, members or shard owners is an event. The plans in [`member`](crate::member),
+//! [`shard`](crate::shard) and [`group`](crate::group) return an [`EventRequest`]. Once it is
+//! [submitted](Following::submit), the cluster executes it without the caller.
 
 mod direct;
 
@@ -74,15 +74,15 @@ impl Following {
             CatalogResult::Full(_) => return Err(Error::TooManyEvents),
             _ => return Err(Error::EventInvalid),
         };
-        let following = Following::find(admin, service, number).await.map_err(|error| match error {
+        let watcher = Following::find(admin, service, number).await.map_err(|error| match error {
             Error::PlacementDown(group) => Error::PlacementUnconfirmed(group),
             error => error,
         })?;
-        Ok(Following { is_repeated: is_repeated && following.event.request.id != request.id, ..following })
+        Ok(Following { is_repeated: is_repeated && watcher.event.request.id != request.id, ..watcher })
     }
 
-    /// An event that runs in this process while it is followed, without the placement group. No other event waits for it, it is
-    /// not recorded, and the limits for disks do not apply.
+    /// An event that runs in this process while it is followed, without the placement group. No other event waits for
+    /// it, it is not recorded, and the limits for disks do not apply.
     ///
     /// # Errors
     /// If no node responds, or the request exceeds a limit.
@@ -182,7 +182,7 @@ impl Following {
     }
 
     fn has_started(&self, waited: Duration) -> bool {
-        // A target refuses a shard for which it has no room before it takes the first piece.
+        // A target that has no space for a shard refuses it before it takes the first piece.
         let is_taken = |status: MoveStatus| match status.phase {
             MovePhase::Copying => status.bytes > 0,
             // Every move waits for the first response of a target that its source has not heard lately.

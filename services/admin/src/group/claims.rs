@@ -1,4 +1,5 @@
-//! Lists and dismisses the claims that a group has lost writes. A stopped group has no leader, so every replica is asked.
+//! Lists and dismisses the claims that a group has lost writes. A stopped group has no leader, so every replica is
+//! asked.
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::members::ClaimsCall;

@@ -35,8 +35,8 @@ pub struct Forecast {
     pub across_now: f64,
     /// That share after the moves.
     pub across_after: f64,
-    /// For each of the [`KINDS`] of payments between the same accounts: the capacity after the moves, relative to the present
-    /// one, if each group has its own machines.
+    /// For each of the [`KINDS`] of payments between the same accounts: the capacity after the moves, relative to the
+    /// present one, if each group has its own machines.
     pub gains: [(Kind, f64); KINDS.len()],
 }
 
@@ -67,13 +67,18 @@ pub(super) async fn forecast(
     }
     let newest = newest(admin, survey).await?;
     let routes = routes(survey, &steps, pace);
-    let of_source = |source| routes.iter().filter(|((from, _), _)| *from == source).map(|it| it.1.seconds).sum::<f64>();
+    let of_source =
+        |source| routes.iter().filter(|((from, _), _)| *from == source).map(|(_, route)| route.seconds).sum::<f64>();
     let seconds = routes.keys().map(|(from, _)| of_source(*from)).fold(0.0, f64::max);
+
+    // Compare the load under the present owners with that under the planned ones.
     let owners: Vec<GroupId> =
         survey.ids().map(|shard| targets.get(&shard).copied().unwrap_or_else(|| survey.heading(shard))).collect();
     let sample = sample(&reshard::locate(admin, survey).await?, newest.values());
     let load = |owners| {
-        sample.as_ref().map_or_else(|| Traffic::Random.load(owners), |it| Load::of(it.iter().copied(), owners))
+        sample
+            .as_ref()
+            .map_or_else(|| Traffic::Random.load(owners), |transfers| Load::of(transfers.iter().copied(), owners))
     };
     let now = load(&survey.map().owners);
     let after = load(&owners);
@@ -104,13 +109,14 @@ pub(super) async fn improve(admin: &Admin, survey: &Survey, targets: &mut Target
 
 /// Who pays whom in a [`sample`].
 fn traffic(sample: Option<&[[ShardId; 3]]>) -> Traffic {
-    sample.map_or(Traffic::Random, |it| Traffic::Sampled(it.iter().map(|it| (it[0], it[1])).collect()))
+    let Some(sample) = sample else { return Traffic::Random };
+    Traffic::Sampled(sample.iter().map(|&[debit, credit, _]| (debit, credit)).collect())
 }
 
 /// The newest transfers of each group that has shards and a leader.
 async fn newest(admin: &Admin, survey: &Survey) -> Result<BTreeMap<GroupId, PostedPage>, Error> {
     let mut pages = BTreeMap::new();
-    for group in survey.map().owners.clone().into_iter().collect::<BTreeSet<_>>() {
+    for group in survey.map().owners.iter().copied().collect::<BTreeSet<_>>() {
         let Some(leader) = survey.leader(group) else { continue };
         let total = estimate::postings(admin, group, leader, PageCall { from: 0, limit: 0 }).await?.total;
         let page = PageCall { from: total.saturating_sub(SAMPLE.into()), limit: SAMPLE };
@@ -122,7 +128,7 @@ async fn newest(admin: &Admin, survey: &Survey) -> Result<BTreeMap<GroupId, Post
 fn routes(survey: &Survey, steps: &[Step], pace: Pace) -> BTreeMap<(GroupId, GroupId), Route> {
     let mut routes: BTreeMap<_, Route> = BTreeMap::new();
     for Step { shard, from, to, .. } in steps.iter().copied() {
-        let size = |it: &ShardStatus| (it.accounts, estimate::shard_bytes(it), it.disk_bytes);
+        let size = |status: &ShardStatus| (status.accounts, estimate::shard_bytes(status), status.disk_bytes);
         let (accounts, bytes, disk_bytes) = survey.size(shard).map(size).unwrap_or_default();
         let route = routes.entry((from, to)).or_default();
         route.shards.push(shard);
@@ -134,8 +140,9 @@ fn routes(survey: &Survey, steps: &[Step], pace: Pace) -> BTreeMap<(GroupId, Gro
     routes
 }
 
-/// The transfers in the period that all pages cover, so that a busy group counts for more than an idle one; `None` if they are
-/// too few. Each has the shards of its debit account, its credit account, and its name or else its debit account.
+/// The transfers in the period that all pages cover, so that a busy group counts for more than an idle one; `None` if
+/// they are too few. Each has the shards of its debit account, its credit account, and its name or else its debit
+/// account.
 fn sample<'a>(
     Present { map, hosts }: &Present,
     pages: impl Iterator<Item = &'a PostedPage> + Clone,

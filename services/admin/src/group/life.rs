@@ -1,4 +1,4 @@
-//! Checks whether a group can be founded or abandoned.
+//! Checks whether a group can be bootstrapped or abandoned.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,8 @@ pub(super) fn is_founded(map: &ClusterMap, order: &GroupFact) -> Result<bool, Er
         return Err(Error::GroupIdReserved { group, free });
     }
     let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
-    let is_same = |it: &GroupFact| (set(&it.voters), set(&it.witnesses)) == (set(&order.voters), set(&order.witnesses));
+    let is_same =
+        |fact: &GroupFact| (set(&fact.voters), set(&fact.witnesses)) == (set(&order.voters), set(&order.witnesses));
     match map.group(group).map(|known| (known.stage, known)) {
         None | Some((GroupStage::Reserved, _)) => Ok(false),
         Some((GroupStage::Open, known)) if is_same(known) => Ok(true),
@@ -29,6 +30,6 @@ pub(super) fn is_founded(map: &ClusterMap, order: &GroupFact) -> Result<bool, Er
 pub(super) async fn check_unborn(admin: &Admin, fact: &GroupFact) -> Result<(), Error> {
     let replicas: Vec<_> = fact.nodes().map(|node| (node, fact.group)).collect();
     let answers = admin.ask_replicas(&replicas, OperatorCall::ReplicaStatus(NoArguments {})).await;
-    let has_entry = |answer| matches!(answer, Ok(OperatorAnswer::ReplicaStatus(it)) if it.length.0 > 0);
+    let has_entry = |answer| matches!(answer, Ok(OperatorAnswer::ReplicaStatus(status)) if status.length.0 > 0);
     if answers.into_iter().any(has_entry) { Err(Error::GroupStarting(fact.group)) } else { Ok(()) }
 }

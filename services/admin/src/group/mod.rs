@@ -1,7 +1,7 @@
 //! Adds, removes, relocates and repairs groups.
 //!
-//! An [`Addition`] creates a group, and then moves shards to it. A [`Removal`] moves its shards away, and then closes it. Each
-//! plan contains only what is not done yet, so all of it can be repeated.
+//! An [`Addition`] creates a group, and then moves shards to it. A [`Removal`] moves its shards away, and then closes
+//! it. Each plan contains only what is not done yet, so all of it can be repeated.
 
 mod claims;
 mod forecast;
@@ -45,7 +45,7 @@ impl Place {
         Ok(full.chain(self.witnesses.iter().map(|node| (*node, Role::Witness))).collect())
     }
 
-    /// The founding order, which does not depend on the order of the nodes.
+    /// The order that bootstraps the group. It does not depend on the sequence in which the nodes were given.
     fn founding(&self) -> GroupFact {
         let [full, witnesses] =
             [&self.nodes, &self.witnesses].map(|nodes| nodes.iter().copied().collect::<BTreeSet<_>>());
@@ -100,23 +100,26 @@ impl Addition {
     /// Plans a group. If it is `empty`, it gets no shards.
     ///
     /// # Errors
-    /// If its id is taken, it could not work with these nodes, one of them is down or too old, or another group has no leader.
-    pub async fn plan(admin: &Admin, place: &Place, empty: bool) -> Result<Addition, Error> {
+    /// If its id is taken, it could not work with these nodes, one of them is down or too old, or another group has no
+    /// leader.
+    pub async fn plan(admin: &Admin, spec: &Place, empty: bool) -> Result<Addition, Error> {
         let map = admin.cluster_map().await?;
-        let group = place.group;
-        let order = place.founding();
-        judge_members(&place.roles(&map)?, place.even, |_| true)
+        let group = spec.group;
+        let order = spec.founding();
+        judge_members(&spec.roles(&map)?, spec.even, |_| true)
             .map_err(|result| member::refusal(group, &Members::default(), GoalRefusal::Members(result)))?;
         let exists = life::is_founded(&map, &order)?;
         if !exists {
-            let level = map.founding_level();
-            checks::can_host(admin, &map, &order.founders.iter().map(|node| (*node, level)).collect::<Vec<_>>())
+            let version = map.founding_level();
+            checks::can_host(admin, &map, &order.founders.iter().map(|node| (*node, version)).collect::<Vec<_>>())
                 .await?;
             checks::majority(admin, &map, group).await?;
         }
         if empty {
             return Ok(Addition { map, order, exists, rebalance: None });
         }
+
+        // Spread the shards evenly over the working groups and the new one.
         let mut survey = Survey::take(admin).await;
         let mut groups = working(&map, &survey);
         groups.remove(&group);
@@ -130,7 +133,7 @@ impl Addition {
         Ok(Addition { map, order, exists, rebalance })
     }
 
-    /// Why the rule of zones refuses the group, unless its event is forced.
+    /// Why the group would violate the zone rule, if it would. Its event must then be forced.
     pub fn crowding(&self) -> Option<String> {
         check_zones(&self.map, self.order.group, &[], &self.order.voters).err().filter(|_| !self.exists)
     }
@@ -140,13 +143,14 @@ impl Addition {
         &self.order.founders
     }
 
-    /// The event that creates the group and moves its shards, unless all that is done. The group's first leader needs all its
-    /// nodes.
+    /// The event that creates the group and moves its shards, unless all that is done. The group's first leader needs
+    /// all its nodes.
     ///
     /// # Errors
     /// If a shard is moving to another group.
     pub fn event(&self) -> Result<Option<EventRequest>, Error> {
-        // The order may have reached only nodes that the others do not believe.
+        // Repeat the order while the group has not started: it may have reached only nodes that the others do not
+        // trust.
         let is_needed = !self.exists || self.map.group(self.order.group) == Some(&self.order);
         let mut goals: Vec<_> = is_needed.then(|| Goal::Found(Box::new(self.order.clone()))).into_iter().collect();
         goals.extend(self.rebalance.as_ref().map(Rebalance::goals).transpose()?.into_iter().flatten());
@@ -194,7 +198,7 @@ impl Removal {
         let mut targets = shard::even(&survey, &groups).ok_or(Error::OnlyGroup(group))?;
         // The shards of other groups stay, however they are spread.
         targets.retain(|shard, _| [survey.owner(*shard).owner, survey.heading(*shard)].contains(&group));
-        let freed = fact.nodes().filter(|node| checks::hosted(&map, *node).all(|it| it == group)).collect();
+        let freed = fact.nodes().filter(|node| checks::hosted(&map, *node).all(|hosted| hosted == group)).collect();
         Ok(Removal::Working { rebalance: Rebalance::new(map.data_groups(), survey, targets), freed })
     }
 
@@ -222,17 +226,16 @@ fn working(map: &ClusterMap, survey: &Survey) -> BTreeSet<GroupId> {
 ///
 /// # Errors
 /// Those of [`member::Plan::add`].
-pub async fn relocate(admin: &Admin, place: &Place) -> Result<member::Plan, Error> {
+pub async fn relocate(admin: &Admin, spec: &Place) -> Result<member::Plan, Error> {
     let map = admin.cluster_map().await?;
-    checks::group(&map, place.group)?;
-    let wanted = place.roles(&map)?;
-    let led = replicas::led(admin, place.group).await?;
+    checks::group(&map, spec.group)?;
+    let wanted = spec.roles(&map)?;
+    let view = replicas::led(admin, spec.group).await?;
     let mut roles: BTreeMap<NodeId, Option<Role>> =
-        led.members.nodes().filter(|node| !led.members.read_only.contains(node)).map(|node| (node, None)).collect();
+        view.members.nodes().filter(|node| !view.members.read_only.contains(node)).map(|node| (node, None)).collect();
     roles.extend(wanted.into_iter().map(|(node, role)| (node, Some(role))));
-    let goal = MembersGoal { group: place.group, roles: roles.into_iter().collect(), even: place.even };
-    let witnesses = place.witnesses.iter().map(|node| format!(", {node} (witness)"));
-    let subject =
-        format!("{} to {}{}", place.group, member::sorted(&place.nodes), witnesses.into_iter().collect::<String>());
-    member::Plan::new(admin, &map, (EventKind::Relocate, subject), vec![(led, goal)]).await
+    let goal = MembersGoal { group: spec.group, roles: roles.into_iter().collect(), even: spec.even };
+    let witnesses = spec.witnesses.iter().map(|node| format!(", {node} (witness)"));
+    let subject = format!("{} to {}{}", spec.group, member::sorted(&spec.nodes), witnesses.collect::<String>());
+    member::Plan::new(admin, &map, (EventKind::Relocate, subject), vec![(view, goal)]).await
 }

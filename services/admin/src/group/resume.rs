@@ -22,8 +22,8 @@ pub enum ResumeEvent {
     Resumed(NodeId, Slot),
 }
 
-/// Resumes a group's quarantined replicas one by one, and returns their nodes. Stops at the first that panics again, so that a
-/// wrong build stops only one node.
+/// Resumes a group's quarantined replicas one by one, and returns their nodes. Stops at the first that panics again, so
+/// that a wrong build stops only one node.
 ///
 /// # Errors
 /// If the group does not exist, a replica panics again, or one does not respond.
@@ -44,7 +44,8 @@ pub async fn resume(
         let Some(slot) = before.quarantined else { continue };
         // The node may panic before it responds.
         let _ = admin.ask(node, group, OperatorCall::Resume(NoArguments {})).await;
-        // An entry that is not known to be chosen is only applied once the group has a leader, which may need the others.
+        // An entry that is not known to be chosen is only applied once the group has a leader, which may need the
+        // others.
         await_applied(admin, (node, group), before.chosen.min(slot.next()), slot, &mut progress).await?;
         resumed.push((node, slot));
     }

@@ -1,7 +1,7 @@
 //! Readmits a node that has lost its disk.
 //!
-//! Call [`groups`] and [`check_dispensable`] before you discard the old disk, start the node from an empty data directory, and then [`admit`] it to each
-//! of these groups, and to its [`placement_group`].
+//! Call [`groups`] and [`check_dispensable`] before you discard the old disk, start the node from an empty data
+//! directory, and then [`admit`] it to each of these groups, and to its [`placement_group`].
 
 use std::time::Duration;
 
@@ -65,7 +65,8 @@ pub async fn check_dispensable(admin: &Admin, node: NodeId) -> Result<(), Error>
     }
 }
 
-/// The placement group, if the node votes in it. Admit the node there last: without a leader it must not hold up the data groups.
+/// The placement group, if the node votes in it. Admit the node there last: without a leader it must not hold up the
+/// data groups.
 pub fn placement_group(admin: &Admin, node: NodeId) -> Option<GroupId> {
     admin.client.map().placement.filter(|known| known.nodes.contains(&node)).map(|known| known.group)
 }
@@ -73,10 +74,11 @@ pub fn placement_group(admin: &Admin, node: NodeId) -> Option<GroupId> {
 /// Admits the node's new disk to a group, and waits until it has copied the state and votes.
 ///
 /// # Errors
-/// If the node is too old for the group, that has not happened by the deadline, or the leader has not heard from the node for 5 s.
+/// If the node is too old for the group, that has not happened by the deadline, or the leader has not heard from the
+/// node for 5 s.
 pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instant) -> Result<ReplaceDiskDone, Error> {
-    let level = admin.cluster_map().await?.group(group).map_or(0, |fact| fact.level);
-    checks::upgraded(admin, &[node], level).await?;
+    let version = admin.cluster_map().await?.group(group).map_or(0, |fact| fact.level);
+    checks::upgraded(admin, &[node], version).await?;
     // The leader that does not hear the node, and since when. A new leader needs time, too.
     let mut unheard = None;
     let mut last = Error::NoLeader(group);

@@ -1,7 +1,7 @@
 //! Changes which nodes have replicas of which groups, while the cluster serves.
 //!
-//! Each constructor of [`Plan`] states a goal for some groups, and compares it with their present members. So an interrupted
-//! change can be planned again: the new plan finds its order in the log, or nothing to do.
+//! Each constructor of [`Plan`] states a goal for some groups, and compares it with their present members. So an
+//! interrupted change can be planned again: the new plan finds its order in the log, or nothing to do.
 
 pub mod disk;
 mod plan;
@@ -25,19 +25,19 @@ impl Plan {
     /// Plans to give nodes a role in a group. `even` allows an even number of voters.
     ///
     /// # Errors
-    /// If a node or the group does not exist, the group has no leader or could not work with these members, or a new member is
-    /// down or too old.
+    /// If a node or the group does not exist, the group has no leader or could not work with these members, or a new
+    /// member is down or too old.
     pub async fn add(admin: &Admin, group: GroupId, nodes: &[NodeId], role: Role, even: bool) -> Result<Plan, Error> {
         let map = admin.cluster_map().await?;
         checks::group(&map, group)?;
         checks::nodes(&map, nodes)?;
         let goal = MembersGoal { group, roles: nodes.iter().map(|node| (*node, Some(role))).collect(), even };
-        let led = replicas::led(admin, group).await?;
+        let view = replicas::led(admin, group).await?;
         Plan::new(
             admin,
             &map,
             (EventKind::Relocate, format!("{group}: add {} ({role})", sorted(nodes))),
-            vec![(led, goal)],
+            vec![(view, goal)],
         )
         .await
     }
@@ -50,14 +50,14 @@ impl Plan {
         let map = admin.cluster_map().await?;
         checks::group(&map, group)?;
         checks::nodes(&map, nodes)?;
-        let led = replicas::led(admin, group).await?;
-        let strangers: Vec<_> = nodes.iter().filter(|node| Standing::of(&led.members, **node).is_none()).collect();
+        let view = replicas::led(admin, group).await?;
+        let non_members: Vec<_> = nodes.iter().filter(|node| Standing::of(&view.members, **node).is_none()).collect();
         // If none of them is a member, the change was repeated.
-        if let Some(node) = strangers.first().filter(|_| strangers.len() < nodes.len()) {
-            return Err(Error::NotMember { node: **node, group, members: led.members.nodes().collect() });
+        if let Some(node) = non_members.first().filter(|_| non_members.len() < nodes.len()) {
+            return Err(Error::NotMember { node: **node, group, members: view.members.nodes().collect() });
         }
         let goal = MembersGoal { even, ..without(group, nodes) };
-        Plan::new(admin, &map, (EventKind::Relocate, format!("{group}: remove {}", sorted(nodes))), vec![(led, goal)])
+        Plan::new(admin, &map, (EventKind::Relocate, format!("{group}: remove {}", sorted(nodes))), vec![(view, goal)])
             .await
     }
 
@@ -71,34 +71,34 @@ impl Plan {
         checks::nodes(&map, &[old, new])?;
         let (groups, omitted) = affected(admin, &map, &[old]).await?;
         let mut changes = Vec::new();
-        for led in groups {
-            let mut goal = without(led.group, &[old]);
-            match Standing::of(&led.members, old) {
+        for view in groups {
+            let mut goal = without(view.group, &[old]);
+            match Standing::of(&view.members, old) {
                 Some(Standing::Member(_))
-                    if led.members.nodes().any(|node| node == new) && map.is_placement(led.group) =>
+                    if view.members.nodes().any(|node| node == new) && map.is_placement(view.group) =>
                 {
                     let mut others = checks::present(&map);
                     others.remove(&old);
                     let up = checks::eligible(admin, &map, &others).await;
-                    goal = leave_placement(&map, &led, &[old], &up)?;
+                    goal = leave_placement(&map, &view, &[old], &up)?;
                 }
-                Some(Standing::Member(_)) if led.members.nodes().any(|node| node == new) => {
-                    return Err(Error::SuccessorIsMember { old, new, group: led.group });
+                Some(Standing::Member(_)) if view.members.nodes().any(|node| node == new) => {
+                    return Err(Error::SuccessorIsMember { old, new, group: view.group });
                 }
                 Some(Standing::Member(role) | Standing::Joining(role) | Standing::Leaving(role)) => {
                     goal.roles.push((new, Some(role)));
                 }
                 Some(Standing::Retired) | None => {}
             }
-            changes.push((led, goal));
+            changes.push((view, goal));
         }
         let mut plan = Plan::new(admin, &map, (EventKind::Replace, format!("{old} with {new}")), changes).await?;
         plan.omitted = omitted;
         Ok(plan)
     }
 
-    /// Plans to replace nodes in all their groups, with those nodes in `to` that are up and upgraded, give no zone a majority if possible, and
-    /// have the fewest replicas. An empty `to` stands for all nodes.
+    /// Plans to replace nodes in all their groups, with those nodes in `to` that are up and upgraded, give no zone a
+    /// majority if possible, and have the fewest replicas. An empty `to` stands for all nodes.
     ///
     /// # Errors
     /// Those of [`Plan::add`]; also if no node can take over a replica.
@@ -113,29 +113,29 @@ impl Plan {
             up.iter().map(|node| (*node, checks::hosted(&map, *node).count())).collect();
         let (groups, omitted) = affected(admin, &map, nodes).await?;
         let mut changes = Vec::new();
-        for led in groups {
-            if map.is_placement(led.group) {
-                let goal = leave_placement(&map, &led, nodes, &up)?;
-                changes.push((led, goal));
+        for view in groups {
+            if map.is_placement(view.group) {
+                let goal = leave_placement(&map, &view, nodes, &up)?;
+                changes.push((view, goal));
                 continue;
             }
-            let mut goal = without(led.group, nodes);
+            let mut goal = without(view.group, nodes);
             for old in nodes {
                 // A node that is leaving has its successor already.
-                let Some(role) = Standing::of(&led.members, *old).and_then(Standing::future) else { continue };
+                let Some(role) = Standing::of(&view.members, *old).and_then(Standing::future) else { continue };
                 let is_free = |node| {
-                    Standing::of(&led.members, node).is_none() && goal.roles.iter().all(|(named, _)| *named != node)
+                    Standing::of(&view.members, node).is_none() && goal.roles.iter().all(|(named, _)| *named != node)
                 };
                 let keeps_zones = |node| {
                     let roles = [&goal.roles[..], &[(node, Some(role))]].concat();
-                    check_members_zones(&MembersGoal { roles, ..goal.clone() }, &led.members, &map).is_ok()
+                    check_members_zones(&MembersGoal { roles, ..goal.clone() }, &view.members, &map).is_ok()
                 };
                 let new = choose(&mut loads, |node| is_free(node) && keeps_zones(node))
                     .or_else(|| choose(&mut loads, is_free));
-                let new = new.ok_or(Error::NoSuccessor { node: *old, group: led.group })?;
+                let new = new.ok_or(Error::NoSuccessor { node: *old, group: view.group })?;
                 goal.roles.push((new, Some(role)));
             }
-            changes.push((led, goal));
+            changes.push((view, goal));
         }
         let mut plan = Plan::new(admin, &map, (EventKind::Drain, sorted(nodes)), changes).await?;
         plan.omitted = omitted;
@@ -143,7 +143,8 @@ impl Plan {
     }
 }
 
-/// The groups that have a replica on one of these nodes; and the placement group apart, if it has one but no leader.
+/// The groups that have a replica on one of these nodes. If the placement group is among them but has no leader, it is
+/// returned separately.
 async fn affected(
     admin: &Admin,
     map: &ClusterMap,
@@ -166,29 +167,28 @@ fn without(group: GroupId, nodes: &[NodeId]) -> MembersGoal {
 
 /// Nodes in an event's subject, which must be the same when a command is repeated.
 pub(crate) fn sorted(nodes: &[NodeId]) -> String {
-    list(nodes.into_iter().collect::<BTreeSet<_>>())
+    list(nodes.iter().collect::<BTreeSet<_>>())
 }
 
-/// The goal that takes nodes out of the placement group, with successors among the nodes that are `up`. If the cluster has too few
-/// other nodes, the group shrinks.
+/// The goal that takes nodes out of the placement group, with successors among the nodes that are `up`. If the cluster
+/// has too few other nodes, the group shrinks.
 fn leave_placement(
     map: &ClusterMap,
-    led: &LeaderView,
+    view: &LeaderView,
     old: &[NodeId],
     up: &BTreeSet<NodeId>,
 ) -> Result<MembersGoal, Error> {
-    let future = |node: &NodeId| Standing::of(&led.members, *node).and_then(Standing::future);
-    let is_free = |node: &NodeId| Standing::of(&led.members, *node).is_none() && !old.contains(node);
-    let staying: Vec<_> =
-        led.members.nodes().filter(|node| future(node).is_some() && !old.contains(node)).into_iter().collect();
+    let future = |node: &NodeId| Standing::of(&view.members, *node).and_then(Standing::future);
+    let is_free = |node: &NodeId| Standing::of(&view.members, *node).is_none() && !old.contains(node);
+    let staying: Vec<_> = view.members.nodes().filter(|node| future(node).is_some() && !old.contains(node)).collect();
     let roles: Vec<Role> = old.iter().filter_map(future).collect();
     let new = map.complete_placement(&staying, &up.iter().copied().filter(is_free).collect::<Vec<_>>(), roles.len());
     if new.len() < roles.len().min(checks::present(map).into_iter().filter(is_free).count()) {
-        return Err(Error::NoSuccessor { node: old[0], group: led.group });
+        return Err(Error::NoSuccessor { node: old[0], group: view.group });
     }
     let even = new.len() < roles.len();
     let successors = new.into_iter().zip(roles.into_iter().map(Some));
-    Ok(MembersGoal { group: led.group, roles: old.iter().map(|node| (*node, None)).chain(successors).collect(), even })
+    Ok(MembersGoal { group: view.group, roles: old.iter().map(|node| (*node, None)).chain(successors).collect(), even })
 }
 
 /// The free node with the fewest replicas, which gets one more.

@@ -35,7 +35,7 @@ pub struct Plan {
 pub struct Step {
     /// The nodes that have not reached their roles yet.
     pub goal: MembersGoal,
-    /// Why the rule of zones refuses the step, unless its event is forced.
+    /// Why the step would violate the zone rule, if it would. Its event must then be forced.
     pub crowding: Option<String>,
     leader: NodeId,
 }
@@ -73,7 +73,7 @@ impl Plan {
         (kind, subject): (EventKind, String),
         goals: Vec<(LeaderView, MembersGoal)>,
     ) -> Result<Plan, Error> {
-        let old = goals.iter().flat_map(|(led, _)| led.members.nodes()).collect();
+        let old = goals.iter().flat_map(|(view, _)| view.members.nodes()).collect();
         let up = checks::responding(admin, &old).await;
         let mut steps = Vec::new();
         let mut unchanged = Vec::new();
@@ -90,8 +90,8 @@ impl Plan {
             let added = call.iter().flat_map(|call| [&call.add, &call.add_witnesses, &call.add_read_only]).flatten();
             new.extend(added.map(|node| (*node, members.level)));
             roles.sort_by_key(|(node, _)| *node);
-            let crowding = check_members_zones(&goal, &members, map).err();
-            steps.push(Step { goal: MembersGoal { roles, ..goal }, crowding, leader });
+            let zone_violation = check_members_zones(&goal, &members, map).err();
+            steps.push(Step { goal: MembersGoal { roles, ..goal }, crowding: zone_violation, leader });
         }
         checks::can_host(admin, map, &new).await?;
         Ok(Plan { kind, subject, steps, unchanged, omitted: None })
@@ -112,8 +112,8 @@ impl Plan {
         self.omitted
     }
 
-    /// The event that makes the changes, if there are any. Groups change one after another, because their copies would compete
-    /// for the same nodes.
+    /// The event that makes the changes, if there are any. Groups change one after another, because their copies would
+    /// compete for the same nodes.
     pub fn event(&self) -> Option<EventRequest> {
         let goals: Vec<_> = self.steps.iter().map(|step| Goal::Members(step.goal.clone())).collect();
         (!goals.is_empty()).then(|| event::request(self.kind, self.subject.clone(), goals))
@@ -128,8 +128,9 @@ pub(crate) fn refusal(group: GroupId, members: &Members, why: GoalRefusal) -> Er
     }
 }
 
-/// Cancels a group's change of members, if its new voters are still catching up. Returns the members as they were before, with
-/// that change; `None` if there is none to cancel. It needs no placement group; an event that has ordered the change ends.
+/// Cancels a group's change of members, if its new voters are still catching up. Returns the members as they were
+/// before, with that change; `None` if there is none to cancel. It needs no placement group; an event that has ordered
+/// the change ends.
 ///
 /// # Errors
 /// If the group does not exist or has no leader, or the change has ended meanwhile.
@@ -139,7 +140,7 @@ pub async fn cancel(admin: &Admin, group: GroupId) -> Result<Option<Members>, Er
     if base.change.is_empty() {
         return Ok(None);
     }
-    // The order names the members for which it was made, so it takes effect at most once (hazard G38).
+    // The order names the membership for which it was made, so a retry can never cancel a later change.
     let call = MembersCall { after: base.last, cancel: true, ..MembersCall::default() };
     let end = Instant::now() + admin.timeout + ELECTION;
     loop {

@@ -1,4 +1,5 @@
-//! Shards and accounts that arrive from other groups: their balances and values do not follow from this group's transactions.
+//! Shards and accounts that arrive from other groups: their balances and values do not follow from this group's
+//! transactions.
 
 use drachma_protocol::ids::{ShardId, TxnId};
 use drachma_protocol::ledger::Ledger;
@@ -13,7 +14,8 @@ use super::{LogReplay, step};
 const PAGE: u32 = 4096;
 
 impl LogReplay {
-    /// Takes in the shards and accounts that arrive with the next entry, as they are before its other commands change them.
+    /// Loads the shards and accounts that arrive with the next entry, as they are before its other commands change
+    /// them.
     pub(super) fn take_arrivals(&mut self, entry: &Entry) {
         let Content::Commands(commands) = &entry.content else { return };
         let is_end = |command: &&Command| matches!(command, Command::Move(MoveCommand::End(_)));
@@ -21,12 +23,14 @@ impl LogReplay {
         if ends.is_empty() {
             return;
         }
+
+        // Apply only the ends of the moves, to a copy of the ledger.
         let mut after = self.ledger.clone();
         step(&mut after, to_vec(&Entry { content: Content::Commands(ends), ..entry.clone() }));
         let group = self.genesis.group;
         for shard in after.view().map().shards_of(group) {
             let before = self.ledger.view().map().ownership(shard);
-            if before.is_some_and(|it| it.owner != group) {
+            if before.is_some_and(|ownership| ownership.owner != group) {
                 self.arrived.insert(shard, self.next());
                 self.take_keys(&after, shard);
             }
@@ -34,8 +38,8 @@ impl LogReplay {
                 self.take_accounts(&after, shard);
             }
         }
-        let pendings = after.view().pending_transfers().into_iter();
-        self.pendings.extend(pendings.map(|pending| (TxnId::from(&pending.transfer), pending.transfer)));
+        let holds = after.view().pending_transfers().into_iter();
+        self.pendings.extend(holds.map(|hold| (TxnId::from(&hold.transfer), hold.transfer)));
     }
 
     fn take_accounts(&mut self, ledger: &Ledger, shard: ShardId) {

@@ -60,7 +60,7 @@ pub struct LogReplay {
     ledger: Ledger,
     accounts: BTreeMap<AccountId, Account>,
     keys: BTreeMap<Key, Value>,
-    // The pending transfers: a post only names them.
+    // The holds. A capture only names its hold, so the accounts and the amount are looked up here.
     pendings: BTreeMap<TxnId, Transfer>,
     // Started but not ended, with the slot of the start.
     open: BTreeMap<TxnId, (Action, Slot)>,
@@ -98,7 +98,8 @@ impl EntryRecords<'_> {
         self.list.push(LogRecord { slot: self.slot, date: self.date, txn, event, by });
     }
 
-    /// The following records are those of a client's command. If it is of an earlier entry, it has started there.
+    /// Attributes the following records to the user of a client's command. A command of an earlier entry has its start
+    /// record there.
     fn turn_to(&mut self, at: CommandRef) {
         let command = self.commands.get(at.index as usize).filter(|_| at.slot == self.slot);
         self.by = command.and_then(|command| command.user(0)).cloned();
@@ -154,6 +155,9 @@ impl LogReplay {
             Content::LeaderStart(_) | Content::Members(_) => Vec::new(),
             Content::Commands(commands) => commands,
         };
+
+        // Before applying, note which transactions already have an outcome, because their retries get no records. Also
+        // index the steps of two-phase commits, to which the outputs refer only by id.
         let mut seen = BTreeSet::new();
         let mut steps = BTreeMap::<_, Vec<Command>>::new();
         for command in commands.iter().flat_map(Command::steps) {
@@ -168,6 +172,7 @@ impl LogReplay {
                 steps.entry((txn, attempt)).or_default().push(command);
             }
         }
+
         let outputs = step(&mut self.ledger, entry.to_vec());
         let late = outputs.iter().filter_map(|output| match output {
             Output::Client(ClientOutput { command, result: CommandResult::Late(item) }) => Some((*command, item.index)),
@@ -194,6 +199,7 @@ impl LogReplay {
                 Output::Read(..) | Output::ReadExpired(_) | Output::Catalog(..) => {}
             }
         }
+
         self.begin_what_waits(&mut records);
         self.look_at_keys(&records);
         let open = &self.open;
@@ -255,13 +261,13 @@ impl LogReplay {
                 }
             }
             CommandResult::Transactions(items) => {
-                let told: BTreeMap<u32, TransactionDone> =
+                let results: BTreeMap<u32, TransactionDone> =
                     items.into_iter().map(|TransactionItem { index, done }| (index, done)).collect();
                 let committed = TransactionDone::from(TransferResult::Done(Outcome::Committed));
                 let batch = self.asked(command, records);
                 for (index, action) in (0..).zip(&batch) {
                     let txn = action.txn(&self.genesis.map);
-                    let done = told.get(&index).unwrap_or(&committed);
+                    let done = results.get(&index).unwrap_or(&committed);
                     if done.result == TransferResult::Waiting {
                         self.begin(txn, action.clone(), records);
                         self.waiting.insert(command, batch.clone());
@@ -303,7 +309,7 @@ impl LogReplay {
                 }
             }
             TxnOutput::Decided { txn, verdict, replies, .. } => {
-                let swapped = replies.into_iter().enumerate().filter_map(|(place, reply)| swapped(place, reply));
+                let swapped = replies.into_iter().enumerate().filter_map(|(position, reply)| swapped(position, reply));
                 self.end(txn, Some(verdict), &swapped.collect(), records);
             }
             TxnOutput::Resolved { txn, attempt, .. } => {
@@ -320,7 +326,8 @@ impl LogReplay {
                     Command::Bundle(bundle) if bundle.id == vote.id => Some(bundle),
                     _ => None,
                 });
-                let transfers: Vec<Transfer> = bundle.and_then(|it| from_slice(&it.body).ok()).unwrap_or_default();
+                let transfers: Vec<Transfer> =
+                    bundle.and_then(|bundle| from_slice(&bundle.body).ok()).unwrap_or_default();
                 let refused: BTreeSet<u32> = vote.refused.iter().map(|(index, _)| *index).collect();
                 for (index, transfer) in (0..).zip(transfers).filter(|(index, _)| !refused.contains(index)) {
                     records.by = bundle.and_then(|bundle| bundle.by.of(index).user()).cloned();
@@ -333,7 +340,7 @@ impl LogReplay {
                 for (index, transfer) in (0..).zip(transfers) {
                     let txn = TxnId::from(&transfer);
                     let verdict = refused.get(&index).copied();
-                    if verdict.is_some_and(|it| it != Verdict::Commit && it.is_final()) {
+                    if verdict.is_some_and(|verdict| verdict != Verdict::Commit && verdict.is_final()) {
                         self.begin(txn, transfer.into(), records);
                     }
                     let verdict = if end.at.is_none() { Verdict::Abort } else { verdict.unwrap_or(Verdict::Commit) };
@@ -356,10 +363,10 @@ impl LogReplay {
         some_wait: bool,
         records: &mut EntryRecords<'_>,
     ) {
-        let told: BTreeMap<u32, &ItemResult> = items.iter().map(|item| (item.index, item)).collect();
+        let results: BTreeMap<u32, &ItemResult> = items.iter().map(|item| (item.index, item)).collect();
         for (index, action) in (0..).zip(batch) {
             let txn = action.txn(&self.genesis.map);
-            let item = told.get(&index);
+            let item = results.get(&index);
             let nothing_new = item.is_some_and(|item| is_nothing_new(item.result, item.replayed));
             if nothing_new || self.open.contains_key(&txn) || !records.seen.insert(txn) {
                 continue;
@@ -374,7 +381,7 @@ impl LogReplay {
         }
     }
 
-    /// A transaction within this group has ended.
+    /// Records the end of a transaction within this group, and its start if that is missing.
     fn transaction(&mut self, action: Action, result: &TransactionDone, records: &mut EntryRecords<'_>) {
         let txn = action.txn(&self.genesis.map);
         if !self.open.contains_key(&txn) {
@@ -386,7 +393,7 @@ impl LogReplay {
         self.end(txn, ending(result.result), &Elsewhere::new(), records);
     }
 
-    /// Transactions within this group that have started but not ended.
+    /// Records the start of this entry's single transactions that are still waiting.
     fn begin_what_waits(&mut self, records: &mut EntryRecords<'_>) {
         for (index, command) in (0..).zip(records.commands) {
             let at = CommandRef { slot: records.slot, index };
@@ -438,20 +445,19 @@ impl LogReplay {
         }
     }
 
-    /// The transfers that a transaction posts, including those of pending transfers.
+    /// The transfers that a transaction posts, including the holds that it captures.
     fn posted_by(&mut self, transaction: &Transaction) -> Vec<Transfer> {
         let mut transfers = Vec::new();
         for operation in &transaction.operations {
             match operation {
                 Operation::Transfer(transfer) => transfers.push(*transfer),
-                Operation::Pend(pend) => {
-                    self.pendings.insert(TxnId::from(&pend.transfer), pend.transfer);
+                Operation::Pend(hold) => {
+                    self.pendings.insert(TxnId::from(&hold.transfer), hold.transfer);
                 }
-                Operation::Post(post) => {
-                    let pending = self.pendings.get(&TxnId { id: post.pending, first: post.debit });
-                    transfers.extend(
-                        pending.map(|pending| Transfer { amount: post.amount.unwrap_or(pending.amount), ..*pending }),
-                    );
+                Operation::Post(capture) => {
+                    let held = self.pendings.get(&TxnId { id: capture.pending, first: capture.debit });
+                    transfers
+                        .extend(held.map(|held| Transfer { amount: capture.amount.unwrap_or(held.amount), ..*held }));
                 }
                 _ => {}
             }
@@ -485,8 +491,8 @@ impl LogReplay {
     }
 
     fn post(&mut self, id: AccountId, amount: u128, debit: bool) -> Balance {
-        let made = (1..=u128::from(self.genesis.accounts)).contains(&id.0);
-        let opening = if made { self.genesis.initial_balance } else { 0 };
+        let is_initial = (1..=u128::from(self.genesis.accounts)).contains(&id.0);
+        let opening = if is_initial { self.genesis.initial_balance } else { 0 };
         let account = self.accounts.entry(id).or_insert(Account { id, credits_posted: opening, ..Account::default() });
         let total = if debit { &mut account.debits_posted } else { &mut account.credits_posted };
         // Posted amounts were checked before; a wrong balance in the output is better than a panic.
@@ -503,7 +509,7 @@ impl LogReplay {
         records: &mut EntryRecords<'_>,
     ) {
         let mut written: Vec<&Key> = Vec::new();
-        for (place, operation) in transaction.operations.iter().enumerate() {
+        for (index, operation) in transaction.operations.iter().enumerate() {
             let held = |key: &Key| self.keys.get(key).cloned();
             let values: Vec<(&Key, Option<Value>)> = match operation {
                 Operation::Put(put) => vec![(&put.key, Some(put.value.clone()))],
@@ -517,7 +523,7 @@ impl LogReplay {
                     vec![(&add.key, Some(before.saturating_add(add.delta).into()))]
                 }
                 Operation::Swap(Swap { left, right }) => {
-                    let there = elsewhere.get(&place).cloned().unwrap_or_default();
+                    let there = elsewhere.get(&index).cloned().unwrap_or_default();
                     let side = |key, there| if self.owns(key, begun) { held(key) } else { there };
                     vec![(left, side(right, there.right)), (right, side(left, there.left))]
                 }
@@ -548,8 +554,8 @@ impl LogReplay {
         self.has(self.genesis.map.shard_of_key(key), begun)
     }
 
-    /// Whether this group carries out the part in a shard of a transaction that has begun at this slot. It does not if the
-    /// shard has arrived since, with that part done (hazard G2).
+    /// Whether this group executes a shard's part of a transaction that began at this slot. It does not if the shard
+    /// has arrived since, because the former owner has already executed that part.
     fn has(&self, shard: ShardId, begun: Slot) -> bool {
         let is_here = self.ledger.view().map().owner(shard) == self.genesis.group;
         is_here && self.arrived.get(&shard).is_none_or(|arrived| *arrived <= begun)
@@ -597,9 +603,9 @@ fn is_transaction(command: &Command) -> bool {
     matches!(command, Command::Client(client) if client.command.kind == CommandKind::Transaction)
 }
 
-fn swapped(place: usize, reply: Reply) -> Option<(usize, Swapped)> {
+fn swapped(index: usize, reply: Reply) -> Option<(usize, Swapped)> {
     match reply {
-        Reply::Swapped(swapped) => Some((place, swapped)),
+        Reply::Swapped(swapped) => Some((index, swapped)),
         _ => None,
     }
 }

@@ -42,12 +42,12 @@ pub enum Item {
 }
 
 impl Reader {
-    /// A reader for the node's replica of the group of `genesis`, which must be the one that the cluster was founded with. It
-    /// stops at an entry above `known_level`.
-    pub fn new(node: NodeId, genesis: Genesis, known_level: u8) -> Reader {
+    /// A reader for the node's replica of the group of `genesis`, which must be the one that the cluster was
+    /// bootstrapped with. It stops at an entry whose format version is above `known_version`.
+    pub fn new(node: NodeId, genesis: Genesis, known_version: u8) -> Reader {
         Reader {
             node,
-            known_level,
+            known_level: known_version,
             replay: LogReplay::new(genesis),
             rest: None,
             entries: VecDeque::new(),
@@ -71,20 +71,20 @@ impl Reader {
         self.rest.as_ref().map_or_else(|| self.replay.next(), Rest::next)
     }
 
-    /// The next item; `None` at the present end of the log. Call it again to follow the log, or to retry after an error.
+    /// The next item; `None` at the present end of the log. Call it again to follow the log, or to retry after an
+    /// error.
     ///
     /// # Errors
-    /// If the node does not respond, or an entry is invalid, of a newer version, or the one at which the replica is quarantined.
+    /// If the node does not respond, or an entry is invalid, of a newer version, or the one at which the replica is
+    /// quarantined.
     pub async fn next(&mut self, admin: &Admin) -> Result<Option<Item>, Error> {
         if self.entries.is_empty() && !self.is_last_page {
             let from = self.position();
-            let page =
-                match ask(admin, self.node, self.group(), OperatorCall::Log(PageCall { from: from.0, limit: PAGE }))
-                    .await?
-                {
-                    OperatorAnswer::Log(page) => page,
-                    other => return Err(Error::unexpected(&other)),
-                };
+            let call = OperatorCall::Log(PageCall { from: from.0, limit: PAGE });
+            let page = match ask(admin, self.node, self.group(), call).await? {
+                OperatorAnswer::Log(page) => page,
+                other => return Err(Error::unexpected(&other)),
+            };
             let end = Slot(page.from.0.saturating_add(page.entries.len() as u64));
             self.is_last_page = page.entries.is_empty() || end >= page.chosen;
             self.entries = page.entries.into();
@@ -93,6 +93,7 @@ impl Reader {
                 return Ok(Some(Item::Gap(page.from)));
             }
         }
+
         let Some(entry) = self.entries.front().cloned() else {
             self.is_last_page = false;
             return Ok(None);
@@ -103,14 +104,15 @@ impl Reader {
         if !self.is_next_applied(admin).await? {
             return Ok(None);
         }
+
         let node = self.node;
         let group = self.group();
         let records = match &mut self.rest {
             None => self.replay.apply(&entry)?,
-            Some(rest) => {
-                let page = rest.read(&entry)?;
+            Some(suffix) => {
+                let page = suffix.read(&entry)?;
                 let outcomes = outcomes(admin, node, group, &page.alone).await?;
-                rest.records(&page, &outcomes)
+                suffix.records(&page, &outcomes)
             }
         };
         self.entries.pop_front();
@@ -124,12 +126,13 @@ impl Reader {
         let slot = self.position();
         if slot >= self.applied {
             match ask(admin, node, group, OperatorCall::ReplicaStatus(NoArguments {})).await? {
-                OperatorAnswer::ReplicaStatus(it) if it.quarantined.is_some_and(|at| at <= slot) => {
+                OperatorAnswer::ReplicaStatus(status) if status.quarantined.is_some_and(|at| at <= slot) => {
                     return Err(Error::Quarantined { node, group, slot });
                 }
-                OperatorAnswer::ReplicaStatus(it) if it.witness => self.applied = it.chosen, // It applies nothing.
+                // A witness applies nothing.
+                OperatorAnswer::ReplicaStatus(status) if status.witness => self.applied = status.chosen,
                 // It may still be replaying the entries before a quarantined one.
-                OperatorAnswer::ReplicaStatus(it) => self.applied = it.quarantined.unwrap_or(it.applied),
+                OperatorAnswer::ReplicaStatus(status) => self.applied = status.quarantined.unwrap_or(status.applied),
                 other => return Err(Error::unexpected(&other)),
             }
         }

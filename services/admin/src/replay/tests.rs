@@ -380,7 +380,8 @@ fn a_log_without_its_beginning_tells_what_became_of_its_transactions() {
         [(one, Outcome::Committed), (two, Outcome::Rejected(Reason::ExceedsCredits))]
             .map(|(txn, outcome)| (txn, (outcome, None))),
     );
-    let told: Vec<_> = rest.records(&page, &outcomes).into_iter().map(|it| (it.slot.0, it.txn, it.event)).collect();
+    let told: Vec<_> =
+        rest.records(&page, &outcomes).into_iter().map(|record| (record.slot.0, record.txn, record.event)).collect();
     let expected = [
         (40, one, Event::Start),
         (40, one, Event::Commit),

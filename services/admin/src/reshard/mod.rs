@@ -1,8 +1,8 @@
 //! Plans and executes moves of single accounts.
 //!
-//! To make a plan, pass [`present`] and a [`sample()`] to the [planner](drachma_protocol::placement::plan::reshard). To apply one,
-//! [`check`] it, take a [`Review`], and submit its [event](Review::event). The next review shows what has moved, and why the rest
-//! has not.
+//! To make a plan, pass [`present`] and a [`sample()`] to the [planner](drachma_protocol::placement::plan::reshard). To
+//! apply one, [`check`] it, take a [`Review`], and submit its [event](Review::event). The next review shows what has
+//! moved, and why the rest has not.
 
 mod review;
 mod sample;
@@ -33,12 +33,12 @@ pub async fn present(admin: &Admin) -> Result<Present, Error> {
     locate(admin, &survey).await
 }
 
-/// Where accounts are, without the guests of groups that have no leader.
+/// The locations of all accounts, except for those that have moved into a group without a leader.
 pub(crate) async fn locate(admin: &Admin, survey: &Survey) -> Result<Present, Error> {
     let map = survey.map().clone();
     let mut lists = Vec::new();
     let hosting = map.owners.iter().zip(&map.guests).filter(|(_, tally)| tally.count > 0).map(|(group, _)| *group);
-    for group in hosting.into_iter().collect::<BTreeSet<_>>() {
+    for group in hosting.collect::<BTreeSet<_>>() {
         if let Some(leader) = survey.leader(group) {
             lists.extend(guests::lists(&admin.client, (leader, group), admin.timeout).await?);
         }
@@ -46,7 +46,7 @@ pub(crate) async fn locate(admin: &Admin, survey: &Survey) -> Result<Present, Er
     Ok(Present { hosts: guests::hosts(&map, lists), map })
 }
 
-/// A part of a planned move.
+/// A field of a planned move.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Part {
     /// The account.
@@ -76,7 +76,7 @@ pub struct Mistake {
 /// # Errors
 /// The first mistake.
 pub fn check(map: &MapDone, moves: &[PlannedMove]) -> Result<(), Mistake> {
-    let groups: BTreeSet<GroupId> = map.groups.iter().map(|it| it.group).collect();
+    let groups: BTreeSet<GroupId> = map.groups.iter().map(|members| members.group).collect();
     let shards = &map.map;
     let owners: BTreeSet<_> = map.map.owners.iter().collect();
     let unknown = |group| format!("there is no group {group} with accounts; the groups are {}", list(&groups));

@@ -25,7 +25,7 @@ use crate::{Admin, Error};
 pub enum Stay {
     /// The plan is stale: the account is in this third group.
     Elsewhere(GroupId),
-    /// The cluster has as many guests as it may.
+    /// The cluster has reached its limit of moved accounts.
     ClusterFull,
     /// Its source or its target would skip it.
     Skipped(Skip),
@@ -74,12 +74,12 @@ pub struct Review {
     moving: BTreeSet<AccountId>,
 }
 
-/// An account's group, and what that says of it.
+/// An account's group, and the account's state according to that group.
 type Found = (GroupId, Whereabouts);
 
 impl Review {
-    /// Asks the groups about the accounts of a [checked](super::check) plan. Waits for elections, and for accounts that are being
-    /// handed over, at most for the timeout.
+    /// Asks the groups about the accounts of a [checked](super::check) plan. Waits for elections, and for accounts that
+    /// are being handed over, at most for the timeout.
     ///
     /// # Errors
     /// If a group that has one of the accounts, or shall get one, has no leader or does not respond.
@@ -87,7 +87,7 @@ impl Review {
         let end = Instant::now() + admin.timeout.min(ELECTION);
         loop {
             let found = find(admin, plan).await;
-            let is_between = |(_, it): &Found| it.obstacle == Some(Skip::NotHere);
+            let is_between = |(_, state): &Found| state.obstacle == Some(Skip::NotHere);
             if found.as_ref().is_ok_and(|(_, found)| !found.values().any(is_between)) || Instant::now() >= end {
                 return found.map(|(map, found)| Review::new(plan, &map, &found));
             }
@@ -132,8 +132,8 @@ impl Review {
         self.moves.iter().map(|goal| goal.accounts.len()).sum()
     }
 
-    /// An event with as many of the moves as fit; `None` if there are none. While it is open, the event of any review of the same plan
-    /// with the same name repeats it.
+    /// An event with as many of the moves as fit; `None` if there are none. While it is open, the event of any review
+    /// of the same plan with the same name repeats it.
     pub fn event(&self, name: &str, plan: &[PlannedMove]) -> Option<EventRequest> {
         let mut bytes = 4 * TEXT_LIMIT;
         let fits = |goal: &Goal| {
@@ -142,10 +142,10 @@ impl Review {
         };
         let goals: Vec<_> = self.moves.iter().cloned().map(Goal::Accounts).take_while(fits).take(STEPS_LIMIT).collect();
         let mut digest = DefaultHasher::new();
-        for it in plan.iter() {
-            (it.account, it.to, it.host).hash(&mut digest);
+        for planned in plan.iter() {
+            (planned.account, planned.to, planned.host).hash(&mut digest);
         }
-        let name: String = name.chars().filter(|it| !it.is_control()).take(TEXT_LIMIT / 8).collect();
+        let name: String = name.chars().filter(|character| !character.is_control()).take(TEXT_LIMIT / 8).collect();
         let subject = format!("{name} #{:08x}", digest.finish() as u32);
         (!goals.is_empty()).then(|| request(EventKind::Reshard, subject, goals))
     }
@@ -155,7 +155,7 @@ impl Review {
         let mut reasons = BTreeMap::new();
         for (goal, step) in event.goals() {
             if let (Goal::Accounts(goal), Some(skip)) = (goal, step.stage.skip()) {
-                reasons.extend(goal.accounts.iter().map(|it| (it.account, &skip.text[..])));
+                reasons.extend(goal.accounts.iter().map(|moved| (moved.account, &skip.text[..])));
             }
         }
         for AccountsGoal { from, to, accounts } in std::mem::take(&mut self.moves) {
@@ -193,7 +193,7 @@ fn place(
     }
     let host = planned.host.or_else(|| vacancies.emptiest(account, planned.to));
     let host = host
-        .filter(|host| map.ownership(*host).is_some_and(|it| it.owner == planned.to))
+        .filter(|host| map.ownership(*host).is_some_and(|ownership| ownership.owner == planned.to))
         .ok_or(Stay::Skipped(Skip::NoHost))?;
     if map.shard_of(account) == Some(from) && vacancies.in_cluster() == 0 {
         return Err(Stay::ClusterFull);
@@ -209,15 +209,15 @@ fn place(
 async fn find(admin: &Admin, plan: &[PlannedMove]) -> Result<(ShardMap, BTreeMap<AccountId, Found>), Error> {
     let survey = Survey::take(admin).await;
     let present = super::locate(admin, &survey).await?;
-    let mut asked: BTreeMap<GroupId, Vec<AccountId>> = BTreeMap::new();
+    let mut by_group: BTreeMap<GroupId, Vec<AccountId>> = BTreeMap::new();
     for PlannedMove { account, to, .. } in plan {
-        asked.entry(*to).or_default();
-        for group in present.group_of(*account) {
-            asked.entry(group).or_default().push(*account);
+        by_group.entry(*to).or_default();
+        if let Some(group) = present.group_of(*account) {
+            by_group.entry(group).or_default().push(*account);
         }
     }
     let mut found = BTreeMap::new();
-    for (group, accounts) in asked {
+    for (group, accounts) in by_group {
         let leader = survey.leader(group).ok_or(Error::NoLeader(group))?;
         for accounts in accounts.chunks(MOVED_ACCOUNTS_LIMIT) {
             match admin
@@ -225,7 +225,7 @@ async fn find(admin: &Admin, plan: &[PlannedMove]) -> Result<(ShardMap, BTreeMap
                 .await?
             {
                 OperatorAnswer::Whereabouts(page) if page.accounts.len() == accounts.len() => {
-                    found.extend(accounts.iter().zip(page.accounts).map(|(account, it)| (*account, (group, it))));
+                    found.extend(accounts.iter().zip(page.accounts).map(|(account, state)| (*account, (group, state))));
                 }
                 other => return Err(Error::unexpected(&other)),
             }
@@ -291,7 +291,7 @@ mod tests {
             ["elsewhere", "no_such_account", "moving", "too_many_holds", "no_host", "host_full"]
         );
         assert_eq!(
-            (review.arrived, review.moves[0].accounts.iter().map(|it| it.host.0).collect::<Vec<_>>()),
+            (review.arrived, review.moves[0].accounts.iter().map(|moved| moved.host.0).collect::<Vec<_>>()),
             (1, vec![1, 2])
         );
     }

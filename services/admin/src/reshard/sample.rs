@@ -1,7 +1,7 @@
 //! Samples recent transactions from the histories of all groups.
 //!
-//! Pages are read in random order until there are enough transactions, so a busy group counts for more than an idle one. They
-//! come from followers, so that no write waits for the disk.
+//! Pages are read in random order until there are enough transactions, so a busy group counts for more than an idle
+//! one. They come from followers, so that no write waits for the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,8 @@ const NEWEST: u64 = 1 << 16;
 /// Maximum number of pages that are read, even if most of their rows are too old or count for another group.
 const PAGES_LIMIT: usize = 4 * SAMPLE_LIMIT / PAGE as usize;
 
-/// Up to [`SAMPLE_LIMIT`] transactions that were posted since a date, the oldest first. `progress` gets their number so far.
+/// Up to [`SAMPLE_LIMIT`] transactions that were posted since a date, the oldest first. `progress` gets their number so
+/// far.
 ///
 /// # Errors
 /// If a group has no replica that responds.
@@ -50,7 +51,7 @@ pub async fn sample(admin: &Admin, since: Date, mut progress: impl FnMut(usize))
 /// The follower with the longest history, or else the leader; with its number of rows.
 async fn reader(admin: &Admin, group: GroupId) -> Result<(NodeId, u64), Error> {
     let leader = admin.leader(group).await.map(|(node, _)| node);
-    let replicas = admin.full_replicas(|it| it == group);
+    let replicas = admin.full_replicas(|other| other == group);
     let answers = admin.ask_replicas(&replicas, OperatorCall::Posted(PageCall { from: 0, limit: 0 })).await;
     let total = |((node, _), answer)| {
         if let Ok(OperatorAnswer::Posted(page)) = answer { Some((node, page.total)) } else { None }
@@ -61,8 +62,8 @@ async fn reader(admin: &Admin, group: GroupId) -> Result<(NodeId, u64), Error> {
 
 /// A position before the recent rows, at most twice as far back as needed.
 ///
-/// A move appends old rows, so the dates are not sorted, and a binary search could stop at such a block. This probes the whole
-/// history, at distances that double.
+/// A move appends old rows, so the dates are not sorted, and a binary search could stop at such a block. This probes
+/// the whole history, at distances that double.
 async fn start(admin: &Admin, (node, group): (NodeId, GroupId), total: u64, since: Date) -> Result<u64, Error> {
     let mut span = NEWEST;
     let mut distance = NEWEST;

@@ -1,4 +1,5 @@
-//! Pauses or cancels moves of accounts at their sources, which needs no placement group, and the events that wait to order more.
+//! Pauses or cancels moves of accounts at their sources, which needs no placement group, and the events that wait to
+//! order more.
 
 use std::collections::BTreeMap;
 
@@ -23,15 +24,15 @@ async fn sources(admin: &Admin) -> Sources {
     let mut sources = Sources::new();
     for ((node, group), answer) in replicas.iter().zip(answers) {
         if let Ok(OperatorAnswer::Moves(mut page)) = answer {
-            page.accounts.retain(|it| is_in_progress(&it.progress));
+            page.accounts.retain(|status| is_in_progress(&status.progress));
             sources.insert(*group, (*node, page.accounts));
         }
     }
     sources
 }
 
-/// Pauses or cancels the events that would move accounts later, if the placement group has a leader. `stopped` gets their numbers.
-/// Call it before [`stop()`], which ends what they wait for.
+/// Pauses or cancels the events that would move accounts later, if the placement group has a leader. `stopped` gets
+/// their numbers. Call it before [`stop()`], which ends what they wait for.
 ///
 /// # Errors
 /// If the placement group does not confirm an order.
@@ -61,7 +62,7 @@ pub async fn stop(admin: &Admin, how: Stop, mut stopped: impl FnMut(GroupId, &Ac
     let mut result = leaderless.map_or(Ok(()), |group| Err(Error::NoLeader(group)));
     let action = if how == Stop::Pause { MoveAction::Pause(Nothing {}) } else { MoveAction::Cancel(Nothing {}) };
     for (group, (leader, moves)) in sources {
-        for status in moves.into_iter().filter(|it| it.progress.phase != MovePhase::Committed) {
+        for status in moves.into_iter().filter(|status| status.progress.phase != MovePhase::Committed) {
             let order = AccountOrder { number: status.order, action, accounts: Vec::new() };
             match admin.ask(leader, group, OperatorCall::MoveAccounts(MoveAccountsCall { order })).await {
                 Ok(OperatorAnswer::MoveAccounts(done)) if done.result == OrderResult::Accepted => {

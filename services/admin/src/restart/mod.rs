@@ -1,8 +1,8 @@
 //! Restarts nodes one at a time while the cluster serves.
 //!
 //! The caller restarts the processes. For each step of the [`plan`], it calls [`prepare`], restarts the node, and calls
-//! [`await_return`]. It must stop at the first error. Nothing is locked or stored, so a run may be repeated, but two runs at once may
-//! stop two nodes of a group.
+//! [`await_return`]. It must stop at the first error. Nothing is locked or stored, so a run may be repeated, but two
+//! runs at once may stop two nodes of a group.
 
 #[cfg(test)]
 mod tests;
@@ -18,12 +18,12 @@ use crate::health::Health;
 use crate::{Admin, Error, leader};
 use view::View;
 
-/// The pause between two surveys doubles from the first to the longest. The first exceeds the usual interval of heartbeats, which
-/// tell followers what is chosen.
+/// The pause between two surveys doubles from the first to the longest. The first exceeds the usual interval of
+/// heartbeats, which tell followers what is chosen.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// How long a new process must respond before the next node stops. Clients and other groups reconnect within half of that; until
-/// then they could not follow a leadership to it.
+/// How long a new process must respond before the next node stops. Clients and other groups reconnect within half of
+/// that; until then they could not follow a leadership to it.
 const STEADY: Duration = Duration::from_secs(1);
 /// How long the old process may still respond, because a restart command may return before it has had its effect.
 const LINGER: Duration = Duration::from_secs(30);
@@ -49,8 +49,8 @@ pub struct Step {
     pub obstacle: Option<String>,
 }
 
-/// Plans the restart of these nodes, or of all if none is named. Nodes that do not respond come first, then those with a
-/// learner that cannot catch up, then the others by id.
+/// Plans the restart of these nodes, or of all if none is named. Nodes that do not respond come first, then those with
+/// a learner that cannot catch up, then the others by id.
 ///
 /// # Errors
 /// If a node does not exist; or if a group cannot serve without one of them, unless downtime is allowed.
@@ -58,8 +58,9 @@ pub async fn plan(admin: &Admin, nodes: &[NodeId], allow_downtime: bool) -> Resu
     Watch::begin(admin).await.view.plan(nodes, allow_downtime)
 }
 
-/// Waits until every group keeps a caught-up majority without the node, except for those with planned downtime. Then transfers the
-/// node's leaderships, preferably to nodes that are already `restarted`, and returns these groups. The node may stop right afterwards.
+/// Waits until every group keeps a caught-up majority without the node, except for those with planned downtime. Then
+/// transfers the node's leaderships, preferably to nodes that are already `restarted`, and returns these groups. The
+/// node may stop right afterwards.
 ///
 /// # Errors
 /// If a group still needs the node after `wait`, or a leadership cannot be transferred.
@@ -71,18 +72,18 @@ pub async fn prepare(
     mut on_wait: impl FnMut(&str),
 ) -> Result<Vec<GroupId>, Error> {
     let node = step.node;
-    let begun = Instant::now();
-    let mut watch = Watch::begin(admin).await;
+    let started_at = Instant::now();
+    let mut poller = Watch::begin(admin).await;
     let mut transferred = Vec::new();
     let mut rounds = 0;
     loop {
-        if let Some(why) = watch.view.obstacle(node, &step.downtime) {
-            if begun.elapsed() >= wait {
+        if let Some(why) = poller.view.obstacle(node, &step.downtime) {
+            if started_at.elapsed() >= wait {
                 return Err(Error::NodeNeeded { node, why });
             }
             on_wait(&why);
         } else {
-            let transfers = watch.view.transfers(node, &step.downtime, restarted);
+            let transfers = poller.view.transfers(node, &step.downtime, restarted);
             // After transfers only a new survey can end this, so the verdict is always fresh.
             let Some((first, _)) = transfers.first() else { return Ok(transferred) };
             rounds += 1;
@@ -97,12 +98,12 @@ pub async fn prepare(
                 }
             }
         }
-        watch.next(admin).await;
+        poller.next(admin).await;
     }
 }
 
-/// Waits until a process of the node responds that has started after `since`, and all its replicas have caught up and vote again.
-/// Learners are not waited for.
+/// Waits until a process of the node responds that has started after `since`, and all its replicas have caught up and
+/// vote again. Learners are not waited for.
 ///
 /// # Errors
 /// If the old process keeps responding, or the node is not back after `wait`.
@@ -113,8 +114,8 @@ pub async fn await_return(
     wait: Duration,
     mut on_wait: impl FnMut(&str),
 ) -> Result<(), Error> {
-    let begun = Instant::now();
-    let mut watch = Watch::begin(admin).await;
+    let started_at = Instant::now();
+    let mut poller = Watch::begin(admin).await;
     let mut process = Process::Silent;
     loop {
         // Before the request, so that a slow response cannot make an old process look new.
@@ -126,23 +127,24 @@ pub async fn await_return(
         process = process.next(uptime, passed);
         let why = match process {
             Process::Silent => "it does not respond".to_owned(),
-            Process::Old if begun.elapsed() >= wait.min(LINGER) => return Err(Error::NotRestarted(node)),
+            Process::Old if started_at.elapsed() >= wait.min(LINGER) => return Err(Error::NotRestarted(node)),
             Process::Old => "its old process still responds".to_owned(),
             Process::New { first, last } if last - first < STEADY => "it has only just started".to_owned(),
-            Process::New { .. } => match watch.view.lack(node) {
+            Process::New { .. } => match poller.view.lack(node) {
                 Some(why) => why,
                 None => return Ok(()),
             },
         };
-        if begun.elapsed() >= wait {
+        if started_at.elapsed() >= wait {
             return Err(Error::NotBack { node, why });
         }
         on_wait(&why);
-        watch.next(admin).await;
+        poller.next(admin).await;
     }
 }
 
-/// The process that responds for a node. Its uptime tells, not its id: in a container, every node is process 1.
+/// The process that responds for a node. It is recognised by its uptime rather than its id, because in a container
+/// every node is process 1.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Process {
     Silent,
@@ -175,9 +177,9 @@ struct Watch {
 impl Watch {
     /// Takes two surveys, because one cannot tell which replicas keep up.
     async fn begin(admin: &Admin) -> Watch {
-        let mut watch = Watch { view: View::new(survey(admin).await), pause: FIRST_PAUSE };
-        watch.next(admin).await;
-        watch
+        let mut poller = Watch { view: View::new(survey(admin).await), pause: FIRST_PAUSE };
+        poller.next(admin).await;
+        poller
     }
 
     async fn next(&mut self, admin: &Admin) {

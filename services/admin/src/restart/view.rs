@@ -10,10 +10,11 @@ use crate::health::{self, Health};
 use crate::replicas::{Group, Replica};
 use crate::{Error, Role, Standing};
 
-/// The newest survey, and how far each group had come in the one before.
+/// The newest survey, and the log position of each group in the survey before.
 pub(super) struct View {
     health: Health,
-    // Each leader's chosen length then. Under load a follower never has the newest entry, so this is what it must reach.
+    // Each leader's chosen length then. Under load a follower never has the newest entry, so this is what it must
+    // reach.
     marks: BTreeMap<GroupId, Slot>,
 }
 
@@ -24,8 +25,8 @@ impl View {
 
     /// Takes in the next survey.
     pub(super) fn advance(&mut self, health: Health) {
-        let mark = |group: &Group| Some((group.id, replica(group, group.leader()?.0)?.status.as_ref()?.chosen));
-        self.marks = self.groups().filter_map(mark).collect();
+        let target = |group: &Group| Some((group.id, replica(group, group.leader()?.0)?.status.as_ref()?.chosen));
+        self.marks = self.groups().filter_map(target).collect();
         self.health = health;
     }
 
@@ -69,16 +70,16 @@ impl View {
         self.groups().filter(is_led).filter(|group| !except.contains(&group.id)).collect()
     }
 
-    /// Whether a replica has applied what was chosen at the previous survey. Having the entries is not enough: after a restart it
-    /// applies its log again, and as a leader it would serve nothing until then.
+    /// Whether a replica has applied what was chosen at the previous survey. Having the entries is not enough: after a
+    /// restart it applies its log again, and as a leader it would serve nothing until then.
     fn keeps_up(&self, group: &Group, node: NodeId) -> bool {
         let status = replica(group, node).and_then(|replica| replica.status.as_ref());
         let reached = status.map(|status| if status.witness { status.length } else { status.applied });
-        reached.zip(self.marks.get(&group.id)).is_some_and(|(reached, mark)| reached >= *mark)
+        reached.zip(self.marks.get(&group.id)).is_some_and(|(reached, target)| reached >= *target)
     }
 
-    /// Whether a node is a learner that cannot catch up: it is down, or too old for the group's format level, for example. Its change
-    /// of members does not end before it is restarted.
+    /// Whether a node is a learner that cannot catch up: it is down, or too old for the group's format version, for
+    /// example. Its change of members does not end before it is restarted.
     fn is_stuck_learner(&self, group: &Group, node: NodeId) -> bool {
         let learner = replica(group, node).filter(|own| matches!(own.standing, Standing::Joining(_)));
         learner.is_some_and(|own| own.status.is_none() || !self.health.reports.works(node, group.id))
@@ -103,13 +104,13 @@ impl View {
         })
     }
 
-    /// The successor for each group that a node leads. Nodes that are already `restarted` come first, so that the leadership need
-    /// not move again; then those that lead the fewest groups.
+    /// The successor for each group that a node leads. Nodes that are already `restarted` come first, so that the
+    /// leadership need not move again; then those that lead the fewest groups.
     pub(super) fn transfers(&self, node: NodeId, downtime: &[GroupId], restarted: &[NodeId]) -> Vec<(GroupId, NodeId)> {
         let mut transfers: Vec<(GroupId, NodeId)> = Vec::new();
         for group in self.leads(node, downtime) {
-            let dependable = self.health.reports.dependable(group);
-            let is_fit = |other: &NodeId| *other != node && dependable.contains(other) && self.keeps_up(group, *other);
+            let in_sync = self.health.reports.dependable(group);
+            let is_fit = |other: &NodeId| *other != node && in_sync.contains(other) && self.keeps_up(group, *other);
             let successor = group.nodes(Role::Voter).filter(is_fit).min_by_key(|other| {
                 let planned = transfers.iter().filter(|(_, successor)| successor == other).count();
                 (!restarted.contains(other), self.leads(*other, &[]).len() + planned)

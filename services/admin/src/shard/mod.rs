@@ -1,7 +1,7 @@
 //! Lists shards, and moves them between groups while the cluster serves.
 //!
-//! A [`Survey`] shows where shards are. A [`Plan`] compares that with where they should be, and returns an event for the difference.
-//! [`stop`] pauses or cancels moves.
+//! A [`Survey`] shows where shards are. A [`Plan`] compares that with where they should be, and returns an event for
+//! the difference. [`stop`] pauses or cancels moves.
 
 pub mod describe;
 mod plan;
@@ -75,7 +75,7 @@ pub async fn moves(admin: &Admin) -> BTreeMap<(NodeId, GroupId), Vec<MoveStatus>
     let answers = admin.ask_replicas(&replicas, OperatorCall::Moves(NoArguments {})).await;
     let moves = |(at, answer)| {
         let Ok(OperatorAnswer::Moves(mut page)) = answer else { return None };
-        page.moves.extend(page.accounts.iter().map(|it| it.progress));
+        page.moves.extend(page.accounts.iter().map(|status| status.progress));
         Some((at, page.moves))
     };
     replicas.into_iter().zip(answers).filter_map(moves).collect()
@@ -90,7 +90,7 @@ pub enum Stop {
     Cancel,
 }
 
-/// A move that was told to stop.
+/// A move that was ordered to stop.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct StoppedMove {
     /// The shard.
@@ -112,8 +112,9 @@ pub struct Stopped {
     pub leaderless: Option<GroupId>,
 }
 
-/// Pauses or cancels the moves of the selected shards, and reports each to `progress`. [`Selection::All`] stands for those that
-/// are moving. It needs no placement group. An event waits for a move that is paused, and begins no more after one is cancelled.
+/// Pauses or cancels the moves of the selected shards, and reports each to `progress`. [`Selection::All`] stands for
+/// those that are moving. It needs no placement group. An event waits for a move that is paused, and begins no more
+/// after one is cancelled.
 ///
 /// # Errors
 /// If a shard that is named does not exist or is not moving, or a group does not confirm an order.

@@ -89,8 +89,8 @@ impl Survey {
         }
     }
 
-    /// Waits until these groups have leaders: at most for the response timeout, and no longer than an election takes. The
-    /// error is a group that has none.
+    /// Waits until these groups have leaders: at most for the response timeout, and no longer than an election takes.
+    /// The error is a group that has none.
     pub(crate) async fn await_leaders(&mut self, admin: &Admin, groups: BTreeSet<GroupId>) -> Result<(), GroupId> {
         let end = Instant::now() + admin.timeout.min(ELECTION);
         loop {
@@ -106,8 +106,12 @@ impl Survey {
     /// The shards that a group wrongly takes for its own, or for another group's; `None` if it does not respond.
     pub(crate) fn misplaced_by(&self, group: GroupId) -> Option<Vec<ShardId>> {
         let own = &self.groups.get(&group)?.page.map;
-        let term = |it: Ownership| (it.owner == group).then_some(it.term);
-        Some(self.ids().filter(|shard| own.ownership(*shard).and_then(term) != term(self.owner(*shard))).collect())
+        let generation = |ownership: Ownership| (ownership.owner == group).then_some(ownership.term);
+        Some(
+            self.ids()
+                .filter(|shard| own.ownership(*shard).and_then(generation) != generation(self.owner(*shard)))
+                .collect(),
+        )
     }
 
     /// The groups that have these shards.

@@ -101,6 +101,7 @@ impl Destination {
         tempfile::Builder::new().prefix(&prefix).permissions(Permissions::from_mode(0o700)).tempdir_in(self.parent())
     }
 
+    /// Writes the summary, and atomically and durably renames the partial directory to the destination.
     fn publish(&self, mut partial: TempDir, summary: &[Cell]) -> io::Result<()> {
         let mut file = create_private(&partial.path().join("export.json"))?;
         writeln!(file, "{}", serde_json::to_string(&Object(SUMMARY.iter().zip(summary).collect()))?)?;

@@ -75,6 +75,8 @@ impl Source<'_> {
             Ok(())
         };
         let tally = self.read(filter, each).await?;
+
+        // Group the sums of the accounts into the report's lines.
         let ledger = known.map_or_else(|| tally.ledger(ledger), Ok)?;
         let chart = match chart {
             None if request.needs_chart() => self.chart(ledger.number).await?,
@@ -88,6 +90,7 @@ impl Source<'_> {
                 *lines.entry(line.owned()).or_default() += *sums;
             }
         }
+
         let is_complete = match self.end {
             End::Date(_) => true,
             End::Effective(end, _) => Some(end) <= tally.closed_before(ledger.number),

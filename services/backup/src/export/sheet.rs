@@ -7,7 +7,8 @@ use drachma_formats::escape::{csv_quoted, escape};
 use drachma_formats::json::{Cell, Table};
 use serde::Serializer;
 
-/// This column is quoted in every row. DuckDB guesses the quote character from the first rows, and a reference could mislead it.
+/// This column is quoted in every row. DuckDB guesses the quote character from the first rows, and a reference could
+/// mislead it.
 const QUOTED: &str = "transaction";
 
 /// The format of exported rows.
@@ -65,7 +66,7 @@ impl<W: Write> Sheet<W> {
             FileFormat::Jsonl => {
                 // PostgreSQL's text cannot have a null character, even from JSON.
                 let cells = cells.into_iter().map(|cell| match cell {
-                    Cell::Text(text) => Cell::Text(escape(&text, |it| it == '\0').into_owned()),
+                    Cell::Text(text) => Cell::Text(escape(&text, |character| character == '\0').into_owned()),
                     other => other,
                 });
                 serde_json::Serializer::new(&mut self.out).collect_map(self.headers.iter().zip(cells))?;
@@ -86,8 +87,8 @@ impl<W: Write> Sheet<W> {
     }
 }
 
-/// A field of CSV, as in RFC 4180, but without control characters. After a line break, psql may take the text for the end of the
-/// data, and DuckDB for a row.
+/// A field of CSV, as in RFC 4180, but without control characters. After a line break, psql may take the text for the
+/// end of the data, and DuckDB for a row.
 fn field(cell: Cell, is_quoted: bool) -> io::Result<String> {
     let text = match cell {
         Cell::Absent | Cell::None => return Ok(String::new()),

@@ -37,7 +37,7 @@ impl AsOf {
     }
 }
 
-/// Finds out whether a date of posting finds nothing only because the history was imported later.
+/// Detects that an export by posting date is empty only because the history was imported after that date.
 #[derive(Default)]
 struct Imports {
     has_postings: bool,
@@ -48,7 +48,7 @@ struct Imports {
 impl Imports {
     fn add(&mut self, end: End, filter: &ChangeFilter, rows: &[Change]) {
         let End::Date(date) = end else { return };
-        // The opening balances of a data set are no history.
+        // The opening balances of a generated data set do not count as history.
         for row in rows.iter().filter(|row| row.at.timestamp > Timestamp(0) && filter.selects(&row.what)) {
             match &row.what {
                 Changed::Posted(_) if end.has(row) => self.has_postings = true,
@@ -66,6 +66,7 @@ impl Imports {
     }
 }
 
+/// Where the changes are read from.
 enum Place<'a> {
     Cluster { books: &'a Books, timeout: Duration },
     Backup(Box<Backup>),
@@ -152,7 +153,7 @@ impl<'a> Source<'a> {
     }
 
     async fn open(
-        place: Place<'a>,
+        backend: Place<'a>,
         origin: StreamOrigin,
         cut: Timestamp,
         as_of: AsOf,
@@ -160,20 +161,20 @@ impl<'a> Source<'a> {
         let (end, limit) = match as_of {
             AsOf::Date(date) => (End::Date(date), cut),
             AsOf::Cursor(cursor) => {
-                let (cursor, limit) = place.resolve(cursor, &origin, cut).await?;
+                let (cursor, limit) = backend.resolve(cursor, &origin, cut).await?;
                 (End::Cursor(cursor), limit)
             }
             AsOf::Effective(date, cursor) => {
-                let (cursor, limit) = place.resolve(cursor, &origin, cut).await?;
+                let (cursor, limit) = backend.resolve(cursor, &origin, cut).await?;
                 (End::Effective(date, cursor), limit)
             }
         };
-        let (activity, late_postings) = match &place {
+        let (activity, late_postings) = match &backend {
             Place::Cluster { .. } => (watch::Sender::default(), None),
             // Only the checks after the moment prove that nothing before it is missing.
             Place::Backup(backup) => (backup.store.activity.clone(), backup.verify().await?.late),
         };
-        Ok(Source { place, origin, end, limit, activity, late_postings, is_imported_later: false })
+        Ok(Source { place: backend, origin, end, limit, activity, late_postings, is_imported_later: false })
     }
 
     /// The progress of reading.

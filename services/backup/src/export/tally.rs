@@ -1,7 +1,8 @@
 //! Adds up the rows of a report.
 //!
-//! If clocks differ, an effect can have an earlier date than its cause. As of a date, an account may then break its rule, have a
-//! posting before its creation, or a hold may end before it begins. So nothing here checks the ledger's rules.
+//! If clocks differ, an effect can have an earlier date than its cause. As of a date, an account may then break its
+//! rule, have a posting before its creation, or a hold may end before it begins. So nothing here checks the ledger's
+//! rules.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -18,14 +19,15 @@ use drachma_types::time::{Date, Timestamp};
 
 use super::error::ExportError;
 
-/// The moment of a report.
+/// The point in the history up to which a report includes rows.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum End {
-    /// It has the rows with an earlier date, as statements do.
+    /// Includes the rows with an earlier date, as statements do.
     Date(Date),
-    /// It has the rows before this place: a state that the cluster really had.
+    /// Includes the rows before this cursor, which gives a state that the cluster really had.
     Cursor(ChangeCursor),
-    /// Of the rows before this place, it has the postings with an earlier effective date, and the other rows with an earlier date.
+    /// Of the rows before the cursor, includes the postings with an earlier effective date, and the other rows with an
+    /// earlier date.
     Effective(Date, ChangeCursor),
 }
 
@@ -36,15 +38,15 @@ impl End {
         match (self, &row.what) {
             (End::Date(end), _) => is_before(row.at.date, end),
             (End::Cursor(cursor), _) => cursor.has_passed(row),
-            (End::Effective(end, cursor), Changed::Posted(it)) => {
-                cursor.has_passed(row) && is_before(it.transfer.effective_date(row.at.date), end)
+            (End::Effective(end, cursor), Changed::Posted(posting)) => {
+                cursor.has_passed(row) && is_before(posting.transfer.effective_date(row.at.date), end)
             }
             (End::Effective(end, cursor), _) => cursor.has_passed(row) && is_before(row.at.date, end),
         }
     }
 }
 
-/// What identifies a transaction to people.
+/// The human-readable identity of a transaction.
 #[derive(Clone)]
 pub(super) struct Naming {
     pub(super) txn: TxnId,
@@ -80,8 +82,9 @@ pub(super) struct Tally {
     /// Here and in `holds`, the flag says whether the report has the row.
     definitions: BTreeMap<u32, (LedgerDefinition, bool)>,
     holds: BTreeMap<TxnId, (PendingTransfer, Naming, bool)>,
-    /// The last closing of each ledger, unless a posting has joined its period since (hazard R13). It follows the transfers of its
-    /// period, so it counts whatever its own date is.
+    /// The last closing date of each ledger. It is removed if a later posting falls into the closed period, whose
+    /// figures are then not final. A closing follows the transfers of its period, so it counts whatever its own date
+    /// is.
     closings: BTreeMap<u32, Date>,
 }
 
@@ -95,7 +98,7 @@ impl Tally {
             ancestors: Vec::new(),
         });
         let reserved = |account| Entry { account, name: None, created_at: Date(0), is_reserved: true, exists: true };
-        let accounts = empty.accounts().map(|it| (it.id, reserved(*it))).collect();
+        let accounts = empty.accounts().map(|account| (account.id, reserved(*account))).collect();
         Tally { layout, end, accounts, definitions: BTreeMap::new(), holds: BTreeMap::new(), closings: BTreeMap::new() }
     }
 
@@ -106,23 +109,26 @@ impl Tally {
         each: &mut impl FnMut(&Tally, Event<'_>) -> Result<(), ExportError>,
     ) -> Result<(), ExportError> {
         let Some(first) = rows.first() else { return Ok(()) };
-        let record = rows.iter().find_map(|row| if let Changed::Outcome(it) = &row.what { it.decoded() } else { None });
-        let name = record.as_ref().map(|it| it.name.clone());
+        let record = rows.iter().find_map(|row| match &row.what {
+            Changed::Outcome(outcome) => outcome.decoded(),
+            _ => None,
+        });
+        let name = record.as_ref().map(|record| record.name.clone());
         let naming =
             Naming { txn: first.txn, name, reference: record.and_then(books::reference), author: first.by.clone() };
         for row in rows {
-            let counts = self.end.has(row);
+            let is_included = self.end.has(row);
             self.follow_closings(row);
             match &row.what {
-                Changed::Posted(posting) if counts => {
-                    let it = &posting.transfer;
-                    self.book(it.debit, it.amount, |account| &mut account.debits_posted)?;
-                    self.book(it.credit, it.amount, |account| &mut account.credits_posted)?;
-                    each(self, Event::Posted(it, row.at.date, &naming))?;
+                Changed::Posted(posting) if is_included => {
+                    let transfer = &posting.transfer;
+                    self.book(transfer.debit, transfer.amount, |account| &mut account.debits_posted)?;
+                    self.book(transfer.credit, transfer.amount, |account| &mut account.credits_posted)?;
+                    each(self, Event::Posted(transfer, row.at.date, &naming))?;
                 }
                 Changed::Transition(transition) => match &**transition {
                     Transition::Created((_, Some(Label::Ledger(definition)))) => {
-                        self.definitions.insert(definition.number, (definition.clone(), counts));
+                        self.definitions.insert(definition.number, (definition.clone(), is_included));
                     }
                     Transition::Created((new, _)) if new.id.is_definition() => {}
                     Transition::Created((new, label)) => {
@@ -130,24 +136,25 @@ impl Tally {
                             if let Some(Label::Account { name, .. }) = label { Some(name.clone()) } else { None };
                         let is_reserved = self.layout.is_reserved(new.id);
                         let created_at = row.at.date;
-                        let entry = Entry { account: (*new).into(), name, created_at, is_reserved, exists: counts };
+                        let entry =
+                            Entry { account: (*new).into(), name, created_at, is_reserved, exists: is_included };
                         self.accounts.insert(new.id, entry);
                     }
-                    Transition::Switched(switch) if counts => {
+                    Transition::Switched(switch) if is_included => {
                         let flags = &mut self.mention(switch.account)?.flags;
                         *flags =
                             if switch.is_closed { flags.with(Flags::CLOSED) } else { flags.without(Flags::CLOSED) };
                     }
                     Transition::Hold(hold) if hold.state == PendingState::Open => {
-                        self.holds.insert(TxnId::from(&hold.transfer), (*hold, naming.clone(), counts));
+                        self.holds.insert(TxnId::from(&hold.transfer), (*hold, naming.clone(), is_included));
                     }
-                    Transition::Hold(hold) if counts => {
+                    Transition::Hold(hold) if is_included => {
                         let begun = self.holds.remove(&TxnId::from(&hold.transfer));
                         self.mention(hold.transfer.debit)?;
                         self.mention(hold.transfer.credit)?;
                         each(self, Event::Hold(hold, begun.as_ref().map_or(&naming, |(_, naming, _)| naming)))?;
                     }
-                    Transition::Updated(updated) if counts => {
+                    Transition::Updated(updated) if is_included => {
                         // A manager gets the author of this row, but not that of the transaction's others.
                         let naming = Naming { author: row.by.clone(), ..naming.clone() };
                         each(self, Event::Updated(updated, row.at.date, &naming))?;
@@ -161,7 +168,7 @@ impl Tally {
     }
 
     fn follow_closings(&mut self, row: &Change) {
-        self.closings.extend(row.what.updated().and_then(Fence::of).map(|it| (it.ledger, it.before)));
+        self.closings.extend(row.what.updated().and_then(Fence::of).map(|fence| (fence.ledger, fence.before)));
         if let Changed::Posted(Posting { transfer, .. }) = &row.what
             && self.closings.get(&transfer.ledger).is_some_and(|closed| transfer.effective_date(row.at.date) < *closed)
         {
@@ -171,13 +178,15 @@ impl Tally {
 
     /// Adds the holds that are still open to their accounts.
     pub(super) fn finish(mut self) -> Result<Tally, ExportError> {
-        for it in self.open_holds().map(|(hold, _)| hold.transfer).into_iter().collect::<Vec<_>>() {
-            self.book(it.debit, it.amount, |account| &mut account.debits_pending)?;
-            self.book(it.credit, it.amount, |account| &mut account.credits_pending)?;
+        let held: Vec<Transfer> = self.open_holds().map(|(hold, _)| hold.transfer).collect();
+        for transfer in held {
+            self.book(transfer.debit, transfer.amount, |account| &mut account.debits_pending)?;
+            self.book(transfer.credit, transfer.amount, |account| &mut account.credits_pending)?;
         }
         Ok(self)
     }
 
+    /// Includes an account in the report, even if its creation is dated later.
     fn mention(&mut self, id: AccountId) -> Result<&mut Account, ExportError> {
         let entry = self.accounts.get_mut(&id).ok_or(ExportError::UnknownAccount(id))?;
         entry.exists = true;
@@ -200,17 +209,22 @@ impl Tally {
 
     /// The accounts by ledger, name and number. Reserved ones are included only if the sums need them.
     pub(super) fn accounts(&self) -> Vec<&Entry> {
-        let is_used = |it: &Account| it.debits_posted | it.credits_posted | it.debits_pending | it.credits_pending != 0;
-        let mut all: Vec<_> =
-            self.accounts.values().filter(|it| it.exists && (!it.is_reserved || is_used(&it.account))).collect();
-        all.sort_unstable_by_key(|it| (it.account.ledger, it.name.clone(), it.account.id));
+        let is_used = |account: &Account| {
+            account.debits_posted | account.credits_posted | account.debits_pending | account.credits_pending != 0
+        };
+        let mut all: Vec<_> = self
+            .accounts
+            .values()
+            .filter(|entry| entry.exists && (!entry.is_reserved || is_used(&entry.account)))
+            .collect();
+        all.sort_unstable_by_key(|entry| (entry.account.ledger, entry.name.clone(), entry.account.id));
         all
     }
 
     /// The ledgers that have a definition or an account, by number.
     pub(super) fn ledgers(&self) -> impl Iterator<Item = Ledger> {
         let defined = self.definitions.iter().filter(|(_, (_, counts))| *counts);
-        let mut has_name: BTreeMap<_, _> = defined.map(|(number, _)| (*number, true)).into_iter().collect();
+        let mut has_name: BTreeMap<_, _> = defined.map(|(number, _)| (*number, true)).collect();
         for entry in self.accounts() {
             *has_name.entry(entry.account.ledger).or_default() |=
                 entry.name.is_some() || matches!(self.end, End::Effective(..));
@@ -291,7 +305,10 @@ mod tests {
             };
             tally.add(&[row], &mut each).unwrap();
         }
-        assert_eq!(tally.accounts().iter().map(|it| it.account.balance().to_string()).collect::<Vec<_>>(), ["5", "-5"]);
+        assert_eq!(
+            tally.accounts().iter().map(|entry| entry.account.balance().to_string()).collect::<Vec<_>>(),
+            ["5", "-5"]
+        );
         assert_eq!(tally.counts_by_code(1).values().sum::<u64>(), 2);
         assert_eq!(posted, [5]);
     }

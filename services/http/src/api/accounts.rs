@@ -121,19 +121,22 @@ pub(crate) struct Listing {
 
 /// List accounts
 ///
-/// In no particular order, unless `order` or `match` is given. The balances are not those of one moment: for that, use `POST /v1/reads`.
+/// In no particular order, unless `order` or `match` is given. The balances are not those of one moment: for that, use
+/// `POST /v1/reads`.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/ledgers/{ledger}/accounts", tag = "accounts", params(Listing),
     responses((status = 200, description = "A page.", body = AccountPage)),
 ))]
-pub(crate) async fn list_accounts(With(call, asked): With<Listing>) -> Answer {
-    let Listing { ledger, code, order, pattern, cursor, limit } = asked;
+pub(crate) async fn list_accounts(With(call, params): With<Listing>) -> Answer {
+    let Listing { ledger, code, order, pattern, cursor, limit } = params;
     let code = code.map(|code| code.0);
-    let pattern = pattern.map(|it| it.0);
+    let pattern = pattern.map(|pattern| pattern.0);
     let paging = paging(cursor, limit);
     let books = call.books().await?;
     let deadline = Some(call.time_left());
-    let page = if order.is_some() || pattern.is_some() || paging.cursor.as_ref().is_some_and(|it| it.is_of(Of::Sorted))
+    let page = if order.is_some()
+        || pattern.is_some()
+        || paging.cursor.as_ref().is_some_and(|cursor| cursor.is_of(Of::Sorted))
     {
         books.accounts_by_name(&ledger.0, pattern.as_ref(), code, &paging, deadline).await?
     } else {
@@ -218,8 +221,8 @@ pub(crate) struct Entries {
 
 /// Get a statement
 ///
-/// Lists the posted transfers of a period, with the opening, running and closing balance. The first page in JSON also has the
-/// period's updates of the account.
+/// Lists the posted transfers of a period, with the opening, running and closing balance. The first page in JSON also
+/// has the period's updates of the account.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/ledgers/{ledger}/accounts/{name}/entries", tag = "accounts", params(Entries),
     responses((
@@ -228,8 +231,8 @@ pub(crate) struct Entries {
         headers(("Drachma-Next" = String, description = "With CSV: the cursor for the next page, unless this is the last.")),
     )),
 ))]
-pub(crate) async fn list_entries(With(mut call, asked): With<Entries>) -> Answer {
-    let Entries { ledger, name, since, until, dates, order, format, cursor, limit } = asked;
+pub(crate) async fn list_entries(With(mut call, params): With<Entries>) -> Answer {
+    let Entries { ledger, name, since, until, dates, order, format, cursor, limit } = params;
     let period = Period {
         since: since.map(|since| since.0),
         until: until.map(|until| until.0),
@@ -271,16 +274,17 @@ pub(crate) struct Updates {
 
 /// List the updates of an account
 ///
-/// Who has changed its freeze, its overdraft limit or its metadata, and when. Forced transfers are marked in its statement.
+/// Who has changed its freeze, its overdraft limit or its metadata, and when. Forced transfers are marked in its
+/// statement.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/ledgers/{ledger}/accounts/{name}/updates", tag = "accounts", params(Updates),
     responses((status = 200, description = "A page.", body = UpdatePage)),
 ))]
-pub(crate) async fn list_updates(With(mut call, asked): With<Updates>) -> Answer {
-    let Updates { ledger, name, since, until, order, cursor, limit } = asked;
-    let since = since.map(|it| it.0);
-    let until = until.map(|it| it.0);
-    let newest = order.map(|it| it == Order::Desc);
+pub(crate) async fn list_updates(With(mut call, params): With<Updates>) -> Answer {
+    let Updates { ledger, name, since, until, order, cursor, limit } = params;
+    let since = since.map(|since| since.0);
+    let until = until.map(|until| until.0);
+    let newest = order.map(|order| order == Order::Desc);
     let period = Period { since, until, effective: None, newest };
     let paging = paging(cursor, limit);
     call.reserve_records(paging.limit)?;

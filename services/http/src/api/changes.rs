@@ -30,11 +30,12 @@ pub(crate) struct Listing {
 
 /// List changes
 ///
-/// Returns the changes that the user may read, as whole transactions, in the same order for every reader. Pass `cursor` as the
-/// next `from`, with the same filter. Cursors never expire, and work on every node.
+/// Returns the changes that the user may read, as whole transactions, in the same order for every reader. Pass `cursor`
+/// as the next `from`, with the same filter. Cursors never expire, and work on every node.
 ///
-/// `has_more` is only false once everything that was acknowledged before the request has been returned. A node that cannot tell
-/// answers 503. With `Prefer: wait=SECONDS`, the request is a long poll: it waits up to that long for the first transaction.
+/// `has_more` is only false once everything that was acknowledged before the request has been returned. A node that
+/// cannot tell answers 503. With `Prefer: wait=SECONDS`, the request is a long poll: it waits up to that long for the
+/// first transaction.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/changes", tag = "changes", params(Listing),
     responses(

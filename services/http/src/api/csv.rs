@@ -12,7 +12,8 @@ const HEADER: &str = "at,effective_at,transaction,other,amount,balance,code,refe
 
 pub(super) fn of(entries: &[Entry]) -> String {
     let row = |Entry { at, effective_at, transaction, other, amount, balance, code, reference, .. }: &Entry| {
-        let (at, effective_at) = (date::show(at.0), effective_at.map(|at| date::show(at.0)).unwrap_or_default());
+        let at = date::show(at.0);
+        let effective_at = effective_at.map(|at| date::show(at.0)).unwrap_or_default();
         let transaction = transaction.as_ref().map(name).unwrap_or_default();
         let other = name(other);
         let reference = reference.as_deref().map(cell).unwrap_or_default();
@@ -47,9 +48,9 @@ fn name(name: &impl ToString) -> String {
     if name.starts_with(['-', '+']) { cell(&name) } else { name }
 }
 
-/// Free text as a cell that no spreadsheet evaluates (hazard H15).
+/// Free text as a cell that no spreadsheet evaluates as a formula.
 fn cell(text: &str) -> String {
-    let text = escape(text, |it| it.is_control() && !matches!(it, '\t' | '\r' | '\n'));
+    let text = escape(text, |character| character.is_control() && !matches!(character, '\t' | '\r' | '\n'));
     csv_quoted(&defuse(&text))
 }
 

@@ -54,8 +54,9 @@ impl Items for EventBatch {
 
 /// List events
 ///
-/// Returns what has happened in the ledgers that the user may read, oldest first, with names and decimal amounts. Pass `cursor` as
-/// the next `from`, with the same filter. The cursors are those of the change stream: they never expire, and work on every node.
+/// Returns what has happened in the ledgers that the user may read, oldest first, with names and decimal amounts. Pass
+/// `cursor` as the next `from`, with the same filter. The cursors are those of the change stream: they never expire,
+/// and work on every node.
 ///
 /// `has_more` is only false once everything that was acknowledged before the request has been returned. With
 /// `Prefer: wait=SECONDS`, the request is a long poll: it waits up to that long for the first event.
@@ -69,9 +70,9 @@ impl Items for EventBatch {
 pub(crate) async fn list_events(With(mut call, listing): With<Listing>) -> Answer {
     let Listing { from, limit, ledger, account, code, kinds, balances } = listing;
     let limit = limit.map_or(LIMIT, |limit| limit.0 as usize);
-    let account = account.map(|it| AccountFilter::Named(it.0));
+    let account = account.map(|name| AccountFilter::Named(name.0));
     let query = Query { from, limit, bytes: limit * BYTES_PER_EVENT, ledger, account, code, keys: None };
-    let mut batch = EventBatch::new(call.grant().await?).only(&kinds.map(|it| it.0).unwrap_or_default());
+    let mut batch = EventBatch::new(call.grant().await?).only(&kinds.map(|kinds| kinds.0).unwrap_or_default());
     let End { cursor, has_more, bytes } = read(&mut call, &query, &mut batch).await?;
 
     let needs = batch.needs();

@@ -82,21 +82,21 @@ pub(crate) async fn list_ledgers(With(call, Listing { cursor, limit }): With<Lis
 
 /// Get a trial balance
 ///
-/// Adds up the ledger's accounts by code, at one moment in all groups. A user gets one at a time. For a large ledger, send
-/// `Prefer: wait=30`.
+/// Adds up the ledger's accounts by code, at one moment in all groups. A user gets one at a time. For a large ledger,
+/// send `Prefer: wait=30`.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/ledgers/{ledger}/trial-balance", tag = "ledgers", params(Selected),
     responses((status = 200, description = "The sums.", body = TrialBalance)),
 ))]
 pub(crate) async fn get_trial_balance(With(call, Selected { ledger }): With<Selected>) -> Answer {
     let books = call.books().await?.clone();
-    let turn = timeout_at(call.until, Arc::clone(&call.session().share.trial_balance).acquire_owned()).await;
-    let turn =
-        turn.map_err(|_| kinds::OVERLOADED.because("a node computes one trial balance at a time for each user"))?;
-    // The groups go on adding when the caller has gone, so the turn lasts until they have answered.
+    let permit = timeout_at(call.until, Arc::clone(&call.session().share.trial_balance).acquire_owned()).await;
+    let permit =
+        permit.map_err(|_| kinds::OVERLOADED.because("a node computes one trial balance at a time for each user"))?;
+    // The groups continue to compute after the caller has gone, so the permit is held until they have answered.
     let adding = tokio::spawn(async move {
         let sums = books.trial_balance(&ledger.0, Some(Duration::from_secs(LONGEST_WAIT))).await;
-        drop(turn);
+        drop(permit);
         sums
     });
     let Ok(Ok(sums)) = timeout_at(call.until, adding).await else {

@@ -27,7 +27,8 @@ const UNFINISHED: &str = "The closing did not finish in time. Repeat it; until t
 
 /// Set a chart of accounts
 ///
-/// Replaces the ledger's chart, which regroups all reports, also those of the past. Needs the role `manager` for the ledger.
+/// Replaces the ledger's chart, which regroups all reports, also those of the past. Needs the role `manager` for the
+/// ledger.
 #[cfg_attr(test, utoipa::path(
     put, path = "/v1/ledgers/{ledger}/chart", tag = "reports", params(Named), request_body = Chart,
     responses((status = 200, description = "The chart.", body = Chart)),
@@ -48,8 +49,8 @@ pub(crate) async fn get_chart(With(call, Selected { ledger }): With<Selected>) -
     call.ok(&Chart::from(&chart.ok_or_else(|| kinds::NO_SUCH_CHART.problem())?))
 }
 
-/// What the lines of a report are: those of the ledger's `chart`, or the accounts' `code` or `name`. The default is `chart`, or
-/// with `depth`, `name`.
+/// What the lines of a report are: those of the ledger's `chart`, or the accounts' `code` or `name`. The default is
+/// `chart`, or with `depth`, `name`.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -68,7 +69,8 @@ pub(crate) struct Asked {
     depth: Option<Depth>,
     #[serde(rename = "match")]
     pattern: Option<Pattern>,
-    /// Only the accounts of the chart's line with this label, or `unassigned`. All amounts then have the sign of that line.
+    /// Only the accounts of the chart's line with this label, or `unassigned`. All amounts then have the sign of that
+    /// line.
     line: Option<String>,
     /// The start of the period, inclusive.
     since: Option<DateTime>,
@@ -84,8 +86,9 @@ pub(crate) struct Asked {
 
 /// Get a report
 ///
-/// Adds up a ledger's accounts by line, at one moment in all groups. By chart, the closing amounts are the balance sheet, and the
-/// changes are the income statement. It has at most 10,000 lines. A user gets one at a time, and `Prefer: wait` may be up to 900.
+/// Adds up a ledger's accounts by line, at one moment in all groups. By chart, the closing amounts are the balance
+/// sheet, and the changes are the income statement. It has at most 10,000 lines. A user gets one at a time, and
+/// `Prefer: wait` may be up to 900.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/ledgers/{ledger}/report", tag = "reports", params(Asked),
     responses((
@@ -94,8 +97,8 @@ pub(crate) struct Asked {
         headers(("Drachma-Complete" = String, description = "With CSV: `true` or `false`, like `complete` in JSON.")),
     )),
 ))]
-pub(crate) async fn get_report(With(mut call, asked): With<Asked>) -> Answer {
-    let Asked { ledger, by, depth, pattern, line, since, until, dates, balances, recompute, format } = asked;
+pub(crate) async fn get_report(With(mut call, params): With<Asked>) -> Answer {
+    let Asked { ledger, by, depth, pattern, line, since, until, dates, balances, recompute, format } = params;
     let by = match (by, depth) {
         (None | Some(ReportBy::Chart), None) => By::Chart,
         (Some(ReportBy::Code), None) => By::Code,
@@ -106,13 +109,13 @@ pub(crate) async fn get_report(With(mut call, asked): With<Asked>) -> Answer {
     };
     let request = ReportRequest {
         by,
-        pattern: pattern.map(|it| it.0),
+        pattern: pattern.map(|pattern| pattern.0),
         line,
-        since: since.map(|it| it.0),
-        until: until.map(|it| it.0),
+        since: since.map(|since| since.0),
+        until: until.map(|until| until.0),
         dates: if dates == Some(Dates::Effective) { Dated::Effective } else { Dated::Posted },
-        balances: balances.is_none_or(|it| it.0),
-        recompute: recompute.is_some_and(|it| it.0),
+        balances: balances.is_none_or(|flag| flag.0),
+        recompute: recompute.is_some_and(|flag| flag.0),
     };
     call.allow_wait(LONGEST_WAIT);
     let report = in_turn(&mut call, |books, left| async move { books.report(&ledger.0, &request, left).await }).await?;
@@ -136,8 +139,8 @@ async fn in_turn<T, F: Future<Output = Result<T, Error>>>(
         let turn = timeout_at(call.until, session.share.report.acquire()).await;
         let _turn =
             turn.map_err(|_| kinds::OVERLOADED.because("a node computes one report at a time for each user"))?;
-        let place = timeout_at(call.until, call.charge.add_report()).await;
-        let _place = place.map_err(|_| kinds::OVERLOADED.because("other requests use the memory for reports"))?;
+        let memory = timeout_at(call.until, call.charge.add_report()).await;
+        let _memory = memory.map_err(|_| kinds::OVERLOADED.because("other requests use the memory for reports"))?;
         let books = call.books().await?.clone();
         work(books, Some(call.time_left())).await.map_err(|error| match error {
             Error::Unknown(_) if call.time_left().is_zero() => kinds::UNAVAILABLE.with_detail(LATE.to_owned()),
@@ -150,9 +153,10 @@ async fn in_turn<T, F: Future<Output = Result<T, Error>>>(
 
 /// Close a period
 ///
-/// Closes the ledger before a date, for good: transfers with an earlier `effective_at` are rejected with `period_closed`, and
-/// reports by effective dates become `complete`. It then computes and keeps the totals of the chart, for which `Prefer: wait` may be
-/// up to 900. Needs the role `manager` for the ledger. After a 503, repeat it; that is always safe.
+/// Closes the ledger before a date, for good: transfers with an earlier `effective_at` are rejected with
+/// `period_closed`, and reports by effective dates become `complete`. It then computes and keeps the totals of the
+/// chart, for which `Prefer: wait` may be up to 900. Needs the role `manager` for the ledger. After a 503, repeat it;
+/// that is always safe.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/ledgers/{ledger}/close-period", tag = "reports", params(Named), request_body = ClosePeriodRequest,
     responses(

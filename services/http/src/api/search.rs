@@ -35,8 +35,9 @@ pub(crate) struct Search {
     /// An account of `ledger` that it creates, or that is on either side of one of its transfers.
     account: Option<AccountName>,
     outcome: Option<OutcomeFilter>,
-    /// One of its texts as a whole, whatever the case of ASCII letters: its name or that of the payment that it captures, releases or
-    /// reverses, each with or without the part from `@` on; its reference; or a value of its metadata.
+    /// One of its texts as a whole, whatever the case of ASCII letters: its name or that of the payment that it
+    /// captures, releases or reverses, each with or without the part from `@` on; its reference; or a value of its
+    /// metadata.
     text: Option<String>,
     /// The start of the period, inclusive.
     since: Option<DateTime>,
@@ -53,11 +54,12 @@ pub(crate) struct Search {
 
 /// List transactions
 ///
-/// Lists the named transactions that match all filters, newest first. The first page has everything that was acknowledged before
-/// the request. The work for a page is limited, so it may be short or empty: `searched_to` says how far the search has got.
+/// Lists the named transactions that match all filters, newest first. The first page has everything that was
+/// acknowledged before the request. The work for a page is limited, so it may be short or empty: `searched_to` says how
+/// far the search has got.
 ///
-/// With `reference` as its only filter, it lists the committed transactions that have posted or reserved money with that reference,
-/// in no particular order, and at most 128 in a page. Add `outcome` to get the ordinary list.
+/// With `reference` as its only filter, it lists the committed transactions that have posted or reserved money with
+/// that reference, in no particular order, and at most 128 in a page. Add `outcome` to get the ordinary list.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/transactions", tag = "transactions",
     params(Search, (
@@ -76,7 +78,8 @@ pub(crate) async fn search_transactions(WithPairs(mut call, mut pairs): WithPair
     call.reserve_records(paging.limit)?;
     let books = call.books().await?;
     let deadline = Some(call.time_left());
-    // Callers take a hit of this search for money that has arrived, which an entry of the list need not be (hazard R4).
+    // A reference alone searches only for transactions that have moved money, because callers treat a hit as proof of
+    // payment. The general list also has others, such as payments of zero.
     let is_by_reference = paging.cursor.as_ref().map_or(filter.reference.is_some(), |cursor| cursor.is_of(Of::Search));
     let found = if is_by_reference && !has_filter {
         Transactions { page: books.search(filter.reference.as_deref(), &paging, deadline).await?, searched_to: None }
@@ -112,7 +115,8 @@ fn take_metadata(pairs: &mut Vec<(String, String)>) -> Result<BTreeMap<String, S
 
 impl Search {
     fn filter(self, metadata: BTreeMap<String, String>) -> Result<TransactionFilter, Problem> {
-        let [amount, min, max] = [self.amount, self.min_amount, self.max_amount].map(|it| it.map(|amount| amount.0));
+        let [amount, min, max] =
+            [self.amount, self.min_amount, self.max_amount].map(|bound| bound.map(|amount| amount.0));
         if amount.is_some() && min.or(max).is_some() {
             let cause = "give either `amount`, or `min_amount` and `max_amount`";
             return Err(kinds::INVALID_REQUEST.because(cause).in_parameter("amount"));

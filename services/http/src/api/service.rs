@@ -33,8 +33,8 @@ pub(crate) struct Recent {
 
 /// Get the state of the cluster
 ///
-/// Nodes, groups, shards, moves, problems and transactions in doubt. Needs the role `operator`, but no quorum: what a node or a
-/// group cannot tell is left out.
+/// Nodes, groups, shards, moves, problems and transactions in doubt. Needs the role `operator`, but no quorum: what a
+/// node or a group cannot tell is left out.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/cluster", tag = "service", params(Recent),
     responses((status = 200, description = "What the nodes report.", body = ClusterReport)),
@@ -85,8 +85,8 @@ pub(crate) async fn create_session(State(shared): State<Arc<Shared>>, headers: H
 
 /// Check this server
 ///
-/// For load balancers. It fails once the node has reached no group's majority for a few seconds, because it can then serve nothing.
-/// It does not fail while only some groups are down.
+/// For load balancers. It fails once the node has reached no group's majority for a few seconds, because it can then
+/// serve nothing. It does not fail while only some groups are down.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/health", tag = "service", security(),
     responses(

@@ -1,5 +1,5 @@
-//! Reads a page of the change stream, for changes and for events. Each request runs a reader of its own, so a node keeps nothing for a
-//! consumer between two. Only idle long polls share one, their token's [`Tail`](crate::tail::Tail).
+//! Reads a page of the change stream, for changes and for events. Each request runs a reader of its own, so a node
+//! keeps nothing for a consumer between two. Only idle long polls share one, their token's [`Tail`](crate::tail::Tail).
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
@@ -86,8 +86,8 @@ pub(super) async fn read(call: &mut Call, query: &Query, items: &mut dyn Items) 
     }
 }
 
-/// Reads in the token's turn. A long poll that finds nothing waits without its memory, and reads again. `reached` has its cursor
-/// meanwhile. Readers are boxed, so that they take no room in a poll that waits.
+/// Reads once the token's other readers allow it. A long poll that finds nothing releases its memory, waits, and reads
+/// again; meanwhile `reached` has its cursor. Readers are boxed, so that a waiting poll stays small.
 async fn follow(
     call: &mut Call,
     query: &Query,
@@ -125,25 +125,27 @@ async fn follow(
             }
             page(changes, call, items, query.limit, bytes).await
         });
-        let place = match (read.await, *reached) {
+        let position = match (read.await, *reached) {
             (Ok(Read::Page(end)), _) => return Ok(end),
-            (Ok(Read::Idle(place)), _) => place,
+            (Ok(Read::Idle(position)), _) => position,
             // It was woken too late to read.
             (Err(_), Some(cursor)) if call.time_left().is_zero() => return Ok(empty(cursor, true)),
             (Err(problem), _) => return Err(problem),
         };
         call.reserve(0)?;
-        *reached = Some(place.cursor);
-        let (Place { cursor, current_at }, why) = session.tail.wait(client, (&filter, source), place, call.until).await;
+        *reached = Some(position.cursor);
+        let (Place { cursor, current_at }, wake) =
+            session.tail.wait(client, (&filter, source), position, call.until).await;
         *reached = Some(cursor);
-        match why {
+        match wake {
             Wake::Read => {}
             _ if current_at.is_some_and(|at| at.elapsed() < CURRENT_FOR) => return Ok(empty(cursor, false)),
             Wake::Stalled(error) if first == Some(cursor) => return Err(error.into()),
             Wake::Time if first == Some(cursor) => {
                 return Err(kinds::UNAVAILABLE.because("the cluster did not answer in time"));
             }
-            // If the obstacle lasts, the next request reports it (hazard B31).
+            // Without the leaders' confirmation, the page must not claim to be current. If the problem lasts, the next
+            // request reports it.
             Wake::Stalled(_) | Wake::Time => return Ok(empty(cursor, true)),
         }
     }
@@ -185,13 +187,17 @@ impl Query {
             }
         };
         let account = |text: &str| match names {
-            Some(ledger) => text.parse::<AccountRef>().map(|it| it.id(ledger)).map_err(|error| error.to_string()),
+            Some(ledger) => {
+                text.parse::<AccountRef>().map(|account| account.id(ledger)).map_err(|error| error.to_string())
+            }
             None => (text.strip_prefix('~').unwrap_or(text).parse().map(AccountId))
                 .map_err(|_| "expected an account's number; its name needs the name of its `ledger`".to_owned()),
         };
         let account = self.account.as_ref().map(|given| match given {
             AccountFilter::Text(text) => account(text),
-            AccountFilter::Named(name) => ledger.map(|it| name.id(it)).ok_or_else(|| "it needs `ledger`".to_owned()),
+            AccountFilter::Named(name) => {
+                ledger.map(|ledger| name.id(ledger)).ok_or_else(|| "it needs `ledger`".to_owned())
+            }
         });
         let account = account.transpose();
         Ok(ChangeFilter {
@@ -204,7 +210,7 @@ impl Query {
     }
 }
 
-/// What a request's own reader has led to.
+/// The result of a request's own reader.
 enum Read {
     Page(End),
     /// A long poll has reached the present without an item.
@@ -216,8 +222,8 @@ fn is_recent(window: &Window) -> bool {
     window.is_current || Duration::from_nanos(window.until.0) + CURRENT_FOR >= clock()
 }
 
-/// Reads until the page has `limit` items or `bytes` of rows, the stream stops, or the time or the work of a request is used
-/// up. A long poll ends with its first items.
+/// Reads until the page has `limit` items or `bytes` of rows, the stream stops, or the time or the work of a request is
+/// used up. A long poll ends with its first items.
 async fn page(
     mut changes: Changes,
     call: &Call,
@@ -236,7 +242,7 @@ async fn page(
             Ok(Some(window)) => window,
             Ok(None) => break false,
             Err(ChangesError::Waiting(_)) if may_wait() => continue,
-            // The caller gets what was read. If the obstacle lasts, the next request reports it (hazard B31).
+            // The caller gets what was read. If the problem lasts, the next request reports it.
             Err(ChangesError::Waiting(_)) if cursor != from => break true,
             Err(_) if items.count() > 0 => break true,
             Err(error) => return Err(error.into()),

@@ -37,8 +37,8 @@ pub(crate) async fn pay(With(call, Nothing {}): With<Nothing>) -> Answer {
 
 /// Capture a hold
 ///
-/// Posts the held transfers, in `full` or by `amounts`, and releases the rest. To capture in parts, reserve the rest again with
-/// `transfers` and `hold`.
+/// Posts the held transfers, in `full` or by `amounts`, and releases the rest. To capture in parts, reserve the rest
+/// again with `transfers` and `hold`.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/transactions/{id}/capture", tag = "payments", params(Named), request_body = Option<AmountsRequest>,
     responses((status = 201, description = "The capture has committed.", body = Transaction)),
@@ -129,8 +129,8 @@ fn render(name: &TxnName, result: Result<Receipt, Error>) -> (Result<Transaction
 
 /// Execute many transactions
 ///
-/// The transactions are independent, and run in any order. The status is 200 whatever becomes of them, so check every result.
-/// A body that does not fit the schema is refused as a whole. The whole batch may be repeated.
+/// The transactions are independent, and run in any order. The status is 200 whatever becomes of them, so check every
+/// result. A body that does not fit the schema is refused as a whole. The whole batch may be repeated.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/batch", tag = "transactions", request_body = BatchRequest,
     responses((status = 200, description = "A result for each transaction.", body = BatchResponse)),
@@ -154,8 +154,8 @@ pub(crate) async fn batch(With(call, Nothing {}): With<Nothing>) -> Answer {
 
 /// Force a final outcome
 ///
-/// Blocks the name for good, unless it has an outcome. **This is not a refund:** if a request under the name has committed, the
-/// answer is 409, and nothing is undone.
+/// Blocks the name for good, unless it has an outcome. **This is not a refund:** if a request under the name has
+/// committed, the answer is 409, and nothing is undone.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/transactions/{id}/cancel", tag = "transactions", params(Named),
     responses(
@@ -172,8 +172,8 @@ pub(crate) async fn cancel(With(call, Named { id }): With<Named>) -> Answer {
 
 /// Get a transaction
 ///
-/// Returns the record, also of a rejected or cancelled name, so check `outcome`. A 404 is not final: a request may still be on
-/// its way.
+/// Returns the record, also of a rejected or cancelled name, so check `outcome`. A 404 is not final: a request may
+/// still be on its way.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/transactions/{id}", tag = "transactions", params(Named),
     responses((status = 200, description = "The record, and what has happened since.", body = Transaction)),

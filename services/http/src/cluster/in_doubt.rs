@@ -1,4 +1,5 @@
-//! Describes the transactions in doubt, with names and decimal amounts as far as these can be read while a group is down.
+//! Describes the transactions in doubt, with names and decimal amounts as far as these can be read while a group is
+//! down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,24 +27,25 @@ pub async fn list(admin: &Admin, books: &Books, health: &Health) -> InDoubtList 
     let Survey { mut transactions, omitted, silent } = Survey::take(admin, health).await;
     let total = omitted.saturating_add(transactions.len() as u64);
     transactions.truncate(LISTED);
-    let lines =
-        |it: &InDoubt, ledgers: &_| it.action.as_ref().map(|it| lines_of(it, books, ledgers)).unwrap_or_default();
+    let lines = |txn: &InDoubt, ledgers: &_| {
+        txn.action.as_ref().map(|action| lines_of(action, books, ledgers)).unwrap_or_default()
+    };
     let none = BTreeMap::new();
     let numbers: BTreeSet<u32> =
-        transactions.iter().flat_map(|it| lines(it, &none)).map(|it| it.ledger.number).collect();
+        transactions.iter().flat_map(|txn| lines(txn, &none)).map(|line| line.ledger.number).collect();
     let read = |number| async move { books.ledger(&LedgerRef::Number(number), Some(DEFINITION_TIMEOUT)).await };
     let found = join_all(numbers.into_iter().take(LEDGERS).map(read)).await;
     let ledgers = found.into_iter().flatten().map(|ledger| (ledger.number, ledger)).collect();
-    let describe = |it: &InDoubt| {
-        let name = it.action.as_ref().and_then(|action| action.transaction()?.name());
+    let describe = |in_doubt: &InDoubt| {
+        let name = in_doubt.action.as_ref().and_then(|action| action.transaction()?.name());
         InDoubtTransaction {
-            id: name.map_or_else(|| it.txn.id.to_string(), |name| name.to_string()),
+            id: name.map_or_else(|| in_doubt.txn.id.to_string(), |name| name.to_string()),
             named: name.is_some(),
-            since: date::show(it.since.0),
-            home: it.home.to_string(),
-            held_by: ids(&it.held_by),
-            waits_for: ids(&it.waits_for),
-            transfers: lines(it, &ledgers).into_iter().map(Into::into).collect(),
+            since: date::show(in_doubt.since.0),
+            home: in_doubt.home.to_string(),
+            held_by: ids(&in_doubt.held_by),
+            waits_for: ids(&in_doubt.waits_for),
+            transfers: lines(in_doubt, &ledgers).into_iter().map(Into::into).collect(),
         }
     };
     InDoubtList { total, silent: ids(&silent), data: transactions.iter().map(describe).collect() }
@@ -55,15 +57,16 @@ fn ids(groups: &[GroupId]) -> Vec<String> {
 
 /// A named transaction has the names of its accounts. Others are shown with numbers.
 fn lines_of(action: &Action, books: &Books, ledgers: &BTreeMap<u32, Ledger>) -> Vec<Line> {
-    let line = |it: &Transfer, effect| {
-        let ledger = ledgers.get(&it.ledger).cloned().unwrap_or(Ledger { name: None, number: it.ledger, scale: 0 });
-        let from = AccountRef::Raw(it.debit);
-        let to = AccountRef::Raw(it.credit);
-        Line { amount: ledger.amount(it.amount), ledger, from, to, code: it.code, effect, forced: false }
+    let line = |transfer: &Transfer, effect| {
+        let ledger =
+            ledgers.get(&transfer.ledger).cloned().unwrap_or(Ledger { name: None, number: transfer.ledger, scale: 0 });
+        let from = AccountRef::Raw(transfer.debit);
+        let to = AccountRef::Raw(transfer.credit);
+        Line { amount: ledger.amount(transfer.amount), ledger, from, to, code: transfer.code, effect, forced: false }
     };
     let of_operation = |operation: &Operation| match operation {
         Operation::Transfer(transfer) => Some(line(transfer, Effect::Posted)),
-        Operation::Pend(pend) => Some(line(&pend.transfer, Effect::Held)),
+        Operation::Pend(hold) => Some(line(&hold.transfer, Effect::Held)),
         _ => None,
     };
     match action {

@@ -1,4 +1,5 @@
-//! Surveys the cluster for `GET /cluster`. No part needs a quorum: what a node or a group cannot tell is left out (hazard H17).
+//! Surveys the cluster for `GET /cluster`. No part needs a quorum, so that the console works during an outage. The data
+//! of a node or group that does not respond is left out.
 
 pub(crate) mod in_doubt;
 pub(crate) mod report;
@@ -54,12 +55,12 @@ pub(crate) async fn survey(client: &Client, books: &Books, activity_seconds: u32
     );
     let groups: Vec<Group> = health.groups.iter().chain(&health.placement).cloned().collect();
     let nodes = health.nodes.iter().map(|(id, address)| node_of(*id, address, map.as_ref().ok(), &statuses, &groups));
-    let shard = |it: shard::Shard<'_>| ClusterShard {
-        id: it.id.to_string(),
-        group: it.ownership.owner.to_string(),
-        accounts: it.size.map(|size| size.accounts),
-        keys: it.size.map(|size| size.keys),
-        disk_bytes: it.size.map(|size| size.disk_bytes),
+    let shard = |shard: shard::Shard<'_>| ClusterShard {
+        id: shard.id.to_string(),
+        group: shard.ownership.owner.to_string(),
+        accounts: shard.size.map(|size| size.accounts),
+        keys: shard.size.map(|size| size.keys),
+        disk_bytes: shard.size.map(|size| size.disk_bytes),
     };
     ClusterReport {
         name: client.map().name,
@@ -91,15 +92,21 @@ impl Placement {
         }
         let (overview, events) = tokio::join!(Overview::take(admin), event::list(admin, ENDED_EVENTS));
         let mut planned = BTreeMap::new();
-        if let Some(running) = events.iter().flatten().find(|it| it.state == EventState::Running)
+        if let Some(running) = events.iter().flatten().find(|summary| summary.state == EventState::Running)
             && let Ok(following) = Following::get(admin, running.number).await
         {
             let open = following.event().goals().filter(|(_, step)| !step.stage.has_ended());
-            planned.extend(
-                open.filter_map(|(goal, _)| if let Goal::Move(it) = goal { Some((it.shard, it.to)) } else { None }),
-            );
+            for (goal, _) in open {
+                if let Goal::Move(shard_move) = goal {
+                    planned.insert(shard_move.shard, shard_move.to);
+                }
+            }
         }
-        Placement { outlook: overview.map(|it| it.page.outlook).unwrap_or_default(), events: events.ok(), planned }
+        Placement {
+            outlook: overview.map(|overview| overview.page.outlook).unwrap_or_default(),
+            events: events.ok(),
+            planned,
+        }
     }
 }
 
@@ -121,18 +128,18 @@ fn node_of(
             Absence::Unreachable => "unreachable",
         },
         uptime_seconds: statuses.get(&id).map(|status| status.uptime / 1_000_000),
-        erased_before: erasure.filter(|it| it.before > Date(0)).map(|it| date::show(it.before.0)),
+        erased_before: erasure.filter(|erasure| erasure.before > Date(0)).map(|erasure| date::show(erasure.before.0)),
     }
 }
 
-fn group_of(group: &Group, health: &Health, outlook: &Outlook) -> ClusterGroup {
-    let figures = outlook.groups.iter().find(|it| it.group == group.id);
-    let replica = |it: &Replica| ClusterReplica {
-        node: it.node.to_string(),
-        role: it.standing.role(),
-        responds: it.status.is_some(),
-        lag: group.lag(it.node),
-        change: it.standing.change(),
+fn group_of(group: &Group, health: &Health, placement_status: &Outlook) -> ClusterGroup {
+    let figures = placement_status.groups.iter().find(|figures| figures.group == group.id);
+    let replica = |replica: &Replica| ClusterReplica {
+        node: replica.node.to_string(),
+        role: replica.standing.role(),
+        responds: replica.status.is_some(),
+        lag: group.lag(replica.node),
+        change: replica.standing.change(),
     };
     ClusterGroup {
         id: group.id.to_string(),
@@ -142,8 +149,8 @@ fn group_of(group: &Group, health: &Health, outlook: &Outlook) -> ClusterGroup {
         tolerates: health.tolerance(group) as u64,
         change: group.members.as_ref().and_then(|members| members.in_progress()),
         replicas: group.replicas.iter().map(replica).collect(),
-        load: figures.map(|it| it.load),
-        busy_percent: figures.map(|it| it.busy),
+        load: figures.map(|figures| figures.load),
+        busy_percent: figures.map(|figures| figures.busy),
         disk_bytes: group.disk_bytes(),
     }
 }
@@ -163,11 +170,11 @@ fn moves_of(
         bytes: status.bytes,
         detail: describe::detail(status),
     });
-    let waiting = shards.shards().filter_map(|it| {
-        let from = it.ownership.owner;
-        let to = *planned.get(&it.id)?;
-        (from != to && begun.iter().all(|(_, status)| status.shard != it.id)).then(|| ClusterMove {
-            shard: Some(it.id.to_string()),
+    let waiting = shards.shards().filter_map(|shard| {
+        let from = shard.ownership.owner;
+        let to = *planned.get(&shard.id)?;
+        (from != to && begun.iter().all(|(_, status)| status.shard != shard.id)).then(|| ClusterMove {
+            shard: Some(shard.id.to_string()),
             from: from.to_string(),
             to: to.to_string(),
             phase: "planned",

@@ -223,8 +223,8 @@ pub struct InDoubtTransaction {
     pub held_by: Vec<String>,
     /// The groups that it waits for.
     pub waits_for: Vec<String>,
-    /// Its transfers, as far as they are known. If a ledger's definition cannot be read now, a transfer has the ledger's number, and
-    /// its amount in smallest units.
+    /// Its transfers, as far as they are known. If a ledger's definition cannot be read now, a transfer has the
+    /// ledger's number, and its amount in smallest units.
     pub transfers: Vec<Transfer>,
 }
 

@@ -1,5 +1,5 @@
-//! The change stream. Its rows have numbers instead of names, and amounts in the smallest unit, so that a row never depends on a
-//! definition that the reader has not seen.
+//! The change stream. Its rows have numbers instead of names, and amounts in the smallest unit, so that a row never
+//! depends on a definition that the reader has not seen.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -28,13 +28,15 @@ pub(crate) struct ChangePage {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ChangeTransaction {
-    /// The place after this transaction. Store it together with your results, and each change takes effect exactly once.
+    /// The place after this transaction. Store it together with your results, and each change takes effect exactly
+    /// once.
     cursor: String,
     /// Orders the stream: nanoseconds, as a decimal number. Independent transactions may have the same.
     timestamp: String,
     /// When it was decided. Dates may go back if the clocks of nodes differ.
     date: DateTime,
-    /// `ID@FIRST`: its hexadecimal id, and the account under which that is unique. Only `cursor` identifies it in the stream.
+    /// `ID@FIRST`: its hexadecimal id, and the account under which that is unique. Only `cursor` identifies it in the
+    /// stream.
     id: String,
     /// Its name, if it has one that the user may see.
     #[cfg_attr(test, schema(required))]
@@ -70,7 +72,8 @@ impl ChangeTransaction {
     }
 }
 
-/// What has changed. A posted hold also has a `transfer_posted`, so only those move money. Later versions may add types.
+/// What has changed. A posted hold also has a `transfer_posted`, so only those move money. Later versions may add
+/// types.
 #[derive(Default, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -108,7 +111,8 @@ struct Change {
     /// The name of a new account, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     account_name: Option<String>,
-    /// Of a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and `history`.
+    /// Of a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and
+    /// `history`.
     #[serde(skip_serializing_if = "Option::is_none")]
     flags: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -232,19 +236,21 @@ impl Change {
                 ledger: Some(switch.ledger),
                 ..Change::default()
             }),
-            Transition::Updated(it) if it.account.is_definition() => Fence::of(it).map(|closing| Change {
-                kind: ChangeType::PeriodClosed,
-                ledger: Some(closing.ledger),
-                closed_before: Some(DateTime(closing.before)),
-                ..Change::default()
-            }),
-            Transition::Updated(it) if it.only_forces() => None,
-            Transition::Updated(it @ Updated { before, after, .. }) => Some(Change {
+            Transition::Updated(updated) if updated.account.is_definition() => {
+                Fence::of(updated).map(|closing| Change {
+                    kind: ChangeType::PeriodClosed,
+                    ledger: Some(closing.ledger),
+                    closed_before: Some(DateTime(closing.before)),
+                    ..Change::default()
+                })
+            }
+            Transition::Updated(updated) if updated.only_forces() => None,
+            Transition::Updated(updated @ Updated { before, after, .. }) => Some(Change {
                 frozen: Some(after.frozen.into()),
                 previous_frozen: Some(before.frozen.into()),
                 overdraft_limit: text(after.overdraft_limit),
                 previous_overdraft_limit: text(before.overdraft_limit),
-                ..Change::of_update(ChangeType::AccountUpdated, it)
+                ..Change::of_update(ChangeType::AccountUpdated, updated)
             }),
             Transition::Hold(hold) => {
                 let (kind, posted) = match hold.state {
@@ -261,7 +267,9 @@ impl Change {
 
     /// One row can both force the debits of an account and update it. Each is a change of its own.
     fn forced(row: &Changed) -> Option<Change> {
-        row.updated().filter(|it| it.forced).map(|it| Change::of_update(ChangeType::AccountForced, it))
+        row.updated()
+            .filter(|updated| updated.forced)
+            .map(|updated| Change::of_update(ChangeType::AccountForced, updated))
     }
 
     fn of_update(kind: ChangeType, updated: &Updated) -> Change {

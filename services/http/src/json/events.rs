@@ -29,9 +29,11 @@ pub(crate) struct EventPage {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Event {
-    /// The same in every response and delivery, and if the transaction is sent again after a restore. Use it to drop repeats.
+    /// The same in every response and delivery, and if the transaction is sent again after a restore. Use it to drop
+    /// repeats.
     id: String,
-    /// The `from` that continues after it. If further events of its transaction follow, it is the place before that transaction.
+    /// The `from` that continues after it. If further events of its transaction follow, it is the place before that
+    /// transaction.
     cursor: String,
     #[serde(rename = "type")]
     kind: EventType,
@@ -59,7 +61,8 @@ enum EventType {
     PeriodClosed,
 }
 
-/// Generators cannot handle alternatives, so the OpenAPI document adds the members of a transaction to those of [`EventData`].
+/// Generators cannot handle alternatives, so the OpenAPI document adds the members of a transaction to those of
+/// [`EventData`].
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Data {
@@ -67,8 +70,8 @@ enum Data {
     Other(Box<EventData>),
 }
 
-/// The content of an event. Its `type` decides which members it has. A transaction whose record the user may see has all members
-/// that it has in lists.
+/// The content of an event. Its `type` decides which members it has. A transaction whose record the user may see has
+/// all members that it has in lists.
 #[derive(Default, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct EventData {
@@ -80,7 +83,8 @@ struct EventData {
     raw_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<Outcome>,
-    /// The transfers of the transaction; without `id`, only the selected ones. Of `hold.expired`: the one that is released.
+    /// The transfers of the transaction; without `id`, only the selected ones. Of `hold.expired`: the one that is
+    /// released.
     #[serde(skip_serializing_if = "Option::is_none")]
     transfers: Option<Vec<Transfer>>,
     /// Your own text to search by.
@@ -113,7 +117,8 @@ struct EventData {
     /// Of `period.closed`: the first moment that stays open.
     #[serde(skip_serializing_if = "Option::is_none")]
     closed_before: Option<DateTime>,
-    /// Of an update or a closing: the user who sent it. Only the ledger's managers, and users who may read everything, get it.
+    /// Of an update or a closing: the user who sent it. Only the ledger's managers, and users who may read everything,
+    /// get it.
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
 }
@@ -135,14 +140,14 @@ impl From<books::Event> for Event {
 }
 
 impl From<Happened> for Data {
-    fn from(what: Happened) -> Data {
+    fn from(happened: Happened) -> Data {
         let of_account = |ledger: books::Ledger, name, closed| EventData {
             ledger: Some(ledger.into()),
             name: Some(AccountName(name)),
             closed: Some(closed),
             ..EventData::default()
         };
-        Data::Other(Box::new(match what {
+        Data::Other(Box::new(match happened {
             Happened::Named(receipt) => return Data::Transaction(Box::new((*receipt).into())),
             Happened::Raw { txn, transfers } => EventData {
                 raw_id: Some(txn.to_string()),

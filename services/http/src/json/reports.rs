@@ -79,7 +79,7 @@ impl Chart {
         let line = |ChartLine { label, kind, pattern, code }| books::ChartLine {
             label,
             kind: kind.into(),
-            selector: Selector { pattern: pattern.map(|it| it.0), code },
+            selector: Selector { pattern: pattern.map(|pattern| pattern.0), code },
         };
         let chart = books::Chart::new(self.lines.into_iter().map(line).collect());
         chart.map_err(|error| kinds::INVALID_REQUEST.because(error.problem).at(&error.field))
@@ -88,11 +88,11 @@ impl Chart {
 
 impl From<&books::Chart> for Chart {
     fn from(chart: &books::Chart) -> Chart {
-        let line = |it: &books::ChartLine| ChartLine {
-            label: it.label.clone(),
-            kind: it.kind.into(),
-            pattern: it.selector.pattern.clone().map(Pattern),
-            code: it.selector.code,
+        let line = |line: &books::ChartLine| ChartLine {
+            label: line.label.clone(),
+            kind: line.kind.into(),
+            pattern: line.selector.pattern.clone().map(Pattern),
+            code: line.selector.code,
         };
         Chart { lines: chart.lines().iter().map(line).collect() }
     }
@@ -123,7 +123,8 @@ pub(crate) struct ClosePeriodRequest {
 pub struct ClosedPeriod {
     /// Transfers with an earlier effective date are rejected.
     pub closed_before: DateTime,
-    /// Whether this request has stored the totals of the ledger's chart. If the wait was too short for that, repeat it with a longer one.
+    /// Whether this request has stored the totals of the ledger's chart. If the wait was too short for that, repeat it
+    /// with a longer one.
     pub totals_kept: bool,
 }
 
@@ -141,15 +142,16 @@ pub struct Closing {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Report {
     ledger: LedgerId,
-    /// Whether no transfer can join the period: it has ended or, by effective dates, is closed. A new chart still regroups it.
+    /// Whether no transfer can join the period: it has ended or, by effective dates, is closed. A new chart still
+    /// regroups it.
     complete: bool,
     /// By chart, all its lines in order. Other lines are sorted, and appear only if they have transfers.
     lines: Vec<ReportLine>,
     totals: ReportTotals,
 }
 
-/// Declares a struct that ends with the five amounts. `#[serde(flatten)]` would put an `allOf` into the OpenAPI document, for which
-/// generators write awkward types.
+/// Declares a struct that ends with the five amounts. `#[serde(flatten)]` would put an `allOf` into the OpenAPI
+/// document, for which generators write awkward types.
 macro_rules! with_figures {
     ($(#[$($attribute:tt)*])* struct $name:ident { $($fields:tt)* }) => {
         $(#[$($attribute)*])*
@@ -193,8 +195,8 @@ with_figures! {
     }
 }
 
-/// The totals of a report. Only a report by chart has those of the types, and `earnings`: income less expenses. `all` has all lines,
-/// so its balances are zero for a whole ledger.
+/// The totals of a report. Only a report by chart has those of the types, and `earnings`: income less expenses. `all`
+/// has all lines, so its balances are zero for a whole ledger.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ReportTotals {
@@ -219,9 +221,9 @@ with_figures! {
 }
 
 impl From<books::Figures> for Figures {
-    fn from(it: books::Figures) -> Figures {
-        let [opening, closing] = [it.opening, it.closing].map(|sum| sum.map(|sum| sum.to_string()));
-        let [debits, credits, change] = [it.debits, it.credits, it.change].map(|sum| sum.to_string());
+    fn from(figures: books::Figures) -> Figures {
+        let [opening, closing] = [figures.opening, figures.closing].map(|sum| sum.map(|sum| sum.to_string()));
+        let [debits, credits, change] = [figures.debits, figures.credits, figures.change].map(|sum| sum.to_string());
         Figures { opening, debits, credits, change, closing }
     }
 }
@@ -239,7 +241,7 @@ impl From<books::ReportLine> for ReportLine {
 impl From<books::Report> for Report {
     fn from(books::Report { ledger, complete, lines, types, earnings, all }: books::Report) -> Report {
         use books::AccountType::{Asset, Equity, Expense, Income, Liability};
-        let total = |kind| types.iter().find(|it| it.0 == kind).map(|it| Figures::from(it.1));
+        let total = |kind| types.iter().find(|total| total.0 == kind).map(|total| Figures::from(total.1));
         let [asset, liability, equity, income, expense] = [Asset, Liability, Equity, Income, Expense].map(total);
         let earnings = earnings.map(Figures::from);
         let all = all.into();

@@ -19,7 +19,8 @@ use crate::strict::at_most;
 /// Maximum number of transactions in a batch, and of reads in a snapshot.
 const ITEMS_LIMIT: usize = 1000;
 
-/// Defines a request with the members of a payment, besides its own. (`serde` cannot flatten and refuse unknown members.)
+/// Defines a request with the members of a payment, besides its own. (`serde` cannot flatten and refuse unknown
+/// members.)
 macro_rules! payment_request {
     ($(#[$doc:meta])* $name:ident { $($own:tt)* }) => {
         $(#[$doc])*
@@ -28,7 +29,8 @@ macro_rules! payment_request {
         #[serde(deny_unknown_fields)]
         pub struct $name {
             $($own)*
-            /// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing.
+            /// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts
+            /// nothing.
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
             #[cfg_attr(test, schema(max_items = 100))]
             transfers: Vec<NewTransfer>,
@@ -36,7 +38,8 @@ macro_rules! payment_request {
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
             #[cfg_attr(test, schema(max_items = 100))]
             create: Vec<NewAccount>,
-            /// Changes to accounts, which `create` may make. `transfers` are judged by the terms from before. Needs the role `manager`.
+            /// Changes to accounts, which `create` may make. `transfers` are judged by the terms from before. Needs the
+            /// role `manager`.
             #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
             #[cfg_attr(test, schema(max_items = 100))]
             update: Vec<AccountUpdate>,
@@ -52,7 +55,8 @@ macro_rules! payment_request {
             writes: Vec<Write>,
             /// A capture, release or reversal without one gets that of the earlier transaction.
             reference: Option<Reference>,
-            /// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out.
+            /// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data
+            /// out.
             #[serde(default, deserialize_with = "metadata")]
             metadata: BTreeMap<String, String>,
             /// The date for which the transfers count, if that is not today. Needs the role `importer`. It is
@@ -196,14 +200,14 @@ struct NewTransfer {
     /// The account to credit.
     to: AccountName,
     amount: Option<Quantity>,
-    /// `true` pays the available amount of `from`, less the transaction's other transfers from it. The account must have the rule
-    /// `no_overdraft`.
+    /// `true` pays the available amount of `from`, less the transaction's other transfers from it. The account must
+    /// have the rule `no_overdraft`.
     sweep: Option<bool>,
     /// Your own transfer type; 1 by default.
     #[cfg_attr(test, schema(maximum = 65535))]
     code: Option<u16>,
-    /// `true` posts it even if `from` lacks the money or is frozen. Needs the role `forcer`. A request forces all its transfers from
-    /// an account, or none, and no hold.
+    /// `true` posts it even if `from` lacks the money or is frozen. Needs the role `forcer`. A request forces all its
+    /// transfers from an account, or none, and no hold.
     force: Option<bool>,
 }
 
@@ -228,7 +232,8 @@ impl NewTransfer {
 
 /// The limit on an account's balance.
 ///
-/// - `no_overdraft`, the default: no debit takes it below zero, or below its `overdraft_limit`, unless the debit is forced.
+/// - `no_overdraft`, the default: no debit takes it below zero, or below its `overdraft_limit`, unless the debit is
+///   forced.
 /// - `no_credit_balance`: never above zero.
 /// - `always_zero`: both, so money can only pass through within one transaction.
 /// - `none`: any balance, as for the account through which money enters the ledger.
@@ -288,7 +293,8 @@ impl From<books::Freeze> for Freeze {
     }
 }
 
-/// A change to an account, with at least one of `frozen`, `overdraft_limit` and `metadata`. What is left out stays as it is.
+/// A change to an account, with at least one of `frozen`, `overdraft_limit` and `metadata`. What is left out stays as
+/// it is.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -298,7 +304,8 @@ struct AccountUpdate {
     frozen: Option<Freeze>,
     /// How far `available` may fall below zero. It may be less than the present debt. Needs the rule `no_overdraft`.
     overdraft_limit: Option<Amount>,
-    /// Pairs to set; an empty value deletes one. They can be erased. All updates together have at most 128 entries and 4 KiB.
+    /// Pairs to set; an empty value deletes one. They can be erased. All updates together have at most 128 entries and
+    /// 4 KiB.
     #[serde(default, deserialize_with = "metadata")]
     metadata: BTreeMap<String, String>,
 }
@@ -556,8 +563,9 @@ pub(crate) struct ReadsRequest {
 impl ReadsRequest {
     /// The accounts, then the keys, then the scans; and for each whether it asks for hexadecimal digits.
     pub(crate) fn reads(self) -> Result<(Vec<Read>, Vec<bool>), Problem> {
-        let accounts = self.accounts.into_iter().map(|it| (Read::Account(it.ledger.0.into(), it.name.0), false));
-        let keys = each("keys", self.keys, |it| Ok((Read::Key(parse_key(it.key, it.hex)?), it.hex == Some(true))))?;
+        let accounts = self.accounts.into_iter().map(|read| (Read::Account(read.ledger.0.into(), read.name.0), false));
+        let keys =
+            each("keys", self.keys, |read| Ok((Read::Key(parse_key(read.key, read.hex)?), read.hex == Some(true))))?;
         Ok(accounts.chain(keys).chain(each("scans", self.scans, ScanRead::read)?).unzip())
     }
 }

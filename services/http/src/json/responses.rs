@@ -49,7 +49,8 @@ pub(crate) struct TransactionPage {
     /// The `cursor` for the next page. Only null ends the list.
     #[cfg_attr(test, schema(value_type = Option<String>, required))]
     next: Option<Cursor>,
-    /// With `next`: everything that was decided after this time has been searched. Not in a search by `reference` alone.
+    /// With `next`: everything that was decided after this time has been searched. Not in a search by `reference`
+    /// alone.
     #[serde(skip_serializing_if = "Option::is_none")]
     searched_to: Option<DateTime>,
 }
@@ -70,7 +71,8 @@ pub(crate) enum Outcome {
     Rejected,
 }
 
-/// The record of a transaction. Members marked *current* are only in `GET /v1/transactions/{id}`; all others never change.
+/// The record of a transaction. Members marked *current* are only in `GET /v1/transactions/{id}`; all others never
+/// change.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Transaction {
@@ -141,7 +143,10 @@ impl From<Receipt> for Transaction {
             Kind::Release(of) => (None, Some(TransactionId(of)), None),
             Kind::Reversal(of) => (None, None, Some(TransactionId(of))),
         };
-        let created = |it: books::Create| CreatedAccount { ledger: LedgerId(it.ledger), name: AccountName(it.account) };
+        let created = |create: books::Create| CreatedAccount {
+            ledger: LedgerId(create.ledger),
+            name: AccountName(create.account),
+        };
         Transaction {
             id: TransactionId(receipt.name),
             outcome,
@@ -156,8 +161,8 @@ impl From<Receipt> for Transaction {
             transfers: receipt.transfers.into_iter().map(Transfer::from).collect(),
             created: receipt.created.into_iter().map(created).collect(),
             updated: receipt.updated.into_iter().map(UpdatedAccount::from).collect(),
-            hold: receipt.hold.map(|it| HoldTerms {
-                seconds: it.seconds(),
+            hold: receipt.hold.map(|hold| HoldTerms {
+                seconds: hold.seconds(),
                 state: None,
                 expires_at: None,
                 ended_by: None,
@@ -274,10 +279,10 @@ struct UpdatedAccount {
 }
 
 impl From<books::AccountUpdate> for UpdatedAccount {
-    fn from(it: books::AccountUpdate) -> UpdatedAccount {
-        let frozen = it.frozen.map(Freeze::from);
-        let overdraft_limit = it.overdraft_limit.map(Amount);
-        UpdatedAccount { ledger: LedgerId(it.ledger), name: AccountName(it.account), frozen, overdraft_limit }
+    fn from(update: books::AccountUpdate) -> UpdatedAccount {
+        let frozen = update.frozen.map(Freeze::from);
+        let overdraft_limit = update.overdraft_limit.map(Amount);
+        UpdatedAccount { ledger: LedgerId(update.ledger), name: AccountName(update.account), frozen, overdraft_limit }
     }
 }
 
@@ -414,14 +419,17 @@ impl BatchResponse {
 
     pub(crate) fn push(&mut self, id: TransactionId, result: Result<Transaction, Problem>, replayed: bool) {
         let status = result.as_ref().map_or_else(|problem| problem.status().as_u16(), |_| 201);
-        *match status {
-            201 => &mut self.committed,
-            402 => &mut self.rejected,
-            422 => &mut self.conflict,
-            500.. => &mut self.unknown,
-            _ => &mut self.refused,
-        } += 1;
-        let (transaction, problem) = result.map_or_else(|problem| (None, Some(problem)), |it| (Some(it), None));
+        match status {
+            201 => self.committed += 1,
+            402 => self.rejected += 1,
+            422 => self.conflict += 1,
+            500.. => self.unknown += 1,
+            _ => self.refused += 1,
+        }
+        let (transaction, problem) = match result {
+            Ok(transaction) => (Some(transaction), None),
+            Err(problem) => (None, Some(problem)),
+        };
         self.results.push(BatchResult { id, status, replayed, transaction, problem });
     }
 }
@@ -546,7 +554,8 @@ pub struct Account {
     /// The balance less `held`. With the rule `no_credit_balance`, the balance plus `incoming`.
     #[serde(skip_serializing_if = "Option::is_none")]
     available: Option<Amount>,
-    /// With the rule `no_overdraft`: `available` plus `overdraft_limit`, which it can pay unless it is frozen. It may be negative.
+    /// With the rule `no_overdraft`: `available` plus `overdraft_limit`, which it can pay unless it is frozen. It may
+    /// be negative.
     #[serde(skip_serializing_if = "Option::is_none")]
     spendable: Option<Amount>,
     /// Reserved by holds from this account.
@@ -660,7 +669,8 @@ pub struct Statement {
     opening: Amount,
     /// The balance at its end. Unless the statement is complete, later pages may show another one.
     closing: Amount,
-    /// Whether the period has ended and nothing in it is in doubt, so that it never changes. By effective dates, it must be closed.
+    /// Whether the period has ended and nothing in it is in doubt, so that it never changes. By effective dates, it
+    /// must be closed.
     complete: bool,
     /// The entries, in the order of posting or its reverse.
     data: Vec<Entry>,
@@ -798,7 +808,8 @@ pub struct Whoami {
     /// Missing in a cluster without users.
     #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<String>,
-    /// `reader`, `poster`, `importer`, `forcer`, `manager`, `operator`, `backup` or `admin`, without those that another one includes.
+    /// `reader`, `poster`, `importer`, `forcer`, `manager`, `operator`, `backup` or `admin`, without those that another
+    /// one includes.
     roles: Vec<String>,
     /// The numbers of its ledgers.
     #[serde(skip_serializing_if = "Option::is_none")]

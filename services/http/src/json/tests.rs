@@ -1,3 +1,5 @@
+//! Tests the parsing and rendering of the JSON of the API.
+
 use drachma_client::books::{Action, Amount, Check, Payment, Write};
 use serde_json::{Value, json};
 

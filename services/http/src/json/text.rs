@@ -27,6 +27,7 @@ fn from_str<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
     text.parse().map_err(|error: T::Err| error.to_string())
 }
 
+/// Implements `Deserialize` for newtypes, each from a description of the expected string and its parser.
 macro_rules! parsed {
     ($($name:ident $expected:literal $parse:expr;)+) => {$(
         impl<'de> Deserialize<'de> for $name {
@@ -58,6 +59,7 @@ parsed! {
     Seconds "a number" |text| number(text, 0, 600);
 }
 
+/// Implements `Serialize` through `Display`.
 macro_rules! shown {
     ($($name:ident),+) => {$(
         impl Serialize for $name {
@@ -76,6 +78,7 @@ impl Serialize for TransactionId {
     }
 }
 
+/// Implements `Serialize` for references that are either a name or a number.
 macro_rules! shown_by_name {
     ($($name:ident $kind:ident),+) => {$(
         impl Serialize for $name {
@@ -150,8 +153,8 @@ pub(crate) struct Depth(pub(crate) u8);
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Flag(pub(crate) bool);
 
-/// A decimal number. It has a point if its ledger has a scale, and is never rounded: `50.00` or `50.0` in EUR, but not `50` or
-/// `0.001`. Responses have exactly the ledger's scale.
+/// A decimal number. It has a point if its ledger has a scale, and is never rounded: `50.00` or `50.0` in EUR, but not
+/// `50` or `0.001`. Responses have exactly the ledger's scale.
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[cfg_attr(test, schema(value_type = String, pattern = "^-?[0-9]+(\\.[0-9]+)?$", example = "20.00"))]
 pub(crate) struct Amount(pub(crate) books::Amount);
@@ -180,14 +183,14 @@ impl Serialize for DateTime {
     }
 }
 
-/// Takes a date and time with an offset, by RFC 3339 or as common libraries write it. The command line's `today` would mean
-/// another day in a retry, and a time without an offset another moment on another machine.
+/// Takes a date and time with an offset, by RFC 3339 or as common libraries write it. The command line's `today` would
+/// mean another day in a retry, and a time without an offset another moment on another machine.
 fn date_time(text: &str) -> Result<Date, String> {
     const NANOSECONDS: usize = "10:00:00.000000000".len();
     let expected = "expected a time from 1970 to 9998 with an offset, such as 2026-11-01T00:00:00Z";
     let (day, rest) = text.split_at_checked("2026-11-01T".len()).ok_or(expected)?;
     let (time, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-', ' ']).ok_or(expected)?);
-    let shape = |part: &str| part.replace(|it: char| it.is_ascii_digit(), "0");
+    let shape = |part: &str| part.replace(|character: char| character.is_ascii_digit(), "0");
     let is_whole = matches!(&*shape(day), "0000-00-00T" | "0000-00-00t" | "0000-00-00 ")
         && shape(time).starts_with("00:00")
         && (matches!(zone, "Z" | "z") || matches!(&*shape(&zone[1..]), "00" | "0000" | "00:00") && zone[1..] < *"24");

@@ -76,14 +76,15 @@ kinds! {
         "If this was a payment, money may have moved: repeat it with the same name, or cancel it.";
 }
 
-/// Follows the cause of every rejection, since users expect to retry under the same name (hazard H7).
+/// Follows the cause of every rejection, because users do not expect that a rejection uses up the name.
 pub(super) const AFTER_REJECTION: &str = "No money moved. Another attempt needs a new name.";
 
 const fn rejection(code: &'static str, title: &'static str, advice: &'static str) -> Kind {
     Kind { status: 402, code, title, advice }
 }
 
-/// The reasons for which the cluster rejects a named transaction. `An account` is replaced by its name, if that is known.
+/// The reasons for which the cluster rejects a named transaction. `An account` is replaced by its name, if that is
+/// known.
 static REJECTIONS: &[Kind] = &[
     rejection("exceeds_credits", "Insufficient funds", "An account has too little available."),
     rejection("exceeds_debits", "Balance would be positive", "An account must not have a balance above zero."),
@@ -143,8 +144,10 @@ mod tests {
     #[test]
     fn every_reason_that_a_payment_can_get_is_explained() {
         let reasons = Reason::ALL.iter().map(|(reason, _)| *reason);
-        let unexplained: Vec<String> =
-            reasons.filter(|reason| of_rejection(*reason).code == "rejected").map(|it| it.to_string()).collect();
+        let unexplained: Vec<String> = reasons
+            .filter(|reason| of_rejection(*reason).code == "rejected")
+            .map(|reason| reason.to_string())
+            .collect();
         let impossible = "zero_amount id_conflict pending_different_accounts linked_event_failed linked_event_chain_open \
                           no_history zero_id not_empty other";
         assert_eq!(unexplained.join(" "), impossible);
@@ -152,7 +155,7 @@ mod tests {
 
     #[test]
     fn the_reference_lists_every_code_with_its_status() {
-        let reference = include_str!("../../../../docs/reference/http-errors.md");
+        let reference = include_str!("../../../../docs/reference/errors.md");
         for Kind { status, code, .. } in all() {
             let is_row = |row: &str| row.starts_with(&format!("| {status} |")) && row.contains(&format!("`{code}`"));
             assert!(reference.lines().any(is_row), "{status} {code}");

@@ -139,8 +139,8 @@ impl Problem {
     /// Where a body is wrong, and how, for a command that has read it from a file.
     pub fn into_text(self) -> String {
         let Members { pointer, detail, .. } = *self.0;
-        let place = pointer.as_deref().and_then(|it| it.strip_prefix('#')).filter(|it| !it.is_empty());
-        place.map_or(String::new(), |place| format!("{place}: "))
+        let location = pointer.as_deref().and_then(|pointer| pointer.strip_prefix('#')).filter(|path| !path.is_empty());
+        location.map_or(String::new(), |location| format!("{location}: "))
             + detail.rsplit_once(". ").map_or(&*detail, |(cause, _advice)| cause)
     }
 

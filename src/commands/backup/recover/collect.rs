@@ -1,4 +1,6 @@
 //! `drachma backup recover collect`: marks the directories of stopped nodes, and writes a salvage file for each.
+//!
+//! A marked directory refuses to start. Otherwise the old cluster could acknowledge payments that the new one lacks.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -19,19 +21,22 @@ use crate::cli::version::known_level;
 use crate::cli::{confirm, logging};
 use crate::local::data;
 
-/// Locks the data directories that `--data` names. They belong to different nodes of one cluster, and there is at least one.
-pub(super) fn survivors(places: &[PathBuf]) -> Result<Vec<Survivor>, Failure> {
+/// Locks the data directories that `--data` names. They belong to different nodes of one cluster, and there is at least
+/// one.
+pub(super) fn survivors(paths: &[PathBuf]) -> Result<Vec<Survivor>, Failure> {
     let mut survivors: Vec<Survivor> = Vec::new();
-    for place in places {
-        for directory in directories(place)? {
+    for path in paths {
+        for directory in directories(path)? {
             let new = Survivor::open(&directory, known_level()).map_err(unusable)?;
             let cluster = new.identity.cluster;
             let node = new.identity.node;
-            if let Some(old) = survivors.iter().find(|it| it.identity.cluster != cluster || it.identity.node == node) {
-                let what = if old.identity.cluster == cluster { "the same node" } else { "different clusters" };
+            if let Some(old) =
+                survivors.iter().find(|other| other.identity.cluster != cluster || other.identity.node == node)
+            {
+                let relation = if old.identity.cluster == cluster { "the same node" } else { "different clusters" };
                 let old = old.path.display();
                 let new = new.path.display();
-                return Err(Failure::usage(format!("{old} and {new} belong to {what}; leave one out")));
+                return Err(Failure::usage(format!("{old} and {new} belong to {relation}; leave one out")));
             }
             survivors.push(new);
         }
@@ -66,26 +71,29 @@ fn unusable(error: StorageError) -> Failure {
     })
 }
 
-/// The nodes of a cluster whose addresses accept connections. That is only a hint: another program may have taken a port.
+/// The nodes of a cluster whose addresses accept connections. That is only a hint: another program may have taken a
+/// port.
 fn running(survivor: &Survivor) -> Vec<NodeId> {
     let listens = |address: &str| {
         let mut resolved = address.to_socket_addrs().into_iter().flatten();
-        resolved.any(|it| TcpStream::connect_timeout(&it, Duration::from_secs(1)).is_ok())
+        resolved.any(|socket| TcpStream::connect_timeout(&socket, Duration::from_secs(1)).is_ok())
     };
     std::thread::scope(|scope| {
-        let asked = survivor.map.present_nodes().map(|it| scope.spawn(move || listens(&it.address).then_some(it.node)));
-        asked.into_iter().collect::<Vec<_>>().into_iter().filter_map(|thread| thread.join().ok().flatten()).collect()
+        let nodes = survivor.map.present_nodes();
+        let probes: Vec<_> =
+            nodes.map(|fact| scope.spawn(move || listens(&fact.address).then_some(fact.node))).collect();
+        probes.into_iter().filter_map(|thread| thread.join().ok().flatten()).collect()
     })
 }
 
-/// Shows the replicas, asks, and collects them into `out`.
+/// Lists the replicas, asks for confirmation, and writes their salvage files into `out`.
 pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: Format) -> Result<(), Failure> {
     let rows = survivors.iter().flat_map(|survivor| {
-        survivor.replicas.iter().map(|it| {
-            let doubt = it.maybe_truncated.then_some("log tail may be lost");
-            let remark = it.incarnation.is_witness().then_some("witness").into_iter().chain(doubt);
-            let place = [Cell::text(survivor.path.display()), Cell::text(it.node), Cell::text(it.group)];
-            let log = [Cell::number(it.length), Cell::number(it.chosen), Cell::list(remark)];
+        survivor.replicas.iter().map(|replica| {
+            let doubt = replica.maybe_truncated.then_some("log tail may be lost");
+            let remark = replica.incarnation.is_witness().then_some("witness").into_iter().chain(doubt);
+            let place = [Cell::text(survivor.path.display()), Cell::text(replica.node), Cell::text(replica.group)];
+            let log = [Cell::number(replica.length), Cell::number(replica.chosen), Cell::list(remark)];
             place.into_iter().chain(log).collect::<Vec<_>>()
         })
     });
@@ -94,18 +102,20 @@ pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: F
         &["directory", "node", "group", "length", "chosen", "remark"],
         &rows.into_iter().collect::<Vec<_>>(),
     )?;
+
     let target = |node| file::path(out, node);
-    for it in &survivors {
+    for collected in &survivors {
         // A damaged file is replaced, but not the only copy of another cluster's data.
-        let old = SalvageFile::open(&target(it.identity.node));
-        if old.is_ok_and(|(old, _)| old.salvages.iter().any(|(old, _)| old.cluster != it.identity.cluster)) {
+        let old = SalvageFile::open(&target(collected.identity.node));
+        if old.is_ok_and(|(old, _)| old.salvages.iter().any(|(old, _)| old.cluster != collected.identity.cluster)) {
             return Err(Failure::usage(format!(
                 "{} has files of another cluster; choose another directory",
                 out.display()
             )));
         }
     }
-    let nodes = output::list(survivors.iter().map(|it| it.identity.node));
+
+    let nodes = output::list(survivors.iter().map(|survivor| survivor.identity.node));
     let running = survivors.first().map(running).unwrap_or_default();
     if !running.is_empty() {
         output::remark(format!(
@@ -120,9 +130,11 @@ pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: F
             out.display()
         ))?;
     }
+
     let _lock = occupy(out)?;
-    // A failure of a disk that is no damage ends the process, and is only reported in the log.
+    // A disk error other than corruption ends the process, and is reported only in the log.
     logging::start_logging(&LogSettings { level: "error".to_owned(), json: format == Format::Json })?;
+    // Mark all nodes before saving any, so that none can start again after an interruption and outdate its file.
     survivors.iter().try_for_each(Survivor::mark).map_err(Failure::usage)?;
     for survivor in survivors {
         let path = target(survivor.identity.node);
@@ -132,13 +144,13 @@ pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: F
     Ok(())
 }
 
-/// Says what a replica has not given.
+/// Reports what could not be salvaged from a replica.
 fn remark_losses(contents: &Contents, name: &str) {
     /// The most ranges of rows that the terminal gets. The report of the merge has all.
     const RANGES: usize = 20;
     if let Some(slot) = contents.stopped {
-        let why = if contents.is_at_hole { "is damaged, or needs a damaged row" } else { "cannot be applied" };
-        output::remark(format!("The entry at slot {slot} of {name} {why}; saved all before its failing step"));
+        let reason = if contents.is_at_hole { "is damaged, or needs a damaged row" } else { "cannot be applied" };
+        output::remark(format!("The entry at slot {slot} of {name} {reason}; saved all before its failing step"));
     }
     for LostRows { what, count, from, to } in contents.lost.iter().take(RANGES) {
         output::remark(format!("{name} has lost {count} rows of {what}, from {} to {}", shown(*from), shown(*to)));
@@ -148,6 +160,7 @@ fn remark_losses(contents: &Contents, name: &str) {
     }
 }
 
+/// Replays each replica of a node, and writes the results into one salvage file.
 fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
     let mut file = SalvageFile::new(begin_file(path)?, &unfinished(path));
     let mut warnings = Vec::new();
@@ -170,13 +183,15 @@ fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
             None => None,
         };
         drop(bar);
-        for contents in contents.iter() {
+        if let Some(contents) = &contents {
             remark_losses(contents, &name);
         }
         let cluster = survivor.identity.cluster;
         let origin = survivor.origin();
         file.add(Salvage { cluster, origin, replica: Some(replica), contents, marks: Marks::default() });
     }
+
+    // A last salvage without a replica carries the watermarks that this node has seen.
     let cluster = survivor.identity.cluster;
     file.add(Salvage { cluster, origin: survivor.origin(), replica: None, contents: None, marks: survivor.marks() });
     for warning in warnings.iter() {

@@ -1,7 +1,8 @@
-//! Salvage files. Each has all replicas of one node, so that none can be lost unnoticed when files are copied between machines.
+//! Salvage files. Each has all replicas of one node, so that none can be lost unnoticed when files are copied between
+//! machines.
 //!
-//! The blocks come first, then the head, and then the head's length in 8 bytes. Blocks and head are compressed and sealed like the
-//! objects of a backup. The head has the place and the hash of every block.
+//! The blocks come first, then the footer, and then the footer's length in 8 bytes. Blocks and footer are compressed
+//! and sealed like the objects of a backup. The footer has the position and the hash of every block.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -31,10 +32,11 @@ pub(super) fn path(directory: &Path, node: NodeId) -> PathBuf {
 /// The files in a directory, without the hidden ones that some systems add when they copy.
 pub(super) fn all(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
     let paths =
-        std::fs::read_dir(directory).and_then(|all| all.map(|it| Ok(it?.path())).collect::<Result<Vec<_>, _>>());
-    let is_hidden = |path: &Path| path.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(b"."));
-    let is_salvage =
-        |path: &PathBuf| path.extension().is_some_and(|it| it == EXTENSION) && path.is_file() && !is_hidden(path);
+        std::fs::read_dir(directory).and_then(|all| all.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>, _>>());
+    let is_hidden = |path: &Path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+    let is_salvage = |path: &PathBuf| {
+        path.extension().is_some_and(|extension| extension == EXTENSION) && path.is_file() && !is_hidden(path)
+    };
     Ok(paths.map_err(at(directory))?.into_iter().filter(is_salvage).collect())
 }
 
@@ -47,8 +49,9 @@ type NodeUsers = (Option<AccessList>, Vec<String>);
 /// The offset, length and SHA-256 of a block.
 type Extent = (u64, u64, Bytes);
 
-/// The maximum size of an encoded block or head that begins at this offset. A head grows with the blocks before it, so a fixed limit
-/// would cap the history, and none would let a small forged file claim any amount of memory. The format stores the size in 32 bits.
+/// The maximum size of an encoded block or footer that begins at this offset. The footer grows with the blocks before
+/// it, so a fixed limit would cap the history. Without a limit, a small forged file could claim any amount of memory.
+/// The format stores the size in 32 bits.
 fn limit(offset: u64) -> u32 {
     u32::try_from(offset.saturating_add(OBJECT_LIMIT as u64)).unwrap_or(u32::MAX)
 }
@@ -72,7 +75,7 @@ impl SalvageFile {
 
     fn append(&mut self, value: &impl Encode) -> Result<Extent, Failure> {
         let content = chain::pack(value, limit(self.length))
-            .map_err(|flaw| Failure::failed(format!("{} {flaw}", self.path.display())))?;
+            .map_err(|corruption| Failure::failed(format!("{} {corruption}", self.path.display())))?;
         let bytes = Envelope { level: STREAM, is_encrypted: false, content }.seal();
         let offset = self.length;
         let length = bytes.len() as u64;
@@ -91,14 +94,14 @@ impl SalvageFile {
         self.salvages.push((salvage, std::mem::take(&mut self.blocks)));
     }
 
-    /// Writes the head.
+    /// Writes the footer.
     pub(super) fn seal(mut self, source: Source) -> Result<(), Failure> {
-        let head = (source, std::mem::take(&mut self.salvages));
-        let (_, length, _) = self.append(&head)?;
+        let footer = (source, std::mem::take(&mut self.salvages));
+        let (_, length, _) = self.append(&footer)?;
         self.file.write_all_at(&length.to_be_bytes(), self.length).map_err(at(&self.path))
     }
 
-    /// Reads the head of a file.
+    /// Reads the footer of a file.
     pub(super) fn open(path: &Path) -> Result<(SalvageFile, Source), Failure> {
         let mut file = SalvageFile::new(File::open(path).map_err(at(path))?, path);
         file.length = file.file.metadata().map_err(at(path))?.len();
@@ -108,7 +111,7 @@ impl SalvageFile {
         let length = u64::from_be_bytes(length);
         let offset = end.saturating_sub(length);
         let (source, salvages): (Source, _) = file.unseal(offset, &file.bytes(offset, length)?)?;
-        source.1.check().map_err(|what| file.flawed(Flaw::Invalid(what)))?;
+        source.1.check().map_err(|reason| file.flawed(Flaw::Invalid(reason)))?;
         Ok((SalvageFile { salvages, ..file }, source))
     }
 
@@ -132,11 +135,13 @@ impl SalvageFile {
     }
 
     fn unseal<T: Decode>(&self, offset: u64, bytes: &Bytes) -> Result<T, Failure> {
-        Envelope::open(bytes).and_then(|it| chain::unpack(&it.content, limit(offset))).map_err(|flaw| self.flawed(flaw))
+        Envelope::open(bytes)
+            .and_then(|envelope| chain::unpack(&envelope.content, limit(offset)))
+            .map_err(|corruption| self.flawed(corruption))
     }
 
-    fn flawed(&self, flaw: Flaw) -> Failure {
-        Failure::failed(format!("{} {flaw}", self.path.display()))
+    fn flawed(&self, corruption: Flaw) -> Failure {
+        Failure::failed(format!("{} {corruption}", self.path.display()))
             .hint("copy it again, or repeat `drachma backup recover collect` for that node with this release")
     }
 }
@@ -154,8 +159,8 @@ mod tests {
     #[test]
     fn the_head_of_a_large_file_may_exceed_the_limits_of_arrays_and_objects() {
         // Long hashes stand in for millions of blocks. They repeat too far apart for LZ4 to shorten them.
-        let noise: Bytes = (0..24 * 1024u64).flat_map(|it| xxh3_64(&it.to_be_bytes()).to_be_bytes()).collect();
-        let hashes = noise.chunks(192).map(|it| noise.slice_ref(it)).cycle();
+        let noise: Bytes = (0..24 * 1024u64).flat_map(|index| xxh3_64(&index.to_be_bytes()).to_be_bytes()).collect();
+        let hashes = noise.chunks(192).map(|chunk| noise.slice_ref(chunk)).cycle();
         let blocks: Vec<Extent> = (0..360_000).zip(hashes).map(|(offset, hash)| (offset, 1, hash)).collect();
         let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() };
         let salvages = vec![(
@@ -174,11 +179,11 @@ mod tests {
     #[test]
     fn a_small_file_cannot_claim_a_large_head() {
         let content = chain::pack(&Bytes::from(vec![0u8; OBJECT_LIMIT]), u32::MAX).unwrap();
-        let head = Envelope { level: STREAM, is_encrypted: false, content }.seal();
+        let footer = Envelope { level: STREAM, is_encrypted: false, content }.seal();
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
-        for (length, flaw) in [(head.len() as u64, "cannot be decompressed"), (u64::MAX, "truncated")] {
-            std::fs::write(&path, [&head[..], &length.to_be_bytes()[..]].concat()).unwrap();
-            assert!(SalvageFile::open(&path).is_err_and(|it| it.message.contains(flaw)), "{flaw}");
+        for (length, expected) in [(footer.len() as u64, "cannot be decompressed"), (u64::MAX, "truncated")] {
+            std::fs::write(&path, [&footer[..], &length.to_be_bytes()[..]].concat()).unwrap();
+            assert!(SalvageFile::open(&path).is_err_and(|failure| failure.message.contains(expected)), "{expected}");
         }
     }
 }

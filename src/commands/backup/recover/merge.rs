@@ -28,7 +28,7 @@ impl From<MergeError> for Failure {
         match error {
             MergeError::LostRows(_, to) => Failure::usage(error).hint(format!(
                 "pass --backup with one that has all changes up to {}. Or let the surviving nodes repair each other, and collect \
-                 them again; see docs/guides/recover.md",
+                 them again; see docs/operations/recover.md",
                 super::report::shown(to)
             )),
             MergeError::Books(_) | MergeError::Differs(_) => Failure::failed(error)
@@ -77,10 +77,13 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
             "restore it with `drachma backup restore`. To merge again, first move the backup and its report elsewhere",
         ));
     }
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if let Some(url) = &args.backup {
         files.push(runtime.block_on(of_backup(url, args.key.as_deref(), directory, &mut users))?);
     }
+
+    // Never fall back to an older access list than the nodes once had: it may admit revoked users.
     let newest_found = users.list.as_ref().map(|list| list.version.rank());
     if let Some(lost) = newest_named.filter(|named| Some(named.rank()) > newest_found) {
         warnings.push(format!("access list {lost} is lost, and older ones may have revoked users: pass --access FILE"));
@@ -89,13 +92,16 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
         }
         users.list = None;
     }
-    let places: Vec<_> =
+
+    let locations: Vec<_> =
         files.iter().flat_map(|file| (0..file.salvages.len()).map(move |index| (file, index))).collect();
-    let salvages: Vec<_> = places.iter().map(|(file, index)| file.salvages[*index].0.clone()).collect();
-    salvages.iter().try_for_each(|it| drachma_backup::fits_memory(&it.origin))?;
-    let total: usize = places.iter().map(|(file, index)| file.salvages[*index].1.len()).sum();
+    let salvages: Vec<_> = locations.iter().map(|(file, index)| file.salvages[*index].0.clone()).collect();
+    salvages.iter().try_for_each(|salvage| drachma_backup::fits_memory(&salvage.origin))?;
+    let total: usize = locations.iter().map(|(file, index)| file.salvages[*index].1.len()).sum();
     let draft = unfinished(&result);
-    // Each further run has an earlier mark for one group, below the first row that it lacks.
+
+    // If the merge finds that a group went back in time, start over. That group then gets an earlier watermark,
+    // below the first row that it lacks.
     let mut went_back = Vec::new();
     let (report, mut assembly, resend_from) = loop {
         let merge = Merge::new(&salvages, &went_back)?;
@@ -108,7 +114,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
         let read = |salvage: usize, number| {
             blocks += 1;
             bar.show(f64::min(blocks as f64 / total as f64, 1.0), || format!("merged {blocks} blocks"));
-            places[salvage].0.block(places[salvage].1, number).map_err(Interruption::Failed)
+            locations[salvage].0.block(locations[salvage].1, number).map_err(Interruption::Failed)
         };
         let write = |merged| {
             let written = match merged {
@@ -131,6 +137,8 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
             }
         }
     };
+
+    // The result gets its final name only after it is verified, and the user has accepted the losses.
     runtime.block_on(assembly.flush())?;
     runtime.block_on(assembly.add_users(&users))?;
     let verified = runtime.block_on(verify(url(&draft)?))?;
@@ -183,7 +191,7 @@ fn open_all(directory: &Path) -> Result<Collected, Failure> {
             .hint("`drachma backup recover collect` writes them"));
     };
     let absent: Vec<_> =
-        map.present_nodes().map(|it| it.node).filter(|node| !files.contains_key(node)).into_iter().collect();
+        map.present_nodes().map(|fact| fact.node).filter(|node| !files.contains_key(node)).into_iter().collect();
     if !absent.is_empty() {
         warnings.push(format!(
             "NOT COLLECTED: {}. Continue only if their disks are lost, and they can never start again: a node that still runs may \

@@ -1,6 +1,8 @@
-//! `drachma backup recover`: builds a new cluster from the surviving disks of one that has lost a majority, or cannot apply an entry.
+//! `drachma backup recover`: builds a new cluster from the surviving disks of one that has lost a majority, or cannot
+//! apply an entry.
 //!
-//! [`drachma_protocol::recover`] makes every decision. This module has the files, the questions and the report.
+//! [`drachma_protocol::recover`] makes every decision. This module handles the files, the confirmations and the report.
+//! Each output is written under a temporary name and renamed when complete, so an interrupted command can be repeated.
 
 mod collect;
 mod file;
@@ -27,7 +29,7 @@ use crate::cli::progress::Progress;
     args_conflicts_with_subcommands = true,
     after_help = "Stop all nodes first. With --into, one command collects, merges and restores; the new cluster gets the nodes and \
                   groups of --config. If the disks are on several machines, run `collect` on each, then `merge`, then `drachma \
-                  backup restore`. Acknowledged payments may be lost: read docs/guides/recover.md first."
+                  backup restore`. Acknowledged payments may be lost: read docs/operations/recover.md first."
 )]
 pub(crate) struct RecoverArgs {
     #[command(subcommand)]
@@ -85,7 +87,8 @@ struct MergeArgs {
 /// Runs `drachma backup recover`.
 ///
 /// # Errors
-/// Exit status 1 if a file is damaged or the merge fails, 2 if a node runs, a directory is unusable or the user does not confirm.
+/// Exit status 1 if a file is damaged or the merge fails, 2 if a node runs, a directory is unusable or the user does
+/// not confirm.
 pub(crate) fn recover(args: &RecoverArgs, globals: &Globals) -> Outcome {
     match (&args.command, &args.into) {
         (Some(RecoverCommand::Collect { data, out, yes }), _) => {
@@ -127,7 +130,7 @@ fn occupy(directory: &Path) -> Result<File, Failure> {
     }
 }
 
-/// The name under which a file or directory is written.
+/// The temporary name under which a file or directory is written.
 fn unfinished(path: &Path) -> PathBuf {
     path.with_added_extension("unfinished")
 }
@@ -154,7 +157,8 @@ fn finish(path: &Path) -> Result<(), Failure> {
     let renamed = sync(&from).and_then(|()| std::fs::rename(&from, path)).and_then(|()| std::path::absolute(path));
     let whole = renamed.map_err(at(path))?;
     let parent = whole.parent().unwrap_or(&whole);
-    // The directory may be new itself. If its own parent cannot be opened, it is not.
+    // The directory may be new itself, so sync its parent, too. If that cannot be opened, we have not created the
+    // directory.
     let _ = sync(&parent.join(".."));
     sync(parent).map_err(at(parent))
 }

@@ -31,7 +31,7 @@ const RESTORER: &str =
 pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Result<(), Failure> {
     let shape = settings(globals)?;
     let survivors = collect::survivors(&args.data)?;
-    if shape.is_sample() && survivors.iter().any(|it| it.founded.name() != shape.name()) {
+    if shape.is_sample() && survivors.iter().any(|survivor| survivor.founded.name() != shape.name()) {
         return Err(Failure::usage("the new cluster needs a configuration")
             .hint("name the old cluster.toml with --config, or one with other nodes and groups"));
     }
@@ -45,11 +45,13 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
                 .hint("omit --access, and change them with `drachma access apply`"));
         }
     }
+
+    // Collect and merge, unless an earlier run has done so with the same inputs.
     let inputs = inputs(args, &survivors);
-    let noted = into.join(INPUTS);
+    let inputs_file = into.join(INPUTS);
     if backup.exists() {
-        let is_marked = survivors.iter().all(|it| storage::refuse_collected(&it.path).is_err());
-        if !is_marked || !std::fs::read_to_string(&noted).is_ok_and(|earlier| earlier == inputs) {
+        let is_marked = survivors.iter().all(|survivor| storage::refuse_collected(&survivor.path).is_err());
+        if !is_marked || !std::fs::read_to_string(&inputs_file).is_ok_and(|earlier| earlier == inputs) {
             return Err(Failure::usage(format!("{} is from a recovery with other data or options", backup.display()))
                 .hint("choose a new directory with --into"));
         }
@@ -63,12 +65,14 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
         let origin = shape.origin();
         output::remark(format!("The new cluster gets the {nodes} nodes and {groups} groups of {origin}"));
         collect::collect(survivors, into, args.merge.yes, globals.output)?;
-        begin_file(&noted)?.write_all(inputs.as_bytes()).map_err(at(&noted))?;
-        finish(&noted)?;
+        begin_file(&inputs_file)?.write_all(inputs.as_bytes()).map_err(at(&inputs_file))?;
+        finish(&inputs_file)?;
         merge::merge(into, &args.merge, globals.output)?;
     }
+
     let _lock = occupy(into)?;
-    // The configuration comes last. With it the cluster exists, even if its directories have been moved to their machines since.
+    // The configuration comes last. With it the cluster exists, even if its directories have been moved to their
+    // machines since.
     if !config.exists() {
         if !data.exists() {
             block_on(fill(&shape, into, args.access.as_deref(), globals))?;
@@ -95,14 +99,16 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
 
 /// Describes what a merge depends on. A node that has run since has other logs.
 fn inputs(args: &RecoverArgs, survivors: &[Survivor]) -> String {
-    let logs: BTreeMap<_, _> =
-        survivors.iter().map(|it| (it.identity.node, (it.identity.cluster, &it.replicas))).collect();
+    let logs: BTreeMap<_, _> = survivors
+        .iter()
+        .map(|survivor| (survivor.identity.node, (survivor.identity.cluster, &survivor.replicas)))
+        .collect();
     format!("backup {:?}\nlogs {logs:?}\n", args.merge.backup)
 }
 
 /// Checks what the merge would use besides the survivors, before these are marked.
 fn check_sources(args: &RecoverArgs, survivors: &[Survivor], into: &Path) -> Result<(), Failure> {
-    let is_own = |path: &PathBuf| survivors.iter().any(|it| *path == file::path(into, it.identity.node));
+    let is_own = |path: &PathBuf| survivors.iter().any(|survivor| *path == file::path(into, survivor.identity.node));
     if let Some(other) = file::all(into).unwrap_or_default().iter().find(|path| !is_own(path)) {
         return Err(Failure::usage(format!(
             "{} is not from a directory in --data, so it may be outdated",
@@ -116,8 +122,8 @@ fn check_sources(args: &RecoverArgs, survivors: &[Survivor], into: &Path) -> Res
     block_on(async { Ok(Backup::open(url, args.merge.key.as_deref()).await.map(drop)?) })
 }
 
-/// Founds the new cluster on this machine, restores the backup into it, and stops it. Meanwhile it has other ports and certificates,
-/// so that no client reaches it.
+/// Bootstraps the new cluster on this machine, restores the backup into it, and stops it. Meanwhile it has other ports
+/// and certificates, so that no client reaches it.
 async fn fill(shape: &Settings, into: &Path, access: Option<&Path>, globals: &Globals) -> Result<(), Failure> {
     let location = into.join(BACKUP);
     let config = into.join(CONFIG);

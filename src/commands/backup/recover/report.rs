@@ -17,7 +17,7 @@ use crate::cli::output::{self, Cell, Format, Object};
 
 /// The number of findings of each kind that the terminal gets.
 const EXAMPLES: usize = 3;
-/// The same for shards.
+/// The number of shards that the terminal gets in a list.
 const SHARDS: usize = 8;
 const GROUPS: [&str; 7] = ["group", "state", "collected", "voters", "used", "stopped_at", "mark"];
 
@@ -51,15 +51,15 @@ impl Report {
         }
         let Plan { groups, damaged, missing, awaited, .. } = &self.plan;
         output::print(format, &GROUPS, &groups.iter().map(group_row).collect::<Vec<_>>())?;
-        for (shards, what) in [(damaged, "Shards without a healthy group"), (missing, "Shards on no surviving disk")] {
+        for (shards, title) in [(damaged, "Shards without a healthy group"), (missing, "Shards on no surviving disk")] {
             if !shards.is_empty() {
                 let rest =
                     if shards.len() > SHARDS { format!(" and {} more", shards.len() - SHARDS) } else { String::new() };
-                output::line(format!("{what}: {}{rest}", output::list(shards.iter().take(SHARDS))))?;
+                output::line(format!("{title}: {}{rest}", output::list(shards.iter().take(SHARDS))))?;
             }
         }
-        for GroupPlan { group, lost, .. } in groups.iter().filter(|it| !it.lost.is_empty()) {
-            let count: u64 = lost.iter().fold(0, |sum, it| sum.saturating_add(it.count));
+        for GroupPlan { group, lost, .. } in groups.iter().filter(|plan| !plan.lost.is_empty()) {
+            let count: u64 = lost.iter().fold(0, |sum, rows| sum.saturating_add(rows.count));
             output::line(format!("The backup stands in for {count} damaged rows of {group}."))?;
         }
         if !awaited.is_empty() {
@@ -84,27 +84,44 @@ impl Report {
     /// Writes and shows the summary.
     pub(super) fn end(mut self, verified: &Verified, resend_from: Option<Date>, format: Format) -> Result<(), Failure> {
         let Plan { groups, damaged, missing, awaited, .. } = &self.plan;
-        let lost = groups.iter().flat_map(|it| it.lost.iter().map(|rows| (it.group, rows)));
-        let lost: Vec<_> = lost.map(|(group, LostRows { what, count, from, to })| {
-            json!({ "group": group.to_string(), "what": what, "count": count, "from": shown(*from), "to": shown(*to) })
-        }).into_iter().collect();
+        let mut lost = Vec::new();
+        for plan in groups {
+            for LostRows { what, count, from, to } in &plan.lost {
+                lost.push(json!({
+                    "group": plan.group.to_string(),
+                    "what": what,
+                    "count": count,
+                    "from": shown(*from),
+                    "to": shown(*to),
+                }));
+            }
+        }
         let groups = groups.iter().map(|group| Object(GROUPS.into_iter().zip(group_row(group)).collect()));
         let [damaged, missing] = [damaged, missing].map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>());
         let counts: BTreeMap<_, _> = self.kinds.iter().map(|(kind, (count, _))| (*kind, *count)).collect();
         let resend = resend_from.map(|date| date.0);
         let summary = json!({
-            "kind": "summary", "resend_from": resend.map(date::show), "resend_from_us": resend,
-            "groups": groups.into_iter().collect::<Vec<_>>(), "damaged_shards": damaged, "missing_shards": missing, "lost_rows": lost,
+            "kind": "summary",
+            "resend_from": resend.map(date::show),
+            "resend_from_us": resend,
+            "groups": groups.collect::<Vec<_>>(),
+            "damaged_shards": damaged,
+            "missing_shards": missing,
+            "lost_rows": lost,
             "awaited_groups": awaited.iter().map(ToString::to_string).collect::<Vec<_>>(),
-            "transactions": verified.transactions, "findings": counts, "warnings": self.warnings,
+            "transactions": verified.transactions,
+            "findings": counts,
+            "warnings": self.warnings,
         });
         writeln!(self.file, "{summary}").and_then(|()| self.file.flush()).map_err(at(&self.path))?;
         if format == Format::Json {
             return Ok(output::json_line(&summary)?);
         }
         if !self.kinds.is_empty() {
-            let rows =
-                self.kinds.iter().map(|(kind, it)| vec![Cell::text(kind), Cell::number(it.0), Cell::list(&it.1)]);
+            let rows = self
+                .kinds
+                .iter()
+                .map(|(kind, (count, examples))| vec![Cell::text(kind), Cell::number(*count), Cell::list(examples)]);
             output::print(format, &["finding", "count", "first"], &rows.into_iter().collect::<Vec<_>>())?;
         }
         output::line(format!("The result is verified: it has {} transactions.", verified.transactions))?;

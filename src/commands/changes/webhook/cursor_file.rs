@@ -1,4 +1,5 @@
-//! The file in which a webhook keeps its cursor. In a key, it would need a poster's rights, and other tenants could set it (hazard R22).
+//! The file in which a webhook keeps its cursor. Storing it in one of the cluster's keys would require the role
+//! `poster`, and would let other users move it past undelivered events.
 
 use std::fmt::Display;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -11,7 +12,8 @@ use drachma_client::ChangeCursor;
 
 use crate::cli::exit::Failure;
 
-/// The size of the file. It is overwritten in place, so that its lock stays, and within one sector, so that no crash tears it.
+/// The size of the file. It is overwritten in place, so that its lock stays, and within one sector, so that no crash
+/// tears it.
 const BYTES: usize = 128;
 /// How long a stored cursor may stay unsynced while further ones are stored. Losing it only repeats events.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,8 +48,8 @@ impl CursorFile {
             return Err(failure(path, "it contains no cursor")
                 .hint("check the path; if the file is damaged, delete it, and say with --from where to begin"));
         }
-        let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(directory).and_then(|it| it.sync_all()).map_err(|error| failure(path, error))?;
+        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        File::open(directory).and_then(|handle| handle.sync_all()).map_err(|error| failure(path, error))?;
         Ok(CursorFile { path: path.to_owned(), file, cursor, dirty_since: None })
     }
 

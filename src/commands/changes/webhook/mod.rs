@@ -1,7 +1,7 @@
 //! `drachma changes webhook`: delivers events to an HTTP endpoint, in order and at least once.
 //!
-//! It is a command, so nodes have no secrets, no queues, and make no calls to arbitrary addresses. The change stream is its queue,
-//! and a cursor is all its state.
+//! It is a command, so nodes have no secrets, no queues, and make no calls to arbitrary addresses. The change stream is
+//! its queue, and a cursor is all its state.
 
 mod cursor_file;
 mod receiver;
@@ -82,8 +82,8 @@ struct Activity {
 /// Runs `drachma changes webhook` until a signal stops it.
 ///
 /// # Errors
-/// Exit status 2 if a file or the cursor is unusable; 1 if the user may not read, or a change is unreadable; 3 if the cluster does
-/// not respond at the start.
+/// Exit status 2 if a file or the cursor is unusable; 1 if the user may not read, or a change is unreadable; 3 if the
+/// cluster does not respond at the start.
 pub(crate) fn webhook(args: &WebhookArgs, globals: &Globals) -> Outcome {
     args.selection.check().map_err(Failure::usage)?;
     if args.request_timeout.is_zero() {
@@ -131,10 +131,11 @@ impl Sender<'_> {
             }
         };
         let source = if self.file.cursor().is_some() { "as the cursor file says" } else { "with a new cursor file" };
-        // Or a crash would move `now`.
+        // Store the start durably. Otherwise `--from now` would mean a later moment after a crash, and skip events.
         self.file.store(events.cursor())?;
         self.file.sync()?;
         output::remark(format!("Delivering the events after {}, {source}", events.cursor()));
+
         loop {
             let page = match events.next(deadline).await {
                 Ok(Some(page)) => page,
@@ -153,7 +154,8 @@ impl Sender<'_> {
             for event in page.events {
                 let cursor = event.cursor;
                 self.deliver(event).await?;
-                // Only now (hazard R22).
+                // Advance the cursor only after the receiver has acknowledged the event. A crash then repeats an event,
+                // but never skips one.
                 self.file.store(cursor)?;
             }
             self.file.store(page.cursor)?;
@@ -162,10 +164,11 @@ impl Sender<'_> {
     }
 
     fn reach(&self, time: SystemTime) {
-        self.activity.send_modify(|it| it.delivered_until = it.delivered_until.max(Some(time)));
+        self.activity.send_modify(|activity| activity.delivered_until = activity.delivered_until.max(Some(time)));
     }
 
-    /// Returns the errors that waiting does not end. The cursor file overrides `--from`, so the advice differs from that of `changes`.
+    /// Pauses after a transient error, and turns any other into a failure. The cursor file overrides `--from`, so the
+    /// advice differs from that of `changes`.
     async fn bear(&self, context: &Context, waits: &mut Waits, error: ChangesError) -> Result<(), Failure> {
         let path = self.args.cursor_file.display();
         let failure = match &error {
@@ -194,7 +197,7 @@ impl Sender<'_> {
         let body = serde_json::to_vec(&drachma_http::Event::from(event)).map_err(Failure::failed)?;
         let mut attempts = 1;
         while let Err(Refusal { cause, retry_after }) = self.receiver.send(&id.to_string(), &body).await {
-            self.activity.send_modify(|it| it.failures += 1);
+            self.activity.send_modify(|activity| activity.failures += 1);
             let pause = pause(attempts, retry_after);
             output::remark(format!(
                 "Attempt {attempts} to deliver {id} ({kind}) failed: {cause}. Trying again in {}; to pass this event, restart with \
@@ -204,7 +207,7 @@ impl Sender<'_> {
             tokio::time::sleep(pause).await;
             attempts += 1;
         }
-        self.activity.send_modify(|it| it.deliveries += 1);
+        self.activity.send_modify(|activity| activity.deliveries += 1);
         if attempts > 1 {
             output::remark(format!("Delivered {id} at attempt {attempts}"));
         }
@@ -212,7 +215,8 @@ impl Sender<'_> {
     }
 }
 
-/// The events after a cursor that the cluster has confirmed. A wrong `--from` must not reach the file, which would override its correction.
+/// The events after a cursor that the cluster has confirmed. A wrong `--from` must not reach the file, which would
+/// override its correction.
 async fn open(context: &Context, from: ChangeCursor, filter: ChangeFilter) -> Result<Events, ChangesError> {
     let deadline = Some(context.timeout);
     let events = context.books.events(from, filter, deadline).await?;
@@ -221,7 +225,8 @@ async fn open(context: &Context, from: ChangeCursor, filter: ChangeFilter) -> Re
     Ok(events)
 }
 
-/// Nodes silently leave out the ledgers that a user may not read, so the cursor would pass their events for good (hazard R22).
+/// Fails unless the user may read the ledger. Nodes silently leave out unreadable ledgers, so the cursor would skip
+/// their events for good.
 async fn require_reader(context: &Context, ledger: Option<u32>) -> Result<(), Failure> {
     let Some(ledger) = ledger else { return Ok(()) };
     loop {
@@ -259,7 +264,10 @@ mod tests {
 
     #[test]
     fn pauses_grow_to_a_minute_and_a_receiver_can_ask_for_ten() {
-        assert_eq!([1, 2, 8, 9, u32::MAX].map(|it| pause(it, None).as_millis()), [250, 500, 32_000, 60_000, 60_000]);
-        assert_eq!([0, 5, u64::MAX].map(|it| pause(3, Some(Duration::from_secs(it))).as_secs()), [1, 5, 600]);
+        assert_eq!(
+            [1, 2, 8, 9, u32::MAX].map(|attempts| pause(attempts, None).as_millis()),
+            [250, 500, 32_000, 60_000, 60_000]
+        );
+        assert_eq!([0, 5, u64::MAX].map(|seconds| pause(3, Some(Duration::from_secs(seconds))).as_secs()), [1, 5, 600]);
     }
 }

@@ -22,7 +22,7 @@ const SECRET_BYTES: RangeInclusive<usize> = 24..=64;
 const SECRETS: usize = 8;
 /// Maximum size of a file with secrets or certificates.
 const FILE_BYTES: u64 = 1 << 20;
-/// So much of a response is read, which lets its connection be used again.
+/// Maximum size of a response body that is drained, so that its connection can be reused.
 const RESPONSE_BYTES: usize = 64 << 10;
 /// How long that may take.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -56,7 +56,8 @@ impl Receiver {
             Failure::usage(format!("{} must have {form}", secrets.display()))
                 .hint("make a secret with: echo \"whsec_$(head -c 32 /dev/urandom | base64)\"")
         })?;
-        // A redirect would send the event to an address that the operator has not chosen, or turn it into a GET that succeeds.
+        // A redirect would send the event to an address that the operator has not chosen, or turn it into a GET that
+        // succeeds.
         let builder = Client::builder().redirect(Policy::none()).timeout(timeout);
         let builder = builder.user_agent(concat!("drachma/", env!("CARGO_PKG_VERSION")));
         let builder = match ca {
@@ -105,7 +106,7 @@ impl Receiver {
                 bytes += chunk.len();
             }
         };
-        // The status has decided.
+        // Only the status matters, so a slow body is no failure.
         let _ = tokio::time::timeout(RESPONSE_TIMEOUT, drain).await;
         if status.is_success() {
             return Ok(());

@@ -196,7 +196,7 @@ impl Fake {
         self.map.lock().unwrap().located.extend(accounts.iter().map(location));
     }
 
-    /// Shows one end of a move of accounts: a shard's new term, which is returned, with this tally.
+    /// Shows one end of a move of accounts: a shard's new generation, which is returned, with this tally.
     pub(crate) fn cross(&self, shard: u16, count: u32, crossings: u64) -> Term {
         let map = &mut self.map.lock().unwrap().map;
         let old = map.ownership(ShardId(shard)).unwrap();
@@ -311,7 +311,7 @@ async fn serve(node: u16, connection: u64, stream: TcpStream, map: Arc<Mutex<Map
             let reply = match request.call {
                 Call::Map(ref call) => {
                     let mut map = map.lock().unwrap().clone();
-                    map.located.retain(|it| call.accounts.contains(&it.account));
+                    map.located.retain(|location| call.accounts.contains(&location.account));
                     Reply::Answer(Response::Map(map.into()))
                 }
                 Call::Ping(PingCall { request }) => match working.get(&request) {
