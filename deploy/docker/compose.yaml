@@ -1,4 +1,4 @@
-# A Drachma cluster on one machine; see docs/guides/containers.md.
+# A Drachma cluster on one machine; see docs/operations/containers.md.
 #
 #   docker compose up --detach                                    three nodes
 #   docker compose run --rm cli cluster init --record cluster.id  once: makes them a cluster

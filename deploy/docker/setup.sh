@@ -66,7 +66,7 @@ case $1 in
     for volume in /volumes/*; do
       node=${volume##*/}
       if [ -e "$admin/cluster.id" ] && [ ! -d "$volume/$node" ]; then
-        echo "warning: $node has lost its volume; see \"Replace a lost volume\" in docs/guides/containers.md"
+        echo "warning: $node has lost its volume; see \"Replace a lost volume\" in docs/operations/containers.md"
       fi
     done
     distribute

@@ -118,7 +118,7 @@ everything config --quiet
 step "Start, and pay from the host, with the commands of the guide"
 # shellcheck disable=SC2329 # The guide calls it.
 docker() { shift; compose "$@"; }
-commands=$(sed -n '/^cd deploy\/docker$/,/^```$/p' "$root/docs/guides/containers.md" |
+commands=$(sed -n '/^cd deploy\/docker$/,/^```$/p' "$root/docs/operations/containers.md" |
   sed "\$d; s/7201/\$N1_PORT/; s/7202/\$N2_PORT/; s/7203/\$N3_PORT/")
 [ -n "$commands" ] || fail "the guide has no commands that start the containers"
 cd "$work"

@@ -1,4 +1,4 @@
-# Drachma on Kubernetes 1.32 or later. docs/guides/kubernetes.md adds the ConfigMap and the Secret, and creates the cluster.
+# Drachma on Kubernetes 1.32 or later. docs/operations/containers.md#run-on-kubernetes adds the ConfigMap and the Secret, and creates the cluster.
 #
 # Nothing here runs `drachma cluster init`, so applying this file again never creates a second, empty ledger.
 apiVersion: v1
@@ -108,7 +108,7 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
-          # See docs/guides/deploy.md#size-the-machines. No CPU limit: a throttled leader misses its heartbeats.
+          # See docs/operations/deploy.md#size-the-machines. No CPU limit: a throttled leader misses its heartbeats.
           resources:
             requests: { cpu: "2", memory: 8Gi }
             limits: { memory: 8Gi }

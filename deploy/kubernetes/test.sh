@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests drachma.yaml without Kubernetes: validates it against the API's schemas, and runs the commands of
-# docs/guides/kubernetes.md on real containers, with kubectl.py as a stand-in for the cluster.
+# docs/operations/containers.md#run-on-kubernetes on real containers, with kubectl.py as a stand-in for the cluster.
 #
 #   deploy/kubernetes/test.sh [BINARIES]      default: target/release
 #
@@ -97,7 +97,8 @@ has_books() {
   eventually "the audit is clean" prints "^clean +yes +$1 " k exec drachma-1 -- drachma cluster audit --timeout 30s
 }
 
-script=$(commands "$root/docs/guides/kubernetes.md" | sed "s|~/|$work/home/|g")
+guide=$(sed -n '/^## Run on Kubernetes$/,$p' "$root/docs/operations/containers.md")
+script=$(commands - <<<"$guide" | sed "s|~/|$work/home/|g")
 port=$((20000 + RANDOM % 10000))
 for written in {7400..7403}; do
   port=$(free_port $((port + 1)))

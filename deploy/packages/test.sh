@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds all packages, installs each into an empty place with the commands of docs/guides/install.md, and pays with it.
+# Builds all packages, installs each into an empty place with the commands of docs/operations/deploy.md, and pays with it.
 #
 #   deploy/packages/test.sh [BINARIES]      default: target/release
 #
@@ -32,7 +32,7 @@ clean_up() {
 trap clean_up EXIT
 
 # follow HEADING: runs that section of the guide.
-follow() { eval "$(commands "$root/docs/guides/install.md" "$1")"; }
+follow() { eval "$(commands "$root/docs/operations/deploy.md" "$1")"; }
 
 # begin PART: enters an empty directory, unless build.sh has said that it skips the part.
 begin() {
